@@ -3,35 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 
 import trio
 
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed
-from schedulers.pools.provider_plan import served_pools
-
-PROVIDER_CALLS_MAX = 8
-"""Starts and stops of one pool's machines that a scheduler runs at once."""
-START_ATTEMPTS_MAX = 3
-"""Failed starts of one machine, after which it is given up."""
-
-
-@dataclass(frozen=True, slots=True)
-class Timing:
-    """In seconds."""
-
-    read_s: float = 30.0
-    """The time limit of ``describe`` and ``list``."""
-    change_s: float = 300.0
-    """That of ``start`` and ``stop``."""
-    list_every_s: float = 300.0
-    retry_s: float = 1.0
-    """The first pause after a failure. It doubles up to ``retry_s_max``."""
-    retry_s_max: float = 60.0
-    lease_s: float = 10.0
-    """How long after a scheduler's death another one takes over."""
+from schedulers.pools.provider_plan import Timing, served_pools
 
 
 class ProviderController(Shelled):
@@ -40,8 +18,8 @@ class ProviderController(Shelled):
     name = "provider"
     kinds = (Kind.CLUSTER, Kind.INSTANCE, Kind.POOL, Kind.POOL_STATUS, Kind.MACHINE, Kind.PROVIDER)
 
-    def __init__(self, commands: Mapping[str, Sequence[str]], timing: Timing = Timing()) -> None:
-        self.commands, self.timing = commands, timing
+    def __init__(self, commands: Mapping[str, Sequence[str]], timing: Timing | None = None) -> None:
+        self.commands, self.timing = commands, timing or Timing()
         self._news = trio.Event()
 
     def keys(self, context: Context) -> Iterable[Key]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Set
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from cluster.fargate import could_use_pool
@@ -15,6 +16,26 @@ from cluster.strategies import FARGATE
 
 ANY_POOL: Final = "*"
 START, STOP = "start", "stop"
+PROVIDER_CALLS_MAX = 8
+"""Starts and stops of one pool's machines that a scheduler runs at once."""
+START_ATTEMPTS_MAX = 3
+"""Failed starts of one machine, after which it is given up."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """In seconds."""
+
+    read_s: float = 30.0
+    """The time limit of ``describe`` and ``list``."""
+    change_s: float = 300.0
+    """That of ``start`` and ``stop``."""
+    list_every_s: float = 300.0
+    retry_s: float = 1.0
+    """The first pause after a failure. It doubles up to ``retry_s_max``."""
+    retry_s_max: float = 60.0
+    lease_s: float = 10.0
+    """How long after a scheduler's death another one takes over."""
 
 
 class Host(NamedTuple):

@@ -29,12 +29,14 @@ from journal.client.router import Backoff
 from journal.errors import InvalidRequest, JournalError, PermissionDenied
 from journal.offers import Delete, Offer, Put
 from schedulers.pools import provider_tokens as tokens
-from schedulers.pools.provider import PROVIDER_CALLS_MAX, START_ATTEMPTS_MAX, Timing
 from schedulers.pools.provider_plan import (
     ANY_POOL,
+    PROVIDER_CALLS_MAX,
     START,
+    START_ATTEMPTS_MAX,
     STOP,
     Host,
+    Timing,
     due,
     has_turn,
     hosts_of,

@@ -18,7 +18,8 @@ from cluster.providers import provider_of, providers_of
 from cluster.records import ContainerInstance, attributes, resources
 from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
 from schedulers.pools import provider_shell
-from schedulers.pools.provider import PROVIDER_CALLS_MAX, START_ATTEMPTS_MAX, ProviderController, Timing
+from schedulers.pools.provider import ProviderController
+from schedulers.pools.provider_plan import PROVIDER_CALLS_MAX, START_ATTEMPTS_MAX, Timing
 from schedulers.pools.provider_program import ProviderFailed
 from tests.agent.world import World, world
 from tests.support.controllers import run_controllers
