@@ -60,6 +60,9 @@ def searching(pattern: str) -> Program:
 @cache
 def of_model(pattern: str) -> Program | None:
     """Return a model's pattern, ready to match; None where it is in a dialect that Python does not read."""
+    pattern = pattern.replace(
+        r"\uD800\uDC00-\uDBFF\uDFFF", r"\U00010000-\U0010FFFF"
+    )  # Java's surrogate pairs
     try:
         return _program(pattern, math.inf)
     except PatternInvalid:
