@@ -153,7 +153,7 @@ def _cells(row: Json) -> tuple[object, ...]:
 @workload_options
 @click.argument("name")
 def show(target: AnyTarget, cluster_name: str, name: str) -> None:
-    """Show a pool's machines, why each one stays, and its latest decisions."""
+    """Show a pool's decisions, and why each machine stays."""
     row = call(target, "synod", "DescribePool", {"cluster": cluster_name, "name": name})
     if target.as_json:
         emit_json(row)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from pathlib import Path
 
@@ -63,6 +62,8 @@ def program_words(state: State, name: str, folder: Path) -> list[str]:
     if state.healthy_after_s is not None:
         words += ["--healthy-after", f"{state.healthy_after_s:g}"]
     if state.provides:
+        import shlex  # not for commands that start nothing
+
         provider = [sys.executable, "-P", "-m", "synod.local.provider", str(folder)]
         words += ["--provider", f"*={shlex.join(provider)}"]
     return [*words, *state.scheduler_args]
