@@ -250,6 +250,14 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
             good["jobQueue"] = (await make("CreateJobQueue", jobQueueName=fresh, state=state))["jobQueueArn"]
             if job := await make("SubmitJob", arrayProperties={"size": 2}):
                 good |= {"jobId": job["jobId"], "jobs": f"{job['jobId']}:1"}
+        case "ecs" if "CapacityProvider" in called:
+            del good["cluster"]
+            good |= {"autoScalingGroupProvider": "", "name": fresh}
+            await make("CreateCapacityProvider")
+            if called == "PutClusterCapacityProviders":
+                good["cluster"] = CLUSTER
+            good |= dict.fromkeys(("capacityProvider", "capacityProviders"), fresh)
+            good |= {"weight": 1, "name": f"{fresh}-new" if called.startswith("Create") else fresh}
         case "ecs":
             made = await make("RegisterTaskDefinition")
             good["taskDefinition"] = made["taskDefinition"]["taskDefinitionArn"]

@@ -118,9 +118,9 @@ MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
 
 @pytest.mark.parametrize("role", Role)
 def test_each_role_writes_what_the_page_says(role):
-    for name, key, how, is_new in product(NAMES, KEYS, sorted(MUTATIONS), (True, False)):
-        lines = [line for line in roles_page.lines() if line.role is role and line.means(key, name)]
-        lines = [line for line in lines if line.only != "as a provider"]  # none of them is one
+    own = [line for line in roles_page.lines() if line.role is role and line.only != "as a provider"]
+    about = {(name, key): [it for it in own if it.means(key, name)] for name, key in product(NAMES, KEYS)}
+    for ((name, key), lines), how, is_new in product(about.items(), sorted(MUTATIONS), (True, False)):
         wanted = {how, "create"} if is_new and how == "put" else {how}
         # What an offer stands on must be readable, too.
         is_readable = any("read" in line.how for line in lines)

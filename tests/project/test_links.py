@@ -79,7 +79,7 @@ def test_events_of_the_log_that_operators_are_told_of_are_logged(page: str) -> N
 def test_commands_and_their_options_exist(page: Path) -> None:
     text = page.read_text().replace("\\\n", " ")
     for line in re.findall(r"(?:[`$/(] ?|\| |bin/)synod ([a-z][^`\n|#;&)]*)", text):
-        words = line.partition(" -- ")[0].split()
+        words = re.sub(r"'[^']*'", "VALUE", line).partition(" -- ")[0].split()
         command: click.Command = app
         while isinstance(command, click.Group) and words and words[0] in command.commands:
             command = command.commands[words.pop(0)]
