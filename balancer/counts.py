@@ -5,11 +5,13 @@ from __future__ import annotations
 import csv
 import operator
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from balancer.config import RING_BYTES
 from balancer.routing import BACKEND
+from cluster.measure.history import DAY_S, INTERVAL_S, step_at
 from cluster.measure.shapes import UNTIMED, Traffic
 
 _TIMED = re.compile(rf"(?m)^{BACKEND}(\S+) (\d+) \d+$")
@@ -74,8 +76,21 @@ def latencies_in(events: str, last_line: str) -> Latencies:
     return Latencies(found, lines.rpartition("\n")[2] or last_line, len(new) > RING_BYTES // 2)
 
 
+def times_between(before: int, at: int, interval_s: int) -> dict[int, int]:
+    """Return the times of the rows that are due, and how many intervals each stands for.
+
+    That is one, unless some were missed. Old ones are as far apart as the history keeps them.
+    """
+    if not 0 < at - before <= DAY_S:
+        return {at: 1}
+    steps = ((time, step_at(at - time)) for time in reversed(range(at, before, -interval_s)))
+    return Counter(
+        max(time // step * step, before + 1) if step > INTERVAL_S else time for time, step in steps
+    )
+
+
 def rows_of(
-    times: Sequence[int],
+    times: Mapping[int, int],
     counts: Counts,
     latencies_ms: Sequence[int],
     healthy: int,
@@ -90,13 +105,16 @@ def rows_of(
     timed = len(latencies_ms)
     if timed and is_excerpt:
         timed = max(timed, counts.responses)
-    latency: tuple[float, ...] = (0, 0, UNTIMED, 0)
-    if timed:
-        mean_s, share = sum(latencies_ms) / len(latencies_ms) / 1e3, timed / len(times)
-        latency = (share, mean_s * share, min(latencies_ms) / 1e3, max(latencies_ms) / 1e3)
-    for number, time in enumerate(times):
-        shares = (it * (number + 1) // len(times) - it * number // len(times) for it in counts)
-        yield Traffic._make((time, 1, *shares, *(healthy,) * 3, *(unhealthy,) * 3, *latency))
+    total_s = timed * sum(latencies_ms) / len(latencies_ms) / 1e3 if timed else 0
+    extremes = (min(latencies_ms) / 1e3, max(latencies_ms) / 1e3) if timed else (UNTIMED, 0)
+    whole, done = sum(times.values()), 0
+    for time, weight in times.items():
+        shares = [it * (done + weight) // whole - it * done // whole for it in counts]
+        done += weight
+        is_present = done == whole  # how many targets were healthy earlier, nobody knows
+        hosts = (healthy,) * 3 + (unhealthy,) * 3 if is_present else (0, UNTIMED, 0) * 2
+        latency = timed * weight / whole, total_s * weight / whole, *extremes
+        yield Traffic._make((time, int(is_present), *shares, *hosts, *latency))
 
 
 def added(totals: Mapping[str, Counts], more: Mapping[str, Counts]) -> dict[str, Counts]:

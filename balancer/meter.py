@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from balancer.config import RING
-from balancer.counts import Counts, added, counts_in, latencies_in, rows_of
+from balancer.counts import Counts, added, counts_in, latencies_in, rows_of, times_between
 from balancer.haproxy import Haproxy, HaproxyError, Session
 from cluster.measure.history import DAY_S, Sample
 from cluster.measure.traffic import balancer_dimension, forwarded, group_dimension
@@ -72,7 +72,8 @@ class Meter:
             if any(answered):
                 return True
             if not self._haproxy.runs():
-                self._has_looked = True  # the next worker begins under its eyes
+                # The next worker begins under its eyes, and has served nothing in the gap.
+                self._has_looked, self._sampled_at = True, 0
                 return False
             try:
                 session, name = await self._haproxy.open_session()
@@ -93,7 +94,9 @@ class Meter:
         if not await self.read():
             return []
         counts, timed, self._unsampled, self._timed = self._unsampled, self._timed, {}, defaultdict(list)
-        times, state = _times(self._sampled_at, at, self._interval_s), self._state()
+        if self._sampled_at and at - self._sampled_at > DAY_S:  # nobody knows how much of it is of this day
+            counts, timed = {}, defaultdict(list)
+        times, state = times_between(self._sampled_at, at, self._interval_s), self._state()
         seen = Counter(
             (target.group, target.state)
             for hold in state.holds.get(self._name, {}).values()
@@ -103,9 +106,9 @@ class Meter:
         for name, (balancer, group) in {pair[1].name: pair for pair in forwarded(state)}.items():
             labels = {"group": group_dimension(group), "balancer": balancer_dimension(balancer)}
             hosts = seen[name, TargetState.HEALTHY], seen[name, TargetState.UNHEALTHY]
-            for row in rows_of(
-                times, counts.get(name, Counts()), timed[name], *hosts, is_excerpt=self._is_excerpt
-            ):
+            counted = counts.get(name, Counts())
+            due = times if any(counted) else {at: 1}  # it may not have existed before
+            for row in rows_of(due, counted, timed[name], *hosts, is_excerpt=self._is_excerpt):
                 samples.append(Sample(f"{group.id}/{balancer.id}", labels, row))
                 responses, seconds = self.latencies.get(name, (0, 0))
                 self.latencies[name] = responses + row.timed, seconds + row.latency
@@ -156,10 +159,3 @@ class Meter:
             }, int(sampled_at)
         except (OSError, ValueError, TypeError, AttributeError, OverflowError):
             return {}, 0
-
-
-def _times(before: int, at: int, interval_s: int) -> list[int]:
-    """Return the times of the samples that are due: one, unless some were missed."""
-    if not 0 < at - before <= DAY_S:
-        return [at]
-    return list(range(at, before, -interval_s))[::-1]

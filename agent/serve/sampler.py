@@ -81,7 +81,7 @@ class Sampler:
                 uses.append(use := Use.of(at, seconds, sum(rates), memory / MIB))
                 samples.append(Sample(f"{task}/{labels['cpu']}/{labels['memory']}", labels, use))
         self.latest = latest
-        if len(uses) < len(latest) or not all(self._agent.presence.room):  # it has only just started
+        if (latest and not uses) or not all(self._agent.presence.room):  # it has only just started
             return samples
         claims = [it.task for task, it in self._agent.local.items() if not self._agent.has_stopped(task)]
         totals = {
@@ -105,8 +105,9 @@ class Sampler:
     def _new(self, task: str, container: str, state: ContainerState) -> Watched:
         counters = self._cgroups.counters(task, container) if self._cgroups else Counters()
         watched = Watched(state, counters if state.pid else None)
-        if self._before is not None and (state.started_at or 0) >= self._before[1]:
-            watched.cpu_s, watched.at = 0.0, self._before[0]  # all that it has used, it used in this interval
+        # It may have started shortly before the previous round, and been seen running only after it.
+        if self._before and (early_s := self._before[1] - (state.started_at or 0)) <= self._interval_s:
+            watched.cpu_s, watched.at = 0.0, self._before[0] - max(early_s, 0)
         return watched
 
     async def _count(self) -> dict[Key, Counted]:

@@ -1,4 +1,7 @@
-"""What a task uses, on the agent's port: for those who may read its logs."""
+"""What a task uses, on the agent's port: for those who may read its logs.
+
+Only the console of release 0.2.0 asks for it, during an upgrade.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from api.aws.errors import invalid, shortened
 from api.cloudwatch.forms import METRIC, read_metric, shown_metric
-from cluster.measure.queries import problem
+from cluster.measure.queries import cost_problem, problem
 from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import Measure, Tracking
 
@@ -87,6 +87,8 @@ def _customized(given: Json) -> Tracking:
     )
     if why := problem(queries):
         raise invalid(f"{why}.")
+    if why := cost_problem(queries, periods=3, every_s=5):
+        raise invalid(f"Metrics: {why}.")
     if (returning := sum(query.return_data is not False for query in queries)) != 1:
         raise invalid(f"Exactly one of Metrics must return data, not {returning}.")
     return Tracking(measure=Measure.AVERAGE, target=1, queries=queries)

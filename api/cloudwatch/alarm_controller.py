@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, start_of
+from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, proves_alarm, window
 from cluster import alarms
 from cluster.alarms import AlarmView
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed
-from cluster.measure import queues
 from cluster.measure.depths import SAMPLE_S
+from cluster.measure.namespaces import SQS
 from cluster.measure.queries import QueryInvalid, answer
 from cluster.records.alarms import Alarm
 from journal.errors import JournalError
@@ -47,8 +47,8 @@ class AlarmController(Shelled):
     def __init__(self, reader: Callable[[], AbstractAsyncContextManager[Reader]]) -> None:
         self._reader = reader
         self._read: dict[str, _Read] = {}
-        self._due: dict[str, tuple[AlarmView, float]] = {}
-        """By name, what the shell is to read, and up to when. The oldest first."""
+        self._due: dict[str, dict[str, tuple[AlarmView, float]]] = {}
+        """By team and name, what the shell is to read, and up to when. Both in the order of their turns."""
         self._news = trio.Event()
         self._started_at = inf
 
@@ -68,7 +68,7 @@ class AlarmController(Shelled):
         end, interval_s = end_at(view.alarm, now), view.alarm.interval_s
         reading = read.reading if read and read.revision == view.revision else None
         if reading is None or reading.end != end:
-            self._due[name] = view, end
+            self._due.setdefault(view.alarm.team, {})[name] = view, end
             self._news.set()
         # A slow reading still counts, or under load none would. One from before a pause does not.
         is_recent = reading is not None and 0 <= end - reading.end <= interval_s + READ_TIMEOUT_S
@@ -83,7 +83,7 @@ class AlarmController(Shelled):
             name = view.alarm.name
             self._read[name] = _Read(view.revision, await self._reading(reader, view, end, surroundings.log))
             reading.remove(name)
-            self._due.pop(name, None)  # it asks again if it still needs to
+            self._due.get(view.alarm.team, {}).pop(name, None)  # it asks again if it still needs to
             surroundings.wake((name,))
             self._news.set()
 
@@ -93,13 +93,20 @@ class AlarmController(Shelled):
         async with self._reader() as reader, trio.open_nursery() as nursery:
             while True:
                 self._news = trio.Event()
-                while len(reading) < READS_AT_ONCE:
-                    name = next((name for name in self._due if name not in reading), None)
-                    if name is None:
-                        break
-                    reading.add(name)
-                    nursery.start_soon(read, *self._due.pop(name))
+                while len(reading) < READS_AT_ONCE and (due := self._take(reading)):
+                    reading.add(due[0].alarm.name)
+                    nursery.start_soon(read, *due)
                 await self._news.wait()
+
+    def _take(self, reading: set[str]) -> tuple[AlarmView, float] | None:
+        """Return what to read next. Teams take turns, so that one's many alarms do not delay another's."""
+        for team, due in list(self._due.items()):
+            if not due:
+                del self._due[team]
+            elif name := next((name for name in due if name not in reading), None):
+                self._due[team] = self._due.pop(team)
+                return due.pop(name)
+        return None
 
     async def _reading(
         self, reader: Reader, view: AlarmView, end: float, log: FilteringBoundLogger
@@ -108,7 +115,7 @@ class AlarmController(Shelled):
         last = self._read.get(alarm.name)
         with trio.move_on_after(READ_TIMEOUT_S):
             try:
-                found = await answer(reader, alarm.queries, start_of(alarm, end), end, alarm.period_s)
+                found = await answer(reader, alarm.queries, *window(alarm, end), alarm.period_s)
             except (QueryInvalid, JournalError) as error:
                 failure = str(error)[:500]
             except Exception as error:  # it must not end the other alarms' reads
@@ -116,14 +123,16 @@ class AlarmController(Shelled):
                 if last is None or last.reading.failure != failure:
                     log.error("api.bug", alarm=alarm.name, exc_info=error)
             else:
+                points = found[alarm.result.id][-alarm.evaluation_periods :]
                 if not found.incomplete:
-                    points = found[alarm.result.id][-alarm.evaluation_periods :]
                     return Reading(end, points, known_since=self._known_since(alarm))
+                if proves_alarm(alarm, partial := Reading(end, points, INCOMPLETE, failing_since=inf)):
+                    return partial
                 failure = INCOMPLETE
         since = min(last.reading.failing_since, end) if last and last.reading.failure else end
         return Reading(end, failure=failure, failing_since=since)
 
     def _known_since(self, alarm: Alarm) -> float:
         """The history of queues is in this process's memory, from its first sample on."""
-        is_of_queue = any(it.metric and it.metric.namespace == queues.NAMESPACE for it in alarm.queries)
+        is_of_queue = any(metric.namespace == SQS for metric in alarm.metrics)
         return self._started_at + SAMPLE_S if is_of_queue else -inf

@@ -7,10 +7,12 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, shortened
+from api.cloudwatch.alarm_rules import LOOK_BACK_PERIODS, step_of
 from api.cloudwatch.forms import read_metric, read_queries, shown_metric
 from api.stream.alarms import alarm_arn, reason_data
 from cluster.alarms import AlarmView
-from cluster.measure.queries import problem, statistic_problem
+from cluster.measure.namespaces import kept_s
+from cluster.measure.queries import cost_problem, problem, statistic_problem
 from cluster.records.alarms import Alarm, Comparison, MissingData
 from cluster.records.metrics import MetricQuery
 
@@ -18,6 +20,8 @@ Json = Mapping[str, Any]
 
 QUERIES_MAX = 20
 """Of one alarm."""
+ALARM_BYTES_MAX = 16 << 10
+"""Of its record, without tags. Every process that follows the state holds all alarms."""
 UNSUPPORTED = "EvaluationWindow WarmUpConfiguration EvaluationCriteria EvaluationInterval ActionConfiguration"
 HOUR_S, DAY_S = 3_600, 86_400
 _OF_ONE_METRIC = ("Namespace", "MetricName", "Dimensions", "Statistic", "ExtendedStatistic", "Period", "Unit")
@@ -61,6 +65,8 @@ def read_alarm(given: Json) -> Alarm:
     )
     if why := alarm.problem() or _periods_problem(alarm):
         raise refused(f"Invalid alarm: {why}.")
+    if (size := len(alarm.pack())) > ALARM_BYTES_MAX:
+        raise refused(f"An alarm can have at most {ALARM_BYTES_MAX} bytes without its tags, got {size}.")
     return alarm
 
 
@@ -68,9 +74,13 @@ def _periods_problem(alarm: Alarm) -> str | None:
     if len({query.period_s for query in alarm.queries} - {None}) > 1:
         return "all of Metrics must have the same Period"
     most_s = 7 * DAY_S if alarm.period_s >= HOUR_S else DAY_S if alarm.period_s >= 60 else HOUR_S
-    if alarm.evaluation_periods * alarm.period_s > most_s:
-        return f"with this Period, EvaluationPeriods times Period must be at most {most_s} seconds"
-    return None
+    most_s = min([most_s, *map(kept_s, alarm.metrics)])
+    if (span_s := alarm.evaluation_periods * alarm.period_s) > most_s:
+        return f"with this Period and metric, EvaluationPeriods times Period must be at most {most_s} seconds"
+    if alarm.period_s % (step_s := step_of(alarm, alarm.evaluation_periods)):
+        why = f"after {span_s} seconds the metric has one value for {step_s} seconds"
+        return f"{why}; use a multiple of that as Period, or fewer EvaluationPeriods"
+    return cost_problem(alarm.queries, alarm.evaluation_periods + LOOK_BACK_PERIODS, alarm.interval_s)
 
 
 def read_alarm_queries(given: Json) -> tuple[MetricQuery, ...]:

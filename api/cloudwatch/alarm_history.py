@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from math import inf
 from typing import Any
 
@@ -17,25 +17,18 @@ from cluster.records.events import readable
 from journal.client import Journal
 from journal.offers import prefix_range
 
-ONE_BY_ONE_MAX = 20
-"""Of more alarms, the whole history is read."""
-PAGE_KEYS = 200
-
 
 @acts_on(
     "AlarmName AlarmTypes AlarmContributorId HistoryItemType StartDate EndDate ScanBy MaxRecords NextToken"
 )
 async def describe_alarm_history(call: Call[Arns]) -> Mapping[str, Any]:
     names = set() if call.get("AlarmContributorId") else {view.alarm.name for view in visible(call)}
-    prefixes = (
-        [Kind.ALARM_HISTORY.key()] if len(names) > ONE_BY_ONE_MAX else map(Kind.ALARM_HISTORY.key, names)
-    )
 
     def fits(item: AlarmHistoryItem) -> bool:
         is_in_time = call.get("StartDate", -inf) <= item.created_at <= call.get("EndDate", inf)
         return item.name in names and is_in_time and call.get("HistoryItemType") in (None, item.type)
 
-    items = [item for prefix in prefixes async for item in _items(call.api.journal, prefix) if fits(item)]
+    items = [item for name in names for item in await _items(call.api.journal, name) if fits(item)]
     found, more = call.paginate(
         items,
         lambda item: f"{item.created_at:020.6f} {item.number:012d} {item.name}",
@@ -44,15 +37,9 @@ async def describe_alarm_history(call: Call[Arns]) -> Mapping[str, Any]:
     return {"AlarmHistoryItems": [_shown(item) for item in found], **more}
 
 
-async def _items(journal: Journal, prefix: bytes) -> AsyncIterator[AlarmHistoryItem]:
-    """Yield the entries a page at a time, so that other calls are served in between."""
-    start: bytes | None = prefix
-    while start:
-        page = await journal.scan_page(start, prefix_range(prefix)[1], limit_keys=PAGE_KEYS)
-        for _, record in page.items:
-            if item := readable(AlarmHistoryItem, record.value):
-                yield item
-        start = page.next_key
+async def _items(journal: Journal, name: str) -> list[AlarmHistoryItem]:
+    reply = await journal.scan(*prefix_range(Kind.ALARM_HISTORY.key(name)))
+    return [item for _, record in reply.items if (item := readable(AlarmHistoryItem, record.value))]
 
 
 def _shown(item: AlarmHistoryItem) -> dict[str, Any]:

@@ -1,12 +1,12 @@
 """What each call on alarms needs: its action on the alarm, which is a team's by its name.
 
 An alarm shows its metrics' values, and its actions change a service's count. So putting one also needs the
-permission to read those metrics, and to update that service.
+permission to read those metrics, and to update that service. So does making its actions run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from api.auth.policy.needs import Need
@@ -16,6 +16,7 @@ from api.cloudwatch.rights import to_read
 from api.core.calls import Call, Needs
 from api.ecs.rights import on_service
 from api.stream.alarms import alarm_arn
+from cluster import alarms
 from cluster.arn import name_in
 from cluster.scaling import policy_in
 
@@ -52,13 +53,25 @@ def _to_put(call: Call[Arns]) -> Iterator[Need]:
     yield from _on_named(call)
     yield from (to_read(call.arns, it.metric) for it in read_alarm_queries(call.params) if it.metric)
     for actions in call.given("OKActions", "AlarmActions", "InsufficientDataActions").values():
-        for cluster, service, _ in filter(None, map(policy_in, actions)):
-            yield on_service(call.arns, "UpdateService", cluster, service)
+        yield from _to_scale(call, actions)
 
 
-_CHANGES = ("DeleteAlarms", "SetAlarmState", "EnableAlarmActions", "DisableAlarmActions")
+def _to_trigger(call: Call[Arns]) -> Iterator[Need]:
+    yield from _on_named(call)
+    for name in names_in(call):
+        if view := alarms.find(call.state, name):
+            yield from _to_scale(call, view.alarm.all_actions)
+
+
+def _to_scale(call: Call[Arns], actions: Iterable[str]) -> Iterator[Need]:
+    for cluster, service, _ in filter(None, map(policy_in, actions)):
+        yield on_service(call.arns, "UpdateService", cluster, service)
+
+
+_CHANGES = ("DeleteAlarms", "DisableAlarmActions")
 NEEDS: Mapping[str, Needs[Arns]] = {
     "PutMetricAlarm": _to_put,
+    **dict.fromkeys(("SetAlarmState", "EnableAlarmActions"), _to_trigger),
     **dict.fromkeys((*_CHANGES, "TagResource", "UntagResource", "ListTagsForResource"), _on_named),
     **dict.fromkeys(("DescribeAlarms", "DescribeAlarmsForMetric", "DescribeAlarmHistory"), _to_list),
 }

@@ -3,8 +3,8 @@
 CloudWatch looks further back than the N evaluation periods, and judges the newest N data points that it
 finds. ``TreatMissingData`` counts only where there are fewer.
 
-A reading that a machine did not answer for may lack points, or have them too low. It decides nothing,
-whatever ``TreatMissingData`` says: the state stays, and in the end becomes INSUFFICIENT_DATA.
+A reading that a machine did not answer for may lack points, or have them too low. Unless it proves
+ALARM even so, it decides nothing: the state stays, and in the end becomes INSUFFICIENT_DATA.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ from collections.abc import Sequence
 from math import inf
 from typing import NamedTuple
 
+from cluster.measure.namespaces import can_only_grow, kept_s, resolution_s
 from cluster.records.alarms import Alarm, AlarmState, Comparison, Datapoint, MissingData, StateValue
 
 LOOK_BACK_PERIODS = 2
 SETTLE_S = 5.0
 """A period is judged so long after its end, when its last samples have arrived."""
+LATE_S = 90.0
+"""Periods are read at most this long after ``end_at``."""
 PATIENCE_S = 300.0
 """How long a state outlasts readings that fail or are incomplete."""
 DATAPOINTS_KEPT_MAX = 10
@@ -31,7 +34,7 @@ _WORDS = {
 
 
 class Reading(NamedTuple):
-    """An alarm's values in the periods from ``start_of(alarm, end)`` up to ``end``."""
+    """An alarm's values in the periods of ``window(alarm, end)``."""
 
     end: float
     points: Sequence[tuple[float, float]] = ()
@@ -39,7 +42,7 @@ class Reading(NamedTuple):
     failure: str = ""
     """Why they cannot be relied on."""
     failing_since: float = 0.0
-    """The ``end`` of the first in a row of readings with a ``failure``."""
+    """The ``end`` of the first in a row of readings that decided nothing because of a ``failure``."""
     known_since: float = -inf
     """This process knows nothing of the metric before then, though others may: that is not missing data."""
 
@@ -49,8 +52,23 @@ def end_at(alarm: Alarm, now: float) -> float:
     return (now - SETTLE_S) // alarm.interval_s * alarm.interval_s
 
 
-def start_of(alarm: Alarm, end: float) -> float:
-    return end - (alarm.evaluation_periods + LOOK_BACK_PERIODS) * alarm.period_s
+def step_of(alarm: Alarm, periods: int) -> int:
+    """Return the coarsest resolution of its metrics within the newest ``periods``."""
+    return max((resolution_s(it, periods * alarm.period_s + LATE_S) for it in alarm.metrics), default=1)
+
+
+def window(alarm: Alarm, end: float) -> tuple[float, float]:
+    """Return from when until when to read, so that no stored value straddles two periods.
+
+    It looks further back only as far as the metrics are kept finely enough.
+    """
+    periods = alarm.evaluation_periods
+    step_s, most_s = step_of(alarm, periods), min(map(kept_s, alarm.metrics), default=inf)
+    for more in range(periods + 1, periods + LOOK_BACK_PERIODS + 1):
+        if step_of(alarm, more) <= max(step_s, alarm.interval_s) and more * alarm.period_s <= most_s:
+            periods = more
+    until = end // step_s * step_s
+    return until - periods * alarm.period_s, until
 
 
 def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> AlarmState | None:
@@ -58,13 +76,13 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
     # Copies may read the same periods differently. The first to write wins, so that they do not take turns.
     if reading.end <= state.evaluated_through <= now + 2 * alarm.interval_s:
         return None
-    points = () if reading.failure else reading.points[-alarm.evaluation_periods :]
-    if not reading.failure:
-        if _is_too_short(alarm, reading):
-            return None
-        value, reason = _judge(alarm, points, reading.end)
-    elif reading.end - max(reading.failing_since, state.since) >= PATIENCE_S:
-        value, reason = StateValue.INSUFFICIENT_DATA, f"Insufficient Data: {reading.failure}."
+    periods, until = alarm.evaluation_periods, window(alarm, reading.end)[1]
+    is_whole = not reading.failure and reading.known_since <= until - periods * alarm.period_s
+    if is_whole or proves_alarm(alarm, reading):
+        points = reading.points[-periods:]
+        value, reason = _judge(alarm, points, until)
+    elif reading.failure and _gives_up(state, reading):
+        points, value, reason = (), StateValue.INSUFFICIENT_DATA, f"Insufficient Data: {reading.failure}."
     else:
         return None
     if value is None or value is state.value:
@@ -73,13 +91,19 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
     return AlarmState(value=value, reason=reason, since=now, datapoints=kept, evaluated_through=reading.end)
 
 
-def _is_too_short(alarm: Alarm, reading: Reading) -> bool:
-    """Say whether the periods that this process has not seen could change the outcome."""
-    periods = alarm.evaluation_periods
-    if reading.known_since < reading.end - (periods - 1) * alarm.period_s:
-        return False
-    seen = [value for time, value in reading.points if time + alarm.period_s > reading.known_since]
-    return sum(map(alarm.breaches, seen)) < (alarm.datapoints_to_alarm or periods)
+def proves_alarm(alarm: Alarm, reading: Reading) -> bool:
+    """Say whether enough periods breach, whatever the data that this process lacks."""
+    since = window(alarm, reading.end)[1] - alarm.evaluation_periods * alarm.period_s
+    if not (alarm.breaches(inf) and can_only_grow(alarm.result)):  # then only whole periods count
+        since = inf if reading.failure else max(since, reading.known_since)
+    breaching = sum(alarm.breaches(value) for time, value in reading.points if time >= since)
+    return breaching >= (alarm.datapoints_to_alarm or alarm.evaluation_periods)
+
+
+def _gives_up(state: AlarmState, reading: Reading) -> bool:
+    """A state that was decided while this process failed is that of one that can read, and stands."""
+    is_older = state.is_by_hand or state.evaluated_through < reading.failing_since
+    return is_older and reading.end - max(reading.failing_since, state.since) >= PATIENCE_S
 
 
 def _judge(alarm: Alarm, points: Sequence[tuple[float, float]], end: float) -> tuple[StateValue | None, str]:

@@ -156,6 +156,7 @@ async def set_alarm_state(call: Call[Arns]) -> Mapping[str, Any]:
 
     def decide(state: ClusterState) -> Offer:
         old = _require(call, state)
+        _check_actions(call, state, old.alarm, old.alarm.all_actions)
         new = AlarmState(
             value=value,
             reason=call.get("StateReason"),
@@ -178,6 +179,8 @@ async def switch_actions(call: Call[Arns]) -> Mapping[str, Any]:
         old = _find(state, name)
         if old is None or old.alarm.actions_enabled == is_enabled:
             return None
+        if is_enabled:
+            _check_actions(call, state, old.alarm, old.alarm.all_actions)
         return alarms.put(old, replace(old.alarm, actions_enabled=is_enabled, updated_at=call.now()))
 
     for name in names_in(call):

@@ -14,6 +14,7 @@ from api.cloudwatch.store import Datum, put
 from api.core.calls import Api, Call
 from cluster.measure.buckets import FUTURE_S_MAX, NO_UNIT, PAST_S_MAX
 from cluster.measure.model import Point
+from cluster.measure.namespaces import INSIGHTS
 from cluster.records.metrics import Metric
 
 DATA_MAX = 1_000
@@ -44,6 +45,8 @@ async def put_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
         raise invalid("EntityMetricData is not supported; use MetricData.")
     if namespace.startswith("AWS/"):
         raise invalid("Namespace: names that begin with AWS/ are reserved for Synod's own metrics.")
+    if namespace == INSIGHTS:
+        raise invalid(f"Namespace: {INSIGHTS} is reserved for Synod's own metrics.")
     if not call.get("MetricData"):
         raise missing("MetricData is required.")
     given = enumerate(call.limited("MetricData", DATA_MAX))

@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from api.auth.limits import Shares
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid, translate
+from api.aws.errors import THROTTLED, ApiError, invalid, translate
 from api.aws.pages import Paging, page
 from api.aws.parameters import acts_on
 from api.cloudwatch import forms
 from api.cloudwatch.rights import may_read
 from api.cloudwatch.sources import reader_of
-from api.core.calls import Call
+from api.core.calls import Api, Call
 from cluster.measure import queries
 from cluster.measure.buckets import NO_UNIT, RENEW_S, series_of
+from cluster.measure.calculation import STEPS_MAX
 from cluster.measure.stored import METRICS
 from cluster.records.metrics import Metric
 
 LISTED_MAX = 500
 STATISTICS_POINTS_MAX = 1_440
 DATA_POINTS_MAX = 100_800
+STEPS_PER_S, STEPS_BURST = 50_000, 1_000_000
+"""Of the metric math of one team, or else of one caller, in each API process."""
+STEPS_A_CHARACTER = 10
+"""What it costs to parse and check an expression, valid or not."""
 RECENT_S = 3 * 3_600
 INCOMPLETE = "may be missing values: a machine did not answer"
 
@@ -88,9 +95,12 @@ async def get_metric_statistics(call: Call[Arns]) -> Mapping[str, Any]:
     refused="MetricDataQueries.AccountId",
 )
 async def get_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
+    characters = sum(len(query.get("Expression") or "") for query in call.get("MetricDataQueries"))
+    _charge(call, STEPS_A_CHARACTER * min(characters, queries.CHARACTERS_MAX))
     asked = forms.read_queries(call.get("MetricDataQueries"), "MetricDataQueries")
     part = call.page(most=DATA_POINTS_MAX)
-    start, end = _times(call, min(query.period_s or 60 for query in asked))
+    start, end = _times(call, period_s := min(query.period_s or 60 for query in asked))
+    _charge(call, min(queries.operations(asked) * math.ceil((end - start) / period_s), STEPS_MAX))
     with translate(queries.QueryInvalid, partial(ApiError, "ValidationError"), "{}."):
         async with reader_of(call.api) as reader:
             answers = await queries.answer(reader, asked, start, end)
@@ -115,6 +125,19 @@ async def get_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
         results[name]["Timestamps"].append(time)
         results[name]["Values"].append(value)
     return {"MetricDataResults": list(results.values()), "NextToken": token, "Messages": []}
+
+
+def _charge(call: Call[Arns], steps: int) -> None:
+    shares, payer = call.api.local(_shares), min(call.who.teams, default=f"/{call.who.label}")
+    if not shares.enter(payer, call.now(), tokens=steps):
+        raise ApiError(
+            THROTTLED, f"Rate exceeded: a team's metric math can compute {STEPS_PER_S} points a second."
+        )
+    shares.leave(payer)
+
+
+def _shares(_api: Api) -> Shares:
+    return Shares(STEPS_PER_S, STEPS_BURST, inflight_max=1)
 
 
 def _times(call: Call[Arns], period_s: int) -> tuple[float, float]:

@@ -16,6 +16,7 @@ from api.auth.policy.tenants import CLUSTER
 from api.aws.arns import Arns
 from api.cloudwatch.forms import read_metric
 from api.core.calls import Call, Needs
+from cluster.measure.namespaces import ECS, INSIGHTS
 from cluster.records.metrics import Metric
 
 READS = ("cloudwatch:GetMetricData", "cloudwatch:GetMetricStatistics")
@@ -25,10 +26,10 @@ def to_read(arns: Arns, metric: Metric, action: str = READS[0]) -> Need:
     """Return what it takes to read a metric."""
     names = metric.dimensions
     match metric.namespace.split("/"):
-        case ["AWS", "ECS", *_] if "ClusterName" in names:
+        case ["AWS", "ECS", *_] | ["ECS", "ContainerInsights"] if "ClusterName" in names:
             cluster = arns.arn("ecs", f"cluster/{names['ClusterName']}")
             service = arns.arn("ecs", f"service/{names['ClusterName']}/{names.get('ServiceName')}")
-            is_of_service = metric.namespace == "AWS/ECS" and "ServiceName" in names
+            is_of_service = metric.namespace in (ECS, INSIGHTS) and "ServiceName" in names
             return Need(action, service if is_of_service else cluster, {CLUSTER: cluster})
         case ["AWS", "SQS"] if "QueueName" in names:
             return Need(action, arns.arn("sqs", names["QueueName"]))

@@ -25,9 +25,11 @@ from cluster.measure.buckets import (
     POINTS,
     RENEW_S,
     SERIES,
+    TIERS,
     Buckets,
     Chunk,
     StoredMetric,
+    chunks_between,
     chunks_of,
     first_key_after,
     series_key,
@@ -47,6 +49,8 @@ T = TypeVar("T")
 METRICS_MAX = 2_000
 KEYS_AT_ONCE = 300
 """Of one offer, which the journal limits in operations and in bytes."""
+LOOKED_UP_MAX = 100
+"""A metric has about a thousand possible keys. To delete more metrics than this, a scan of all is cheaper."""
 RECOUNT_S = 2.0
 SWEEP_S = 60.0
 
@@ -70,7 +74,7 @@ async def put(api: Api, namespace: str, data: Sequence[Datum], now: float) -> No
     for some in _in_parts(list(named.items())):
         new += await change(api.journal, _NoCopy(), partial(_renewal, api.journal, dict(some)))
     if new:
-        await api.local(_Registry).create(namespace, {series: named[series] for series in new})
+        await api.local(_Registry).create(api.journal, namespace, {series: named[series] for series in new})
     lane = api.local(_lanes).setdefault(namespace, _Lane())
     await lane.add(api.journal, adding)
 
@@ -108,29 +112,43 @@ class _Registry:
     """Creates metrics. That takes a count of all, so a count that is a moment old may refuse in its place."""
 
     def __init__(self, api: Api) -> None:
-        self._api = api
+        self._teams = api.teams
         self._turn = trio.Lock()
-        self._held, self._known, self._counted_at = Tally(), set[str](), -math.inf
+        self._held, self._counted_at = Tally(), -math.inf
+        self._known: dict[str, str] = {}
+        """The namespace of each series. It never changes, so a record is decoded only once."""
 
-    async def create(self, namespace: str, new: Mapping[str, StoredMetric]) -> None:
+    async def create(self, journal: Journal, namespace: str, new: Mapping[str, StoredMetric]) -> None:
         async def create(some: Sequence[str], transaction: Transaction) -> None:
-            stored = await METRICS.list(transaction)  # so it conflicts with every other new metric
-            owners = Counter(self._api.teams.owner(each.metric.namespace) for each in stored.values())
-            self._held = Tally((owner, Usage(count)) for owner, count in owners.items())
-            self._known, self._counted_at = set(stored), trio.current_time()
+            stored = dict(
+                await transaction.scan(*prefix_range(SERIES))
+            )  # so it conflicts with other new ones
+            self._count(stored)
             self._check_room(namespace, new)
             for series in some:
-                if (merged := _merged(stored.get(series), new[series])) != stored.get(series):
-                    transaction.put(series_key(series), merged.pack())
+                old = METRICS.decode(key := series_key(series), stored.get(key))
+                if (merged := _merged(old, new[series])) != old:
+                    transaction.put(key, merged.pack())
 
         async with self._turn:
             if trio.current_time() - self._counted_at < RECOUNT_S:
                 self._check_room(namespace, new)
             for some in _in_parts(list(new)):
-                await transact(self._api.journal, partial(create, some), f"new metrics of {namespace}")
+                await transact(journal, partial(create, some), f"new metrics of {namespace}")
+
+    def _count(self, stored: Mapping[bytes, bytes]) -> None:
+        before, self._known = self._known, {}
+        for key, value in stored.items():
+            if (series := key.removeprefix(SERIES).decode(errors="replace")) in before:
+                self._known[series] = before[series]
+            elif record := readable(StoredMetric, value):
+                self._known[series] = record.metric.namespace
+        owners = Counter(map(self._teams.owner, self._known.values()))
+        self._held = Tally((owner, Usage(count)) for owner, count in owners.items())
+        self._counted_at = trio.current_time()
 
     def _check_room(self, namespace: str, new: Mapping[str, StoredMetric]) -> None:
-        team, more = self._api.teams.owner(namespace), len(new.keys() - self._known)
+        team, more = self._teams.owner(namespace), len(new.keys() - self._known)
         if len(self._known) + more > METRICS_MAX:
             why = f"There can be at most {METRICS_MAX} metrics, and there are {len(self._known)}"
         elif more and not self._held.admits(team, Usage(more), Usage(METRICS_MAX)):
@@ -204,19 +222,22 @@ def _in_parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
 # -- deletion and expiry ----------------------------------------------------------------
 
 
-async def delete(journal: Journal, doomed: Collection[str]) -> None:
+async def delete(journal: Journal, doomed: Collection[str], now: float) -> None:
     """Delete metrics by series. Their values go first, so that a later metric of the name has none."""
 
     async def delete_keys(keys: Sequence[bytes]) -> None:
         for some in _in_parts(keys):
             await journal.offer(Offer(tuple(map(Delete, some)), label="delete metrics"))
 
-    ends = {series.encode() for series in doomed}
-    start, end = prefix_range(POINTS)
-    while start:
-        page = await journal.scan_page(start, end)
-        await delete_keys([key for key, _ in page.items if key.rpartition(b"/")[2] in ends])
-        start = page.next_key or b""
+    if len(doomed) > LOOKED_UP_MAX:
+        ends = {series.encode() for series in doomed}
+        async for page in journal.scan_pages(*prefix_range(POINTS)):
+            await delete_keys([key for key, _ in page.items if key.rpartition(b"/")[2] in ends])
+    else:
+        for series in doomed:
+            keys = [chunk.key for tier in TIERS for chunk in chunks_between(series, tier, 0, math.inf, now)]
+            records = (await journal.get_many(keys)).records
+            await delete_keys([key for key, record in zip(keys, records, strict=True) if record])
     await delete_keys([series_key(series) for series in doomed])
 
 

@@ -22,5 +22,5 @@ async def delete_metrics(
     if not doomed:
         why = " with these dimensions" if named else near(name, {metric.name for metric in own.values()})
         raise Rejected(f"there is no stored metric {namespace[:255]}/{name[:255]}{why}")
-    await delete(session.journal, doomed)
+    await delete(session.journal, doomed, session.wall())
     return {"deleted": len(doomed)}

@@ -20,7 +20,7 @@ from cluster.measure.gather import Gathered, Gatherer
 from cluster.measure.history import DAY_S, Query, Row, step_at
 from cluster.measure.shapes import MACHINE, TASK, TRAFFIC, USE, USED, Traffic, Use
 from cluster.measure.traffic import TrafficSource, group_dimension
-from cluster.measure.usage import UsageSource
+from cluster.measure.usage import UsageSource, labels_of
 from cluster.state import ClusterState
 
 POINTS_MAX = 300
@@ -60,8 +60,7 @@ def _tracks_of(state: ClusterState, viewer: Viewer, kind: str, name: str) -> tup
     if kind == "tasks" and (task := state.task(viewer.cluster, name)):
         return {"kind": TASK, "task": name}, task.instance
     if kind == "services" and (service := state.service(viewer.cluster, name)):
-        team = service.service.team  # another team may have had the name before
-        return {"kind": TASK, "service": name, **({"team": team} if team else {})}, ""
+        return labels_of(service.service), ""
     raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
 
 

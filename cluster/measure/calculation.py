@@ -18,8 +18,10 @@ Line = dict[float, float]
 """A time series: values by time, the oldest first."""
 Value = float | Line | list[Line]
 
-STEPS_MAX = 1_000_000
-"""How many points the expressions of one request may read and compute."""
+STEPS_MAX = 250_000
+"""How many points the expressions of one request may read and compute. Nothing else runs meanwhile."""
+OPERATIONS_MAX = 10_000
+"""How many series they may read and compute: their steps in no time at all, without data."""
 FILLERS = ("REPEAT", "LINEAR")
 
 
@@ -93,7 +95,7 @@ class Calculation:
     metrics: Sequence[str]
     """The ids that ``METRICS()`` stands for."""
     _period_s: float = 60
-    _steps: int = 0
+    steps: int = 0
 
     def evaluate(self, node: Node, period_s: float) -> Value:
         """Raises ``QueryInvalid``. Whether types fit does not depend on the data."""
@@ -118,8 +120,10 @@ class Calculation:
         raise QueryInvalid("a string can only be the argument of METRICS")
 
     def _spend(self, steps: int) -> None:
-        self._steps += steps
-        if self._steps > STEPS_MAX:
+        self.steps += steps
+        if self.start == self.end and self.steps > OPERATIONS_MAX:
+            raise QueryInvalid(f"the expressions have more than {OPERATIONS_MAX} operations")
+        if self.steps > STEPS_MAX:
             why = f"the expressions compute more than {STEPS_MAX} points"
             raise QueryInvalid(f"{why}; use a longer period or a shorter time")
 

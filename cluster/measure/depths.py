@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Iterator
-from itertools import pairwise
 from typing import NamedTuple
 
-from cluster.measure.model import Point, in_periods
+from cluster.measure.history import INTERVAL_S, History, Query, Sample, Shape
+from cluster.measure.model import Point, by_minutes, in_periods
 from cluster.messages.backlog import Backlog, Counts
 
-SAMPLE_S = 5
-CHANGES_MAX = 720
-"""Of one queue: an hour of a busy one."""
-KEEP_S = 86_400
+SAMPLE_S = INTERVAL_S
+CARRIED_S_MAX = 900
+"""Of a longer time between two notes, only this much gets samples."""
 
 VISIBLE = "ApproximateNumberOfMessagesVisible"
 AGE = "ApproximateAgeOfOldestMessage"
 COUNTS = (VISIBLE, "ApproximateNumberOfMessagesNotVisible", "ApproximateNumberOfMessagesDelayed")
 NAMES = (*COUNTS, AGE)
+_SHAPE = Shape(["time", "samples", *(name + part for name in NAMES for part in ("", "_min", "_max"))], "f")
 
 
 class Depth(NamedTuple):
@@ -38,38 +36,29 @@ class Depth(NamedTuple):
 
 
 class Depths:
-    """Only changes are kept, so a quiet queue costs nothing."""
+    """A depth holds until the next one is noted, however often or seldom that is."""
 
     def __init__(self) -> None:
-        self._changes: deque[tuple[float, Depth]] = deque(maxlen=CHANGES_MAX)
+        self._history = History(_SHAPE)
+        self._latest: tuple[float, Depth] | None = None
 
     def note(self, depth: Depth, now: float) -> None:
-        changes = self._changes
-        while changes and changes[-1][0] // SAMPLE_S >= now // SAMPLE_S and len(changes) > 1:
-            changes.pop()  # one entry for each interval, however often it is read; or the clock went back
-        if not changes or changes[-1][1] != depth:
-            changes.append((now, depth))
+        since, held = self._latest or (now, depth)
+        self._latest = now, depth
+        first = math.ceil(max(since, now - CARRIED_S_MAX) / SAMPLE_S) * SAMPLE_S
+        for time in range(first, math.ceil(now), SAMPLE_S):
+            columns = (value for name in NAMES for value in [held.value(name, time)] * 3)
+            self._history.add(time, [Sample("", {}, (time, 1, *columns))])
 
     def points(self, name: str, start: float, end: float, period_s: float, now: float) -> list[Point]:
-        """Return a metric, after ``note`` at ``now``. A time that has only just ended includes the present.
-
-        SQS reports once a minute, and recipes take the ``Sum`` of a minute for the number of messages. So a
-        period counts as one sample for each minute, and at least as one.
-        """
+        """Return a metric, after ``note`` at ``now``. A time that has just ended includes the present."""
+        assert self._latest is not None
         has_present = start < end and start <= now < end + SAMPLE_S
-        until = min(end, now - SAMPLE_S if has_present else now)
-        samples = list(self._samples(name, max(start, now - KEEP_S), until, now))
+        query = Query(math.ceil(start), min(end, now - SAMPLE_S if has_present else now), 1, {})
+        column = _SHAPE.fields.index(name)
+        rows = (row for _, rows in self._history.select(query) for row in rows)
+        samples = [Point._make(row[:2] + row[column : column + 3]) for row in rows]
         if has_present:
             latest = min(now, end - 0.001)
-            samples.append(Point.of(max(start, latest), self._changes[-1][1].value(name, now)))
-        points = []
-        for point in in_periods(samples, start, end, period_s):
-            minutes = max(1, round(point.samples * SAMPLE_S / 60))
-            points.append(point._replace(samples=minutes, sum=point.average * minutes))
-        return points
-
-    def _samples(self, name: str, start: float, end: float, now: float) -> Iterator[Point]:
-        for (since, depth), (until, _) in pairwise([*self._changes, (now, self._changes[-1][1])]):
-            first = math.ceil(max(since, start) / SAMPLE_S) * SAMPLE_S
-            for time in range(first, math.ceil(min(until, end)), SAMPLE_S):
-                yield Point.of(time, depth.value(name, time))
+            samples.append(Point.of(max(start, latest), self._latest[1].value(name, now)))
+        return by_minutes(in_periods(samples, start, end, period_s), SAMPLE_S)

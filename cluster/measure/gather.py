@@ -11,7 +11,7 @@ from typing import NamedTuple
 import trio
 
 from cluster.measure.history import DAY_S, INTERVAL_S, Found, Query, Shape
-from cluster.measure.shapes import PATH
+from cluster.measure.shapes import PATH, TRAFFIC
 from cluster.peers import AgentAway, Peer, Peers
 from journal.security.access import Access
 from journal.security.credentials import CredentialsUnusable
@@ -27,6 +27,7 @@ STALE_S = 3 * INTERVAL_S
 """A history that ends so long before the time asked for has stalled, or its clock is behind."""
 RECONNECT_S = 300.0
 """Connections are made anew this often, with the newest certificate."""
+NO_HISTORY = "it keeps no history"
 
 
 class Gathered(NamedTuple):
@@ -101,8 +102,8 @@ async def _ask(
 ) -> tuple[list[Found], float]:
     """Return a peer's tracks, and the time of its last sample (0: none). Raises ``AgentAway``."""
     response = await client.ask(peer, PATH, asked)
-    if response.status_code == HTTPStatus.NOT_FOUND:  # an earlier release, which keeps no history
-        return [], 0
+    if response.status_code == HTTPStatus.NOT_FOUND:  # an earlier release; that answers a scheduler with 403
+        raise AgentAway(NO_HISTORY)
     if response.status_code != HTTPStatus.OK:
         raise AgentAway(f"it answered {response.status_code}: {response.text[:200].strip()}")
     return parse(peer.name, response.content, shape, labels)
@@ -114,13 +115,14 @@ def parse(peer: str, body: bytes, shape: Shape, labels: int) -> tuple[list[Found
         answer = json.loads(body)
         places = [answer["columns"].index(name) for name in shape.fields]
         samples = shape.fields.index("samples")
+        least = 0 if shape is TRAFFIC else 1
         tracks = [
             Found(peer, tuple(map(str, names)), [tuple([float(row[at]) for at in places]) for row in rows])
             for names, rows in answer["tracks"]
         ]
         for track in tracks:
             is_sound = all(
-                row[samples] >= 1 and min(row[1:]) >= 0 and abs(sum(row)) < 1e30 for row in track.rows
+                row[samples] >= least and min(row[1:]) >= 0 and abs(sum(row)) < 1e30 for row in track.rows
             )
             if len(track.labels) != labels or not track.rows or not is_sound:
                 raise ValueError

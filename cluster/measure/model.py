@@ -58,6 +58,15 @@ def in_periods(points: Iterable[Point], start: float, end: float, period_s: floa
     return [merged[number] for number in sorted(merged)]
 
 
+def by_minutes(points: Iterable[Point], interval_s: float) -> list[Point]:
+    """Return periods that were sampled every ``interval_s`` with one sample a minute, and at least one.
+
+    AWS reports levels once a minute, and recipes take the ``Sum`` of a minute for the level.
+    """
+    counted = ((point, max(1, round(point.samples * interval_s / 60))) for point in points)
+    return [point._replace(samples=minutes, sum=point.average * minutes) for point, minutes in counted]
+
+
 class Source(Protocol):
     """Knows the metrics of some namespaces."""
 

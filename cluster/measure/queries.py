@@ -18,13 +18,24 @@ from cluster.measure.formula import Apply, Name, Node, QueryInvalid, parse, walk
 from cluster.measure.model import STATISTICS, Series
 from cluster.records.metrics import Metric, MetricQuery
 
-__all__ = ["Answers", "QueryInvalid", "answer", "period_problem", "problem", "statistic_problem"]
+__all__ = [
+    "Answers",
+    "QueryInvalid",
+    "answer",
+    "cost_problem",
+    "operations",
+    "period_problem",
+    "problem",
+    "statistic_problem",
+]
 
 QUERIES_MAX = 500
 CHARACTERS_MAX = 32_768
 """Of all expressions together."""
 POINTS_MAX = 200_000
 """That the metrics of one request may have together."""
+STEPS_A_MINUTE_MAX = 20_000
+"""Of the expressions of one alarm or scaling policy, which are evaluated for as long as it exists."""
 SHORT_PERIODS_S = (1, 5, 10, 20, 30)
 
 _ID = re.compile(r"[a-z][A-Za-z0-9_]{0,254}")
@@ -59,6 +70,19 @@ def problem(queries: Sequence[MetricQuery]) -> str | None:
     return None
 
 
+def operations(queries: Sequence[MetricQuery]) -> int:
+    """Return about how many points expressions read and compute a period. Raises ``QueryInvalid``."""
+    return _plan(queries, 60)[1]
+
+
+def cost_problem(queries: Sequence[MetricQuery], periods: int, every_s: float) -> str | None:
+    """Return why queries without a ``problem`` cost too much to be evaluated again and again."""
+    most, count = int(STEPS_A_MINUTE_MAX * every_s / 60 / periods), operations(queries)
+    if count <= most:
+        return None
+    return f"expressions over {periods} periods can have at most {most} operations and ids, got {count}"
+
+
 def statistic_problem(name: str) -> str | None:
     if name in STATISTICS:
         return None
@@ -86,9 +110,9 @@ async def answer(
 
     ``period_s``: for queries that name none. Raises ``QueryInvalid`` for a ``problem``, and past a limit.
     """
-    steps, lines, incomplete, points = _plan(queries, period_s), {}, set[str](), 0
+    steps, lines, incomplete, points = _plan(queries, period_s)[0], {}, set[str](), 0
     read: dict[tuple[str, int], Series] = {}  # once, so that the statistics of a metric agree
-    for query, step_s, _, inputs in steps:
+    for query, step_s, _tree, inputs in steps:
         if query.metric is None:
             if not inputs.isdisjoint(incomplete):
                 incomplete.add(query.id)
@@ -104,14 +128,14 @@ async def answer(
         lines[query.id] = {time: value for time, value in values if math.isfinite(value)}
         if not series.complete:
             incomplete.add(query.id)
-    results = _calculate(steps, lines, start, end)
+    results, _ = _calculate(steps, lines, start, end)
     answers = Answers((query.id, list(results[query.id].items())) for query in queries if query.id in results)
     answers.incomplete = frozenset(incomplete & answers.keys())
     return answers
 
 
-def _plan(queries: Sequence[MetricQuery], default_s: int) -> list[_Step]:
-    """Return the queries, each after those that it refers to. Raises ``QueryInvalid``."""
+def _plan(queries: Sequence[MetricQuery], default_s: int) -> tuple[list[_Step], int]:
+    """Return the queries, each after its inputs, and their operations. Raises ``QueryInvalid``."""
     if not 1 <= len(queries) <= QUERIES_MAX:
         raise QueryInvalid(f"Expected 1 to {QUERIES_MAX} queries, got {len(queries)}")
     if sum(len(query.expression) for query in queries) > CHARACTERS_MAX:
@@ -138,8 +162,8 @@ def _plan(queries: Sequence[MetricQuery], default_s: int) -> list[_Step]:
             raise QueryInvalid(f"Query {name}: {why}")
         periods[name] = named[0] if named else default_s if by_id[name].metric else None
     steps = [_Step(by_id[name], periods[name] or default_s, trees.get(name), inputs[name]) for name in order]
-    _calculate(steps, {name: {} for name in by_id if name not in trees}, 0, 0)  # without data, for the types
-    return steps
+    no_data: dict[str, Line] = {name: {} for name in by_id if name not in trees}
+    return steps, _calculate(steps, no_data, 0, 0)[1]  # which also checks the types
 
 
 def _own_problem(query: MetricQuery) -> str | None:
@@ -162,8 +186,8 @@ def _inputs(tree: Node, by_id: Mapping[str, MetricQuery]) -> frozenset[str]:
 
 def _calculate(
     steps: Sequence[_Step], lines: Mapping[str, Line], start: float, end: float
-) -> dict[str, Line]:
-    """Return the queries that return data, given the metrics' ``lines``. Raises ``QueryInvalid``."""
+) -> tuple[dict[str, Line], int]:
+    """Return the results, given the metrics' ``lines``, and their cost. Raises ``QueryInvalid``."""
     calculation, results = Calculation(start, end, dict(lines), list(lines)), {}
     for query, period_s, tree, _ in steps:
         with _about(query):
@@ -178,7 +202,7 @@ def _calculate(
                     raise QueryInvalid("the result is an array; make one time series of it, as with SUM()")
                 case _:
                     raise QueryInvalid("the result is a number; make a time series of it with TIME_SERIES()")
-    return results
+    return results, calculation.steps
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid
 from cluster.measure.depths import AGE, NAMES, VISIBLE, Depth, Depths
 from cluster.measure.model import Series
+from cluster.measure.namespaces import SQS
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
 from cluster.messages.records import QUEUES, Envelope, Queue, envelope_key, queue_key
@@ -27,7 +28,6 @@ from journal.client.replica import Replica
 from journal.errors import JournalError
 from journal.versions import Record
 
-NAMESPACE = "AWS/SQS"
 READ_TIMEOUT_S = 10.0
 UNREAD_S = 600.0
 """A queue whose metrics nobody has read for this long is no longer followed."""
@@ -37,7 +37,7 @@ _QUEUES = Table(Queue, queue_key, QUEUES)
 
 
 def metric_of(queue: str, name: str = VISIBLE) -> Metric:
-    return Metric(namespace=NAMESPACE, name=name, dimensions={"QueueName": queue})
+    return Metric(namespace=SQS, name=name, dimensions={"QueueName": queue})
 
 
 class Backlogs(Protocol):
@@ -46,7 +46,7 @@ class Backlogs(Protocol):
 
 
 class QueueMetrics:
-    namespaces = (NAMESPACE,)
+    namespaces = (SQS,)
 
     def __init__(self, journal: Journal, backlogs: Backlogs, wall: Callable[[], float]) -> None:
         self._journal, self._backlogs, self._wall = journal, backlogs, wall

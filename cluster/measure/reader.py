@@ -11,6 +11,7 @@ from cluster.measure.model import Series, Source
 from cluster.measure.pools import PoolSource
 from cluster.measure.queues import Followed, QueueMetrics
 from cluster.measure.stored import Stored
+from cluster.measure.task_counts import TaskCounts
 from cluster.measure.traffic import TrafficSource
 from cluster.measure.usage import TaskUsage, UsageSource
 from cluster.records.metrics import Metric
@@ -68,5 +69,5 @@ async def open_reader(
         sources: list[Source] = [Stored(journal, wall), queues]
         gatherer = await stack.enter_async_context(aclosing(Gatherer(access, wall)))
         sources += UsageSource(state, gatherer), TrafficSource(state, gatherer)
-        sources.append(PoolSource(state, wall))
+        sources += PoolSource(state, wall), TaskCounts(state, wall)
         yield Reader(sources)

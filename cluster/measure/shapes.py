@@ -52,6 +52,7 @@ class Traffic(NamedTuple):
 
     time: float
     samples: float
+    """Of the targets' health. 0 while no balancer process looked: then the minima are ``UNTIMED``."""
     requests: float
     """Or TCP connections."""
     target_2xx: float

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from cluster.measure import namespaces
 from cluster.measure.history import Found, Query
 from cluster.measure.model import Point, Series
 from cluster.measure.shapes import TRAFFIC, Traffic
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from cluster.measure.gather import Gathered, Gatherer
     from cluster.state import ClusterState
 
-APPLICATION, NETWORK = "AWS/ApplicationELB", "AWS/NetworkELB"
+APPLICATION, NETWORK = namespaces.APPLICATION, namespaces.NETWORK
 GROUP, BALANCER = "TargetGroup", "LoadBalancer"
 PER_TARGET, LATENCY = "RequestCountPerTarget", "TargetResponseTime"
 CODES: Final = {f"HTTPCode_Target_{number}XX_Count": f"target_{number}xx" for number in range(2, 6)} | {
@@ -105,6 +106,8 @@ def points_of(name: str, tracks: Sequence[Found]) -> Iterator[Point]:
         periods.setdefault(row[0], []).append(row)
     for time in sorted(periods):
         total = Traffic._make(TRAFFIC.merged(time, periods[time]))
+        if name in (*HOSTS, PER_TARGET) and total.samples < 1:
+            continue
         if name in HOSTS:
             yield Point(
                 time, total.samples, *(getattr(total, HOSTS[name] + it) for it in ("", "_min", "_max"))

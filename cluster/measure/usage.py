@@ -6,20 +6,21 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from cluster.measure.gather import NO_HISTORY, Gathered, Gatherer
 from cluster.measure.history import Query, Row
 from cluster.measure.model import Point, Series, in_periods
+from cluster.measure.namespaces import ECS
 from cluster.measure.shapes import MACHINE, OFFERED, RESERVED, TASK, USE, USED, Use, reservation_of
+from cluster.measure.task_counts import ended_at
 from cluster.peers import Peer
-from cluster.records import InstanceStatus, ServiceStatus
+from cluster.records import InstanceStatus, Service, ServiceStatus
 from cluster.records.metrics import Metric
 from cluster.records.tasks import SERVICE_GROUP
 from journal.security.identity import Role
 
 if TYPE_CHECKING:
-    from cluster.measure.gather import Gathered, Gatherer
     from cluster.state import ClusterState, InstanceView
 
-NAMESPACE: Final = "AWS/ECS"
 METRICS: Final = {
     "CPUUtilization": (USED, "cpu"),
     "MemoryUtilization": (USED, "memory"),
@@ -41,7 +42,7 @@ class TaskUsage(NamedTuple):
 
 
 class UsageSource:
-    namespaces = (NAMESPACE,)
+    namespaces = (ECS,)
 
     def __init__(self, state: Callable[[], ClusterState], gatherer: Gatherer) -> None:
         self._state = state
@@ -58,7 +59,9 @@ class UsageSource:
             found = await self.ask(cluster, Query(start, end, step_s, MACHINE, ("kind",)))
             points, missing = list(_shares(found, kind, resource)), found.missing
         elif kind == USED and names == {"ClusterName", "ServiceName"} and metric.dimensions["ServiceName"]:
-            match = {"kind": TASK, "service": metric.dimensions["ServiceName"]}
+            if (view := self._state().service(cluster, metric.dimensions["ServiceName"])) is None:
+                return Series()
+            match = labels_of(view.service)
             tracks, missing = await self.ask(cluster, Query(start, end, period_s, match, (resource,)))
             points = [point for it in tracks for point in _percents(it.rows, resource, it.labels[0])]
         else:
@@ -82,36 +85,40 @@ class UsageSource:
     async def ask(self, cluster: str, query: Query, only: str = "") -> Gathered:
         """Ask the agents that may know, or ``only`` that of one instance.
 
-        Rows are ``Use``; ``cluster.measure.shapes`` has the labels.
+        Rows are ``Use``; ``cluster.measure.shapes`` has the labels. A silent machine is missing only if the
+        state says that it has a part of the answer.
         """
-        machines = _machines(self._state(), cluster, query, self._gatherer.wall())
-        machines = [it for it in machines if only in ("", it.id)]
+        state, now, service = self._state(), self._gatherer.wall(), query.match.get("service")
+        tasks = state.tasks(cluster, group=SERVICE_GROUP + service) if service else []
+        hosts = {view.instance for view in tasks if ended_at(state, view) >= query.start}
+        if service and query.start >= now - RECENT_S:
+            machines = [view for host in sorted(hosts) if (view := state.instance(cluster, host))]
+        else:
+            machines = state.instances(cluster)
+        machines = [it for it in machines if only in ("", it.id) and it.status is not InstanceStatus.INACTIVE]
         peers = [
             Peer(Role.AGENT, it.id, it.record.logs) for it in machines if it.connected and it.record.logs
         ]
-        found = await self._gatherer.gather(peers, USE, query)
-        found.missing.update({it.id: "its agent is not connected" for it in machines if not it.connected})
-        return found
+        tracks, silent = await self._gatherer.gather(peers, USE, query)
+        silent |= {it.id: NO_HISTORY for it in machines if not it.record.logs}
+        silent |= {it.id: "its agent is not connected" for it in machines if not it.connected}
+
+        def is_missed(view: InstanceView) -> bool:
+            if service:
+                return view.id in hosts
+            has_rows = silent[view.id] != NO_HISTORY and (view.away_since or now) >= min(query.start, now)
+            return has_rows or any(
+                ended_at(state, it) >= query.start for it in state.live_tasks(cluster, view.id)
+            )
+
+        return Gathered(
+            tracks, {it.id: silent[it.id] for it in machines if it.id in silent and is_missed(it)}
+        )
 
 
-def _machines(state: ClusterState, cluster: str, query: Query, now: float) -> list[InstanceView]:
-    """Return those that may have something to say. One that left before ``start`` with no task has not."""
-    service = query.match.get("service")
-    if service and query.start >= now - RECENT_S:
-        hosts = {
-            view.instance
-            for view in state.tasks(cluster, group=SERVICE_GROUP + service)
-            if not (view.stopped and view.status and (view.status.stopped_at or now) < query.start)
-        }
-        machines = [view for host in sorted(hosts) if (view := state.instance(cluster, host))]
-    else:
-        machines = state.instances(cluster)
-    return [
-        view
-        for view in machines
-        if view.status is not InstanceStatus.INACTIVE
-        and ((view.away_since or now) >= min(query.start, now) or state.live_tasks(cluster, view.id))
-    ]
+def labels_of(service: Service) -> dict[str, str]:
+    """Return the labels of a service's tracks. Another team may have had its name before."""
+    return {"kind": TASK, "service": service.service_name, **({"team": service.team} if service.team else {})}
 
 
 def _listed(state: ClusterState) -> Iterator[Metric]:
@@ -121,10 +128,10 @@ def _listed(state: ClusterState) -> Iterator[Metric]:
         ]
         for name, (kind, _) in METRICS.items():
             if state.instance_ids(cluster):
-                yield Metric(namespace=NAMESPACE, name=name, dimensions={"ClusterName": cluster})
+                yield Metric(namespace=ECS, name=name, dimensions={"ClusterName": cluster})
             for service in services if kind == USED else ():
                 dimensions = {"ClusterName": cluster, "ServiceName": service}
-                yield Metric(namespace=NAMESPACE, name=name, dimensions=dimensions)
+                yield Metric(namespace=ECS, name=name, dimensions=dimensions)
 
 
 def _percents(rows: Iterable[Row], resource: str, reserved: str) -> list[Point]:

@@ -91,8 +91,8 @@ def move(key: bytes, old: Capacity, new: Capacity) -> list[Mutation]:
 
 
 def label_of(text: str) -> str:
-    """Return a label within the journal's limit; names are ASCII, so characters are bytes."""
-    return text[:LABEL_BYTES_MAX]
+    """Return a label within the journal's limit, which is in bytes."""
+    return text.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore")
 
 
 def _unique(items: Iterable[T]) -> tuple[T, ...]:

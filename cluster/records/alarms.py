@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from cluster.codec import Record
 from cluster.records.common import Tag
-from cluster.records.metrics import MetricQuery
+from cluster.records.metrics import Metric, MetricQuery
 
 PERIOD_MIN_S = 10
 EVALUATION_PERIODS_MAX = 1_440
@@ -70,6 +70,10 @@ class Alarm(Record):
     def result(self) -> MetricQuery:
         """The query whose values are compared."""
         return next(query for query in self.queries if query.return_data is not False)
+
+    @property
+    def metrics(self) -> list[Metric]:
+        return [query.metric for query in self.queries if query.metric]
 
     @property
     def period_s(self) -> int:

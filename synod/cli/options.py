@@ -239,10 +239,11 @@ team_option = option(
 sample_option = option(
     "--sample-every",
     "sample_every_s",
-    type=click.IntRange(1, 5),
-    default=5,
+    type=click.Choice(["1", "5"]),  # each period of 5 s must hold the same number of samples
+    callback=lambda _context, _option, value: int(value),
+    default="5",
     metavar="SECONDS",
-    help="Interval between the samples of the usage history.",
+    help="Interval between the samples of the usage history: 1 or 5.",
 )
 cluster_name_option = option("--cluster-name", default="default", help="ECS cluster.")
 dir_option = option(

@@ -74,3 +74,13 @@ async def test_rates_across_an_adoption_a_restart_and_an_engine_that_hangs(autoj
     assert await cpu() == [1_024]
     used_s = None
     assert await cpu() == []
+
+    used_s = 7
+    local["late"] = Stub(id="late", task=local["t"].task)
+    for age_s, rated in ((2, {"t", "late"}), (1_000, {"t"})):  # first seen in the round after its start
+        started_at = sampler._before[1] - age_s
+        containers["late", "main"] = ContainerState(phase=Phase.RUNNING, runtime_id=ID, started_at=started_at)
+        await trio.sleep(5)
+        rows = {it.key.partition("/")[0]: it.row for it in await sampler.sample(5)}
+        assert rows.keys() == {*rated, "used", "reserved", "offered"}
+        assert rows["used"].cpu == pytest.approx(rows["t"].cpu + 1_024 * ("late" in rated))

@@ -63,6 +63,7 @@ def test_every_request_is_counted_once_across_reloads_and_a_killed_balancer(worl
             assert ask(port) == "a"
             sent += 1
         server.gate.set()
+        reloaded.result()
         assert slow.result() == ask(port, at="127.0.0.2") == "a"
     until(lambda: total("HTTPCode_Target_2XX_Count") >= sent + 2)
     master = psutil.Process(int((world.cluster.folder / "balancer-1" / "haproxy.pid").read_text()))

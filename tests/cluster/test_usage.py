@@ -42,6 +42,7 @@ class Machines:
     def __init__(self, folder):
         self.recorders = {name: Recorder(USE, folder, lambda: NOW, structlog.get_logger()) for name in "ab"}
         self.asked, self.frozen, self.away, self.statuses = [], set(), {}, {}
+        self.teams, self.given_up = {"web": "shop", "free": ""}, {}
         for name, recorder in self.recorders.items():
             recorder._loaded.set()
             for time in range(NOW - 1_996, NOW, 5):
@@ -82,13 +83,20 @@ class Machines:
 
     def tasks(self, _cluster, group):
         of = (task for task in TASKS if group == f"service:{TASKS[task][1]}")
-        return [Stub(id=task, instance=TASKS[task][0], stopped=False) for task in of]
+        return list(map(self._view, of))
+
+    def _view(self, task):
+        record = Stub(stopping_at=self.given_up.get(task))
+        return Stub(id=task, cluster="c", instance=TASKS[task][0], stopped=False, status=None, task=record)
+
+    def service(self, _cluster, name):
+        return Stub(service=Stub(service_name=name, team=self.teams[name])) if name in self.teams else None
 
     def service_tasks(self, cluster, name):
         return self.tasks(cluster, f"service:{name}")
 
-    def live_tasks(self, _cluster, _instance):
-        return []
+    def live_tasks(self, _cluster, instance):
+        return [self._view(task) for task in TASKS if TASKS[task][0] == instance]
 
     def task(self, _cluster, _task):
         return None
@@ -143,10 +151,11 @@ async def test_any_number_of_frozen_agents_is_asked_a_few_at_a_time_and_given_up
 @pytest.mark.parametrize(
     ("fault", "is_complete"),
     [
-        (lambda it: it.statuses.update(b=404), True),  # an earlier release
+        (lambda it: it.statuses.update(b=404), False),  # an earlier release
         (lambda it: it.statuses.update(b=403), False),
         (lambda it: it.away.update(b=NOW - 5), False),
-        (lambda it: it.away.update(b=NOW - 500), True),  # it was gone before, and has no task
+        (lambda it: it.away.update(b=NOW - 500), False),
+        (lambda it: (it.away.update(b=NOW - 500), it.given_up.update(w2=NOW - 400)), True),
         (lambda it: it.recorders["b"].history.add(NOW - 100, []), False),  # its clock is behind
     ],
 )
@@ -154,6 +163,22 @@ async def test_no_data_is_never_a_zero(machines, fault, is_complete):
     fault(machines)
     series = await read(machines, "CPUUtilization", "web")
     assert (series.points[0].average, series.complete) == (50, is_complete)
+
+
+async def test_a_silent_machine_is_missed_only_by_what_ran_on_it(machines):
+    async def missing(**match):
+        return (await machines.source.ask("c", Query(NOW - 900, NOW, 300, match))).missing
+
+    machines.statuses["b"] = 404
+    assert await missing() == {"b": "it keeps no history"}
+    machines.away["b"] = NOW - 5
+    assert await missing(service="web") and not await missing(service="free")
+
+
+async def test_a_service_does_not_inherit_the_usage_of_a_former_owner_of_its_name(machines):
+    machines.teams = {"free": "shop"}
+    for service in ("free", "web"):
+        assert not (await read(machines, "CPUUtilization", service)).points
 
 
 def test_a_malformed_answer_is_an_agent_that_did_not_answer():

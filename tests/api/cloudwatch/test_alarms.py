@@ -14,6 +14,7 @@ from api.cloudwatch.alarm_controller import INCOMPLETE, AlarmController
 from api.ecs.arns import EcsArns
 from api.stream.event import Type
 from api.stream.reading import read_after
+from cluster import alarms
 from cluster.alarms import HISTORY_MAX, find, set_state
 from cluster.measure.model import Point, Series, in_periods
 from cluster.measure.reader import Reader
@@ -22,6 +23,7 @@ from journal.client import OfferRejected
 from journal.offers import prefix_range
 from tests.agent.world import CLUSTER, world
 from tests.api.virtual import Client, Failed, api_process
+from tests.support.alarms import alarm
 from tests.support.api.callers import arn, signed_by
 from tests.support.api.tenants import Refused, read, shared_cluster
 from tests.support.controllers import run_controllers
@@ -39,6 +41,10 @@ def query(name):
 
 RATE = {"Id": "rate", "Expression": "100 * errors / calls", "Label": "rate", "ReturnData": True}
 MATH = {**RULE, "Metrics": [query("errors"), query("calls"), RATE]}
+
+
+def math_with(**changed):
+    return {**RULE, "Metrics": [query("errors"), query("calls"), RATE | changed]}
 
 
 class Gauges:
@@ -125,7 +131,7 @@ async def test_a_new_process_does_not_take_its_short_history_of_a_queue_for_miss
         await call("PutMetricAlarm", AlarmName="own", **rule)
         await call("PutMetricAlarm", AlarmName="queue", **rule | {"Namespace": "AWS/SQS"})
         assert await states(call, 20) == {"own": "ALARM", "queue": "INSUFFICIENT_DATA"}
-        assert await states(call, 20) == {"own": "ALARM", "queue": "ALARM"}
+        assert await states(call, 30) == {"own": "ALARM", "queue": "ALARM"}
 
 
 async def test_a_decision_does_not_outlive_what_it_was_made_from(tmp_path, autojump_clock):
@@ -166,6 +172,43 @@ async def test_a_silent_machine_clears_no_alarm_and_a_failing_read_delays_no_oth
         assert many["StateValue"] == "INSUFFICIENT_DATA" and INCOMPLETE in many["StateReason"]
         gauges.complete = True
         assert (await states(call, 11))["many"] == "OK"
+
+
+async def test_a_copy_that_cannot_read_leaves_the_state_to_one_that_can(
+    tmp_path, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("api.cloudwatch.alarm_rules.PATIENCE_S", 20)
+    seeing, blind = Gauges(), Gauges()
+    seeing.values, blind.complete = {"errors": 1}, False
+    async with watched(tmp_path, seeing, blind) as (_, call):
+        await call("PutMetricAlarm", AlarmName="警" * 255, **SIMPLE)
+        await trio.sleep(80)
+        assert await history(call, HistoryItemType="StateUpdate") == ["INSUFFICIENT_DATA to OK"]
+
+
+async def test_an_incomplete_reading_holds_an_alarm_for_as_long_as_it_proves_it(
+    tmp_path, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("api.cloudwatch.alarm_rules.PATIENCE_S", 20)
+    gauges = Gauges()
+    gauges.values, gauges.complete = {"errors": 9}, False
+    async with watched(tmp_path, gauges) as (_, call):
+        await call("PutMetricAlarm", AlarmName="a", **SIMPLE)
+        assert await states(call, 40) == {"a": "ALARM"}
+        gauges.values = {"errors": 1}
+        assert await states(call, 40) == {"a": "INSUFFICIENT_DATA"}
+
+
+async def test_a_teams_alarm_does_not_wait_for_all_of_anothers(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr("api.cloudwatch.alarm_controller.READS_AT_ONCE", 1)
+    monkeypatch.setattr("api.cloudwatch.alarm_controller.READ_TIMEOUT_S", 2)
+    gauges = Gauges()
+    gauges.values, gauges.hangs = {"errors": 9}, {"calls"}
+    async with watched(tmp_path, gauges) as (here, call):
+        for number in range(10):
+            await call("PutMetricAlarm", AlarmName=f"slow-{number}", **MATH)
+        await here.journal.offer(alarms.put(None, alarm("web", period_s=10, team="web")))
+        assert (await states(call, 5))["web"] == "ALARM"
 
 
 async def test_what_is_put_is_described_filtered_tagged_and_deleted(tmp_path, autojump_clock):
@@ -227,6 +270,10 @@ async def test_what_cannot_work_is_refused(tmp_path, autojump_clock, monkeypatch
             ({**SIMPLE, "AlarmActions": ["arn:aws:automate:us-east-1:ec2:stop"]}, "is not supported"),
             ({**SIMPLE, "OKActions": [policy]}, "has no step scaling policy up"),
             ({**SIMPLE, "EvaluationInterval": 10}, "EvaluationInterval is not supported"),
+            ({**SIMPLE, "Namespace": "AWS/ECS", "EvaluationPeriods": 100}, "one value for 60 seconds"),
+            ({**SIMPLE, "Namespace": "AWS/SQS", "Period": 3600, "EvaluationPeriods": 25}, "at most 86400"),
+            (math_with(Label="x" * 20_000), "at most 16384 bytes"),
+            (math_with(Expression="calls" + "+1" * 99) | {"EvaluationPeriods": 360}, "at most 9 operations"),
             ({**RULE, **METRIC}, "Statistic is required"),
             ({**MATH, "Period": 10}, "cannot be given together"),
             ({**RULE, "Metrics": [query("errors")]}, "exactly one"),
@@ -323,3 +370,18 @@ async def test_a_tenant_reaches_only_its_own_alarms_targets_and_policies(tmp_pat
             await put_alarm(
                 "data", "data-x", "data", OKActions=[policies["data"].replace("/data:", "/data-ops:")]
             )
+
+        await scaling("admin", "RegisterScalableTarget", **target("data-ops"), **bounds)
+        unconfined = (await scaling("admin", "PutScalingPolicy", **put | target("data-ops")))["PolicyARN"]
+        for policy, why in ((unconfined, "is not confined"), (policies["zebra"], "is not authorized")):
+            await put_alarm("admin", "data-high", "data", AlarmActions=[policy], ActionsEnabled=False)
+            with pytest.raises(Refused, match=why):
+                await it.aws("data", "cloudwatch:EnableAlarmActions", AlarmNames=["data-high"])
+            with pytest.raises(Refused, match=why):
+                await it.aws(
+                    "data",
+                    "cloudwatch:SetAlarmState",
+                    AlarmName="data-high",
+                    StateValue="ALARM",
+                    StateReason="",
+                )

@@ -261,7 +261,7 @@ async def test_limits_of_metrics_and_of_the_rate_leave_room_for_other_teams(
         with pytest.raises(Failed, match="at most 8 metrics, and there are 6"):
             await watch.put(*several(3), namespace="operator")
         with monkeypatch.context() as patch, pytest.raises(Failed, match="LimitExceeded"):
-            patch.delattr("cluster.update.Table.list")  # a refusal does not count again
+            patch.delattr("journal.client.transactions.Transaction.scan")  # a refusal does not count again
             await watch.put(*several(3), namespace="operator")
         await watch.put(*several(4) * 3)
         with pytest.raises(Failed, match="Throttling: Rate exceeded"):
@@ -291,8 +291,31 @@ async def test_the_largest_call_is_stored_and_listed_in_pages(tmp_path, autojump
         names = [metric["MetricName"] for metric in first["Metrics"]]
         assert names + await watch.names(NextToken=first["NextToken"]) == [f"m{n:03d}" for n in range(1000)]
         assert await watch.get(MetricName="m999") == [(0, 1, 999, 999, 999, 999)]
-        await store.delete(watch.api.journal, list(await METRICS.list(watch.api.journal))[1:])
+        await store.delete(watch.api.journal, list(await METRICS.list(watch.api.journal))[1:], NOW)
         assert (await watch.size())[0] == 1 + len(TIERS)
+
+
+async def test_one_metric_is_deleted_without_a_scan(tmp_path, autojump_clock, monkeypatch) -> None:
+    async with watched(tmp_path) as (_, watch):
+        await watch.put(*({"Value": 1, "Timestamp": NOW + it} for it in (-14 * DAY, 0, 7_200)))
+        doomed = list(await METRICS.list(watch.api.journal))
+        with monkeypatch.context() as patch:
+            patch.delattr("journal.client.Journal.scan_pages")
+            await store.delete(watch.api.journal, doomed, NOW)
+        assert await watch.size() == (0, 0)
+
+
+async def test_metric_math_has_a_rate(tmp_path, autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("api.cloudwatch.reading.STEPS_BURST", 2_000)
+    async with watched(tmp_path) as (_, watch):
+        get = partial(watch.call, "GetMetricData", StartTime=NOW - DAY / 2, EndTime=NOW)
+        math = [{"Id": "e", "Expression": "TIME_SERIES(1) + 1"}]
+        await get(MetricDataQueries=math)
+        with pytest.raises(Failed, match="Throttling"):
+            await get(MetricDataQueries=math)
+        await get(MetricDataQueries=[stat("m")])
+        watch.now += 1
+        await get(MetricDataQueries=math)
 
 
 async def test_pages_of_data_have_each_point_once(tmp_path, autojump_clock) -> None:

@@ -172,4 +172,4 @@ async def test_a_team_reaches_only_its_own_metrics(tmp_path, autojump_clock) -> 
 
         await it.aws("zebra", "sqs:CreateQueue", QueueName="zebra-jobs")
         listed = (await it.aws("data", "cloudwatch:ListMetrics"))["Metrics"]
-        assert {metric["Namespace"] for metric in listed} - {"AWS/ECS"} == {"data"}
+        assert {metric["Namespace"] for metric in listed} - {"AWS/ECS"} == {"data", "ECS/ContainerInsights"}

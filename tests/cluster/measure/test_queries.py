@@ -130,6 +130,7 @@ def test_what_cannot_be_answered_is_named() -> None:
     }.items():
         assert said in str(problem([math_of(text), *METRICS])), text
     for asked, said in [
+        ([*METRICS, *(math_of(f"SUM(METRICS(){'*1' * 999})", n) for n in "ef")], "10000 operations"),
         ([], "Expected 1 to 500 queries"),
         ([metric("a"), metric("a")], "the same id"),
         ([metric("A")], "begins with a lowercase letter"),
@@ -144,7 +145,7 @@ def test_what_cannot_be_answered_is_named() -> None:
 
 
 async def test_too_much_work_is_refused_before_it_is_done(monkeypatch) -> None:
-    with pytest.raises(QueryInvalid, match="compute more than 1000000 points"):
+    with pytest.raises(QueryInvalid, match="compute more than 250000 points"):
         await ask(math_of("FILL(a, 0)"), *METRICS, end=1e12)
     monkeypatch.setattr(calculation, "STEPS_MAX", 1_000)
     with pytest.raises(QueryInvalid, match="compute more than 1000 points"):

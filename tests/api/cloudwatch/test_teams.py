@@ -1,0 +1,72 @@
+"""Teams' metrics in a shared cluster with agents and a scheduler, on virtual time."""
+
+import pytest
+import trio
+
+from tests.agent.world import CLUSTER
+from tests.support.api.tenants import Refused, shared_cluster
+
+INSIGHTS = "ECS/ContainerInsights"
+ONE = [{"MetricName": "m", "Value": 1}]
+
+
+def metric(namespace, name, **dimensions):
+    listed = [{"Name": key, "Value": value} for key, value in dimensions.items()]
+    return {"Namespace": namespace, "MetricName": name, "Dimensions": listed}
+
+
+def tasks(name="RunningTaskCount"):
+    return metric(INSIGHTS, name, ClusterName=CLUSTER, ServiceName="data")
+
+
+async def test_a_team_scales_by_its_backlog_for_each_running_task(tmp_path, autojump_clock):
+    async def counts(caller, name):
+        asked = {"StartTime": 0, "EndTime": 3_600, "Period": 5, "Statistics": ["Sum"], **tasks(name)}
+        found = await it.aws(caller, "cloudwatch:GetMetricStatistics", **asked)
+        return list(dict.fromkeys(point["Sum"] for point in found["Datapoints"]))
+
+    async def track(expression):
+        backlog = metric("AWS/SQS", "ApproximateNumberOfMessagesVisible", QueueName="data")
+        queries = [
+            {"Id": "m1", "MetricStat": {"Metric": backlog, "Stat": "Sum"}, "ReturnData": False},
+            {"Id": "m2", "MetricStat": {"Metric": tasks(), "Stat": "Average"}, "ReturnData": False},
+            {"Id": "e1", "Expression": expression},
+        ]
+        tracking = {"TargetValue": 2, "CustomizedMetricSpecification": {"Metrics": queries}}
+        await scaling("PutScalingPolicy", PolicyName="p", TargetTrackingScalingPolicyConfiguration=tracking)
+
+    async def scaling(operation, **params):
+        params |= {"ResourceId": f"service/{CLUSTER}/data", "ScalableDimension": "ecs:service:DesiredCount"}
+        await it.aws("data", f"application-autoscaling:{operation}", ServiceNamespace="ecs", **params)
+
+    async with shared_cluster(tmp_path) as it:
+        await it.aws("data", "CreateService", serviceName="data", taskDefinition="data-f", desiredCount=1)
+        url = (await it.aws("data", "sqs:CreateQueue", QueueName="data"))["QueueUrl"]
+        for _ in range(6):
+            await it.aws("data", "sqs:SendMessage", QueueUrl=url, MessageBody="x")
+        await scaling("RegisterScalableTarget", MinCapacity=1, MaxCapacity=9)
+        with pytest.raises(Refused, match="operations and ids"):
+            await track("m1" + "/m2" * 600)
+        await track("m1 / m2")
+        await trio.sleep(260)
+        assert await counts("data", "RunningTaskCount") == [1, 3]
+        await scaling("DeregisterScalableTarget")
+        await it.aws("data", "UpdateService", service="data", desiredCount=0)
+        await trio.sleep(15)
+        assert await counts("data", "RunningTaskCount") == [1, 3, 0]
+        assert await counts("data", "PendingTaskCount") == [0]
+        with pytest.raises(Refused, match="is not authorized"):
+            await counts("zebra", "RunningTaskCount")
+        with pytest.raises(Refused, match="is reserved"):
+            await it.aws("admin", "cloudwatch:PutMetricData", Namespace=INSIGHTS, MetricData=ONE)
+
+
+async def test_a_new_metric_is_committed_in_the_name_of_who_put_it(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        for team in ("data", "zebra"):
+            await it.aws(team, "cloudwatch:PutMetricData", Namespace=team, MetricData=ONE)
+        async with it.here.journal.tail(0) as tail:
+            async for message in tail:
+                if labels := [each.label for each in message.commits if "metrics of zebra" in each.label]:
+                    break
+        assert labels == ["zebra: new metrics of zebra"]
