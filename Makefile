@@ -69,6 +69,7 @@ conformance: needs-root setup-tests ## Run third-party clients against Synod, as
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api $(ARGS)
+	@$(if $(ARGS),,$(MAKE) -s --no-print-directory test-providers)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)

@@ -8,52 +8,72 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cluster.fargate import other_machines
+from cluster.fargate import fargate_settings, other_machines, pool_to_grow
 from cluster.feasible import Judge, Need
 from cluster.new_machines import new_machine
 from cluster.pools import PoolView, pool_view
 from cluster.providers import provider_of, providers_of
 from cluster.records import InstanceStatus
-from cluster.records.pools import MAXIMUM_DEFAULT, CapacityProvider, MachineState
+from cluster.records.pools import CapacityProvider, MachineState
 from cluster.records.providers import Provider
 from cluster.state import ClusterState
-from cluster.strategies import ANY_MACHINE, FARGATE
+from cluster.strategies import FARGATE, strategy_in
 from cluster.volumes import locate
 
 
-def why_full(state: ClusterState, cluster: str, pool: str, need: Need) -> str:
+def why_full(state: ClusterState, cluster: str, pool: str, need: Need, unit: int = 1) -> str:
     """Return why no new machine will take a task, going on from "pool x"; "" if one will.
 
-    Raises ``QueryInvalid``.
+    ``unit``: how many must start together. Raises ``QueryInvalid``.
     """
-    view = pool_view(state, cluster, FARGATE if pool in ANY_MACHINE else pool)
-    provider = provider_of(state, view.name)
+    view = pool_view(state, cluster, pool_to_grow(state, cluster, pool))
+    provider = provider_of(state, cluster, view.name)
     if provider is None:
-        is_pending = any(each.is_pending for each in providers_of(state, view.name))
+        is_pending = any(each.is_pending for each in providers_of(state, cluster, view.name))
         return "" if is_pending and view.desired else "has no provider that starts machines"
-    if pool in ANY_MACHINE:
-        if other_machines(state, cluster):
-            return "does not grow in a cluster that has other machines"
-        why = _why_no_machine(view, provider, None)
-    elif view.desired is None:
+    if view.name == FARGATE and other_machines(state, cluster):
+        return "does not grow in a cluster that has other machines"
+    if (desired := fargate_settings(state) if view.name == FARGATE else view.desired) is None:
         return "is not a capacity provider of the cluster"
-    else:
-        why = _why_no_machine(view, provider, view.desired.record)
-    return why or _why_unfit(state, view, provider, need)
+    why = _why_no_machine(view, provider, desired.record) or _why_unfit(state, view, provider, need)
+    if not why and unit > 1 and unit > room_at_maximum(state, cluster, need):
+        return "cannot grow for it: the whole gang does not fit within the maximum"
+    return why
 
 
-def _why_no_machine(view: PoolView, provider: Provider, pool: CapacityProvider | None) -> str:
+def room_at_maximum(state: ClusterState, cluster: str, need: Need) -> int:
+    """Return how many tasks a need's pools would take if they had all their machines, and no other work.
+
+    They grow for a gang of up to that many. Preemption and holds then make the room that it still lacks.
+    """
+    room, strategy = 0, strategy_in(state, cluster, need.pools, need.launch_type)
+    for name in sorted({pool_to_grow(state, cluster, it) for it in strategy.pools}):
+        view, provider = pool_view(state, cluster, name), provider_of(state, cluster, name)
+        if view.desired and provider:
+            machine = new_machine(state, view, provider)
+            each = Judge(state, replace(machine.asked(need), volumes=())).room(machine.view)
+            room += each * _most(provider, view.desired.record)
+    return room
+
+
+def _most(provider: Provider, pool: CapacityProvider) -> int:
+    most = pool.maximum if pool.size is None else pool.size
+    return most if provider.machines_max is None else min(most, provider.machines_max)
+
+
+def _why_no_machine(view: PoolView, provider: Provider, pool: CapacityProvider) -> str:
     if view.status.retry_at is not None:
         return "fails to start machines"
     if view.in_state(MachineState.REQUESTED):
         return ""
-    if pool and pool.size is None and not pool.follows_demand:
+    if pool.size is None and not pool.follows_demand:
         return "has managed scaling disabled"
-    most = MAXIMUM_DEFAULT if pool is None else pool.maximum if pool.size is None else pool.size
-    most = most if provider.machines_max is None else min(most, provider.machines_max)
     own = {at.record.instance for at in view.machines.values()}
     by_hand = sum(it.status is InstanceStatus.ACTIVE and it.id not in own for it in view.instances)
-    if by_hand + len(view.in_state(MachineState.JOINED, MachineState.STOPPING)) >= most:
+    connected = {it.id for it in view.instances if it.connected}
+    taken = view.in_state(MachineState.JOINED, MachineState.UNKNOWN, MachineState.STOPPING)
+    taken += [it for it in view.in_state(MachineState.DRAINING) if it.instance not in connected]
+    if by_hand + sum(not it.is_missing for it in taken) >= (most := _most(provider, pool)):
         return f"is at its maximum of {most} machine{'s' * (most != 1)}"
     return ""
 

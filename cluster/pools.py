@@ -62,6 +62,8 @@ def pool_names(state: ClusterState, cluster: str) -> list[str]:
 
     A machine is written together with its pool's status, which outlives it.
     """
-    in_use = (name for name in listed_pools(state, cluster) if name in state.records(Kind.POOL))
+    in_use = (
+        name for name in listed_pools(state, cluster) if name != FARGATE and name in state.records(Kind.POOL)
+    )
     implicit = [FARGATE] if fargate_pool(state, cluster) else []
     return sorted({*in_use, *implicit, *state.records(Kind.POOL_STATUS, cluster)})

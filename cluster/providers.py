@@ -7,11 +7,11 @@ from cluster.records.providers import Provider
 from cluster.state import ClusterState
 
 
-def providers_of(state: ClusterState, pool: str) -> list[Provider]:
+def providers_of(state: ClusterState, cluster: str, pool: str) -> list[Provider]:
     """Return one for each live scheduler that has a program for the pool, whether that works or not."""
-    return [at.record for at in state.records(Kind.PROVIDER, pool).values()]
+    return [at.record for at in state.records(Kind.PROVIDER, pool).values() if at.record.serves(cluster)]
 
 
-def provider_of(state: ClusterState, pool: str) -> Provider | None:
+def provider_of(state: ClusterState, cluster: str, pool: str) -> Provider | None:
     """Return what the pool's new machines look like; None: nobody can start one now."""
-    return next((each for each in providers_of(state, pool) if each.is_described), None)
+    return next((each for each in providers_of(state, cluster, pool) if each.is_described), None)

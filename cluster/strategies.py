@@ -67,12 +67,14 @@ class Strategy:
         if not items:
             return Counter()
 
-        def up_to(turn: int) -> Counter[str]:
-            whole = Counter({it.capacity_provider: it.base + turn * it.weight for it in items})
+        steps = max(1, *(it.weight for it in items))  # of one turn: in each, a pool gets at most one task
+
+        def up_to(step: int) -> Counter[str]:
+            whole = Counter({it.capacity_provider: it.base + step * it.weight // steps for it in items})
             return whole - Counter(placed)
 
-        turns = range(count + max(placed.values(), default=0) + 1)
-        whole = bisect_right(turns, count, key=lambda turn: up_to(turn).total())
+        every = range(count + max(placed.values(), default=0) + 1)
+        whole = bisect_right(every, count, key=lambda step: up_to(step).total())
         given = up_to(whole - 1) if whole else Counter[str]()
         while left := count - given.total():
             had = {it: placed.get(it.capacity_provider, 0) + given[it.capacity_provider] for it in items}

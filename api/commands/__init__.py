@@ -52,7 +52,7 @@ OPERATIONS = {
             "DeleteSchedule",
         ),
         "quotas": ("ListQuotas", "PutQuota", "DeleteQuota"),
-        "pools": ("ListPools", "DescribePool", "CreatePool", "ScalePool", "DeletePool"),
+        "pools": ("ListPools", "DescribePool", "CreatePool", "ScalePool", "DeletePool", "ReleaseFromPool"),
         "frameworks": ("ListFrameworks", "TearDownFramework"),
         "alarms": ("ListAlarms",),
         "events": ("ListEvents",),

@@ -2,30 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 import trio
 
 from api.auth.policy.needs import Need
+from api.aws.errors import ApiError
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
+from api.ecs.strategies import listing, strategies_in_use
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.fargate import fargate_settings
 from cluster.keys import DEFAULT_CLUSTER, Kind, check_name
 from cluster.offers.common import delete_if, put_if
 from cluster.ops import find_cluster, near
 from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools, pool_names
 from cluster.providers import providers_of
-from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus, ServiceStatus
-from cluster.records.pools import AutoScalingGroupProvider, CapacityProvider, ManagedScaling, Switch
+from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus
+from cluster.records.pools import (
+    Act,
+    AutoScalingGroupProvider,
+    CapacityProvider,
+    MachineState,
+    ManagedScaling,
+    Switch,
+)
 from cluster.state import At, ClusterState
-from cluster.strategies import ANY_MACHINE
+from cluster.strategies import ANY_MACHINE, FARGATE
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
+from schedulers.pools.changes import MACHINES_PER_OFFER_MAX, Changes, offer_of
 from schedulers.pools.explain import obstacles, why_there
-from schedulers.pools.members import Census
+from schedulers.pools.members import Census, counted
 from schedulers.pools.outlook import Forecast, Outlook
 
 PROVIDER_WAIT_S = 3.0
@@ -98,10 +109,12 @@ async def create_pool(
             new = replace(new, default_capacity_provider_strategy=(item,))
         if name in pools and new == old:
             return None, None
-        key = Kind.POOL.key(name)
-        pool = Offer((), expect=((key, pools[name].revision),)) if name in pools else put_if(key, 0, wanted)
+        try:
+            parts = listing(state, old, new, created=None if name in pools else wanted)
+        except ApiError as error:
+            raise Rejected(error.message) from None
         return offers.together(
-            pool, offers.change_cluster(old, new, at.revision), label=f"create pool {name}"
+            *parts, offers.change_cluster(old, new, at.revision), label=f"create pool {name}"
         ), None
 
     feed = await session.feed()
@@ -110,7 +123,7 @@ async def create_pool(
         session.note(f"synod: {why}")
     else:
         with trio.move_on_after(PROVIDER_WAIT_S):
-            await feed.until(lambda state: bool(providers_of(state, name)))
+            await feed.until(lambda state: bool(providers_of(state, cluster, name)))
     return _described(feed.state, cluster, name, session.wall())
 
 
@@ -127,10 +140,14 @@ async def scale_pool(
     await session.permissions.require_all([Need("synod:ScalePool")])
     if automatic and size is not None:
         raise Misused("a pool has a size or is automatic, not both")
+    if name == FARGATE and (
+        size is not None or set(settings or ()) - {"maximum", "idle_s", "join_timeout_s"}
+    ):
+        raise Rejected(f"pool {name} is built in: only --max, --idle and --join-timeout can be changed")
 
     def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = _pool(state, cluster, name)
-        if name not in listed_pools(state, cluster):
+        at = fargate_settings(state) if name == FARGATE else _pool(state, cluster, name)
+        if name != FARGATE and name not in listed_pools(state, cluster):
             raise _not_found(state, cluster, name)
         new = at.record if size is None else replace(at.record, size=size)
         if automatic:
@@ -144,6 +161,13 @@ async def scale_pool(
 
     feed = await session.feed()
     await change(session.journal, feed, decide)
+    if name == FARGATE:  # which this cluster need not have
+        return {
+            "name": name,
+            **_configured(fargate_settings(feed.state).record),
+            "is_default": False,
+            "obstacles": [],
+        }
     if others := _other_users(feed.state, cluster, name):
         session.note(f"synod: this also applies to the pool's machines in {', '.join(others)}")
     await session.warn_no_scheduler()
@@ -157,7 +181,7 @@ async def delete_pool(session: Session, *, cluster: str, name: str, force: bool 
     def decide(state: ClusterState) -> tuple[Offer, list[str]]:
         pool, others, parts = _pool(state, cluster, name), _other_users(state, cluster, name), []
         if name in listed_pools(state, cluster):
-            if not force and (work := list(_work(state, cluster, name))):
+            if not force and (work := _work(state, cluster, name)):
                 hint = "With --force their tasks keep running, and no machine is started for new ones."
                 raise Rejected(f"pool {name} is in the strategy of {', '.join(work[:5])}", hint)
             at = _cluster(state, cluster)
@@ -175,6 +199,40 @@ async def delete_pool(session: Session, *, cluster: str, name: str, force: bool 
     return {"cluster": cluster, "deleted": name, "machines_left": left, "other_clusters": others}
 
 
+async def release_from_pool(
+    session: Session, *, cluster: str, name: str, machines: tuple[str, ...], force: bool = False
+) -> Json:
+    """Have machines of a pool stopped, without a drain. ``force``: whatever they hold or run."""
+    await session.permissions.require_all([Need("synod:ReleaseFromPool")])
+    await session.require_cluster(cluster)
+    if not 1 <= len(machines) <= MACHINES_PER_OFFER_MAX:
+        raise Misused(f"expected 1 to {MACHINES_PER_OFFER_MAX} machines, got {len(machines)}")
+    names, why = sorted(set(machines)), "an operator released it"
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        census = Census(state, cluster, session.wall())
+        if (pool := census.pools.get(name)) is None:
+            raise _not_found(state, cluster, name)
+        if unknown := [it for it in names if it not in pool.view.machines]:
+            raise Failed(
+                f"pool {name} started no machine {unknown[0][:255]}{near(unknown[0], pool.view.machines)}"
+            )
+        changes = Changes(census, pool)
+        for member in (it for it in pool.members if it.name in names and it.machine and it.machine.is_wanted):
+            kept, tasks = census.keeps(member), len(census.work_on(member))
+            if (kept or tasks) and not force:
+                what = kept or f"runs {counted(tasks, 'task')}"
+                raise Rejected(f"machine {member.name} {what}", "With --force that is destroyed with it.")
+            changes.move(member, MachineState.STOPPING, why, error="")
+        if changes.touched:
+            changes.decide(Act.RELEASE, sorted(changes.touched), why)
+        return offer_of([changes]), None
+
+    await change(session.journal, await session.feed(), decide)
+    await session.warn_no_scheduler()
+    return {"cluster": cluster, "name": name, "released": names}
+
+
 def _cluster(state: ClusterState, name: str) -> At[Cluster]:
     """``default`` is created by its first agent, which a pool may be about to start."""
     if name == DEFAULT_CLUSTER and state.cluster(name) is None:
@@ -187,7 +245,9 @@ def _cluster(state: ClusterState, name: str) -> At[Cluster]:
 
 def _pool(state: ClusterState, cluster: str, name: str) -> At[CapacityProvider]:
     if name in ANY_MACHINE:
-        raise Rejected(f"pool {name} is built in: it cannot be changed or deleted")
+        raise Rejected(
+            f"pool {name} is built in: it cannot be deleted, and `synod pool scale FARGATE` limits it"
+        )
     if (at := state.records(Kind.POOL).get(name)) is None:
         raise _not_found(state, cluster, name)
     return at
@@ -210,23 +270,10 @@ def _without(cluster: Cluster, name: str) -> Cluster:
     return replace(cluster, capacity_providers=providers, default_capacity_provider_strategy=tuple(items))
 
 
-def _work(state: ClusterState, cluster: str, name: str) -> Iterator[str]:
-    """Yield what could not run outside the pool."""
-
-    def names_it(items: tuple[CapacityProviderStrategyItem, ...]) -> bool:
-        return any(item.capacity_provider == name for item in items)
-
-    for view in state.services(cluster):
-        if view.service.status is ServiceStatus.ACTIVE and names_it(view.service.capacity_provider_strategy):
-            yield f"service {view.name}"
-    for job in filter(None, (state.job(cluster, it) for it in state.jobs(cluster))):
-        if not job.state.has_ended and any(
-            names_it(it.run.capacity_provider_strategy) for it in job.job.steps
-        ):
-            yield f"job {job.id}"
-    for run, at in state.queue(cluster).items():
-        if names_it(at.record.capacity_provider_strategy):
-            yield f"run {run}"
+def _work(state: ClusterState, cluster: str, name: str) -> list[str]:
+    """Return what could not run outside the pool."""
+    users = strategies_in_use(state, cluster)
+    return sorted({user for user, items in users if any(it.capacity_provider == name for it in items)})
 
 
 def _changed(pool: CapacityProvider, settings: Settings) -> CapacityProvider:
@@ -252,16 +299,22 @@ def _setting(fields: Json, name: str) -> Any:
     return fields
 
 
+def _configured(record: CapacityProvider) -> Json:
+    return {
+        "mode": "automatic" if record.follows_demand else "bounded" if record.size is None else "fixed",
+        "size": record.size,
+        "settings": {name: _setting(record.to_map(), name) for name in _PLACES},
+    }
+
+
 def _row(census: Census, outlook: Outlook) -> Json:
     pool, record, at = outlook.pool, outlook.pool.record, census.state.cluster(census.cluster)
     default = at.record.default_capacity_provider_strategy if at else ()
-    mode = "automatic" if record.follows_demand else "bounded" if record.size is None else "fixed"
     return {
         "name": pool.name,
-        "mode": "deleted" if pool.is_deleted else mode,
+        **_configured(record),
+        **({"mode": "deleted"} if pool.is_deleted else {}),
         "is_default": any(item.capacity_provider == pool.name for item in default),
-        "size": record.size,
-        "settings": {name: _setting(record.to_map(), name) for name in _PLACES},
         "running": len(pool.running),
         "requested": len(pool.requested),
         "draining": len(pool.draining),

@@ -13,7 +13,9 @@ from api.ecs.errors import ApiError, invalid, target_not_found
 from api.ecs.find import INSTANCES, cluster_of
 from cluster import offers
 from cluster.records import Attribute, InstanceSettings, InstanceStatus
+from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
+from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 from journal.types import Revision
 
@@ -38,6 +40,7 @@ async def put_attributes(call: Call) -> Mapping[str, Any]:
     def put(by_name: dict[str, Attribute], one: Given) -> None:
         if one.value is not None and (not _VALUE.fullmatch(one.value) or one.value != one.value.strip()):
             raise invalid(f"attributes: the value {one.value[:40]!r} of {one.name} is not allowed.")
+        _check_membership(call, one)
         by_name[one.name] = Attribute(name=one.name, value=one.value or None)
         if len(by_name) > INSTANCE_ATTRIBUTES_MAX:
             why = f"An instance can have at most {INSTANCE_ATTRIBUTES_MAX} custom attributes."
@@ -76,6 +79,15 @@ async def list_attributes(call: Call) -> Mapping[str, Any]:
 
     found, token = wanted.cut(matching(), _key)
     return {"attributes": [_shown(call, cluster, one) for one in found], "nextToken": token}
+
+
+def _check_membership(call: Call, one: Given) -> None:
+    """A host that was joined by hand may be put into a named pool. The rest is for agents to register."""
+    if one.name == MACHINE_ATTRIBUTE or (one.name == POOL_ATTRIBUTE and one.value in ANY_MACHINE):
+        raise invalid(f"attributes: only an agent can register {one.name}={one.value or ''}.")
+    view = INSTANCES.require(call, cluster_of(call), one.instance)
+    if one.name == POOL_ATTRIBUTE and MACHINE_ATTRIBUTE in view.attributes:
+        raise invalid(f"attributes: {one.name} of {one.instance} cannot be changed: its pool started it.")
 
 
 def _key(one: Given) -> str:

@@ -24,6 +24,7 @@ from cluster.provisioning import waiting_tasks
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
 from cluster.state import At, ClusterState
 from journal.offers import Offer
+from schedulers.pools.members import Census
 
 DESCRIBED_MAX = 100
 INSIGHTS = "containerInsights"
@@ -110,6 +111,7 @@ async def delete_cluster(call: Call) -> Mapping[str, Any]:
         if at.record.status is ClusterStatus.INACTIVE:
             return None
         _require_empty(state, name)
+        _require_no_data(Census(state, name, call.now()))
         return offers.delete_cluster(at.record, at.revision, at=state.revision)
 
     await call.commit(decide)
@@ -134,6 +136,18 @@ def _require_empty(state: ClusterState, name: str) -> None:
         raise ApiError(
             "ClusterContainsTasksException", "The Cluster cannot be deleted while Tasks are active."
         )
+
+
+def _require_no_data(census: Census) -> None:
+    """A machine that holds data would keep running, in a cluster that is no longer listed."""
+    for pool in census.pools.values():
+        for member in pool.members:
+            if member.machine and member.machine.is_wanted and census.keeps(member):
+                raise ApiError(
+                    "ClusterContainsContainerInstancesException",
+                    f"The Cluster cannot be deleted while machine {member.name} may hold data:"
+                    f" see `synod pool show {pool.name} --cluster-name {census.cluster}`.",
+                )
 
 
 def _record(call: Call, before: Cluster) -> Cluster:

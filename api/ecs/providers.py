@@ -94,7 +94,7 @@ async def delete_capacity_provider(call: Call) -> Mapping[str, Any]:
 async def describe_capacity_providers(call: Call) -> Mapping[str, Any]:
     """Describe those that are named, or a page of all; with ``cluster``, only those that it lists."""
     known = {name: CapacityProvider(name=name) for name in ANY_MACHINE}
-    known |= {name: at.record for name, at in call.state.records(Kind.POOL).items()}
+    known |= {name: at.record for name, at in call.state.records(Kind.POOL).items() if name not in known}
     if call.get("cluster") is not None:
         known = {name: known[name] for name in listed_pools(call.state, cluster_of(call)) if name in known}
     names = [call.arns.read_provider(it) for it in call.limited("capacityProviders", DESCRIBED_MAX, least=0)]

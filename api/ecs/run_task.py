@@ -33,7 +33,7 @@ from api.ecs.find import (
     definition_of,
     tags_of,
 )
-from api.ecs.network import FARGATE, check_launch, launch_of
+from api.ecs.network import FARGATE, check_launch, launch_type_of
 from api.ecs.strategies import check_strategy, items_of
 from cluster import offers, provisioning
 from cluster.codec import RecordInvalid
@@ -51,6 +51,7 @@ from cluster.records import (
 )
 from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
+from cluster.state.planned import PlannedState
 from cluster.strategies import ANY_MACHINE, Item, allowed_pools, strategy_in
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
@@ -128,9 +129,10 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         request = Request(cluster=cluster, need=need, count=count, strategy=strategy)
         with translate(StrategyInvalid, invalid, "placementStrategy: {}."):
             plan = place_over_offers(state, request, call.api.rng, call.now())
-        awaited = _awaited(call, state, request, plan)
+        charged = _with_waiting(state, cluster) if plan.awaited else state
+        awaited = _awaited(call, charged, request, plan)
         failures = _failures(plan) if plan.unplaced > len(awaited) else ()
-        if failures and (over := over_quota(state, cluster, need, len(plan.placements) + len(awaited))):
+        if failures and (over := over_quota(charged, cluster, need, len(plan.placements) + len(awaited))):
             failures = (TokenFailure(reason=QUOTA, detail=over),)
         outcome = Outcome(tuple(ids[: len(plan.placements) + len(awaited)]), failures)
         if not outcome.tasks:
@@ -162,8 +164,16 @@ async def _await_provider(call: Call, cluster: str) -> None:
     if ANY_MACHINE.isdisjoint(strategy.pools):
         return
     with trio.move_on_after(PROVIDER_S):
-        while not call.state.instance_count(cluster) and not providers_of(call.state, FARGATE):
+        while not call.state.instance_count(cluster) and not providers_of(call.state, cluster, FARGATE):
             await call.api.live.reached(call.state.revision + 1)
+
+
+def _with_waiting(state: ClusterState, cluster: str) -> ClusterState:
+    """Return the state in which teams are charged for their PROVISIONING tasks too."""
+    planned = PlannedState(state, cluster)
+    for view in provisioning.waiting_tasks(state, cluster):
+        planned.charge(view.task.team, view.task.claim)
+    return planned
 
 
 def _awaited(call: Call, state: ClusterState, request: Request, plan: Plan) -> list[str]:
@@ -172,7 +182,8 @@ def _awaited(call: Call, state: ClusterState, request: Request, plan: Plan) -> l
         return []
     cluster, need = request.cluster, request.need
     queued = sum(view.task.team == need.team for view in provisioning.waiting_tasks(state, cluster))
-    pools = list(Counter(plan.awaited).elements())[: allowance(state, cluster, need) - len(plan.placements)]
+    allowed = max(0, allowance(state, cluster, need) - len(plan.placements))
+    pools = list(Counter(plan.awaited).elements())[:allowed]
     if queued + len(pools) > (most := waiting.WAITING_MAX):
         raise client(f"Tasks provisioning capacity limit exceeded: at most {most} may wait in a cluster.")
     return pools
@@ -327,7 +338,7 @@ def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> 
         check_strategy(state, cluster, items_of(call.params))
     payer = payer or payer_for(call, state)
     payer.check(definition, group=group, started_by=call.get("startedBy", ""))
-    launch_type = launch_of(call.params)
+    launch_type = launch_type_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     task = task_of(
         definition,

@@ -15,7 +15,7 @@ from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
 from api.ecs.find import SERVICES, cluster_of, definition_of, only_teams, require_cluster, tags_of
 from api.ecs.names import check_names
-from api.ecs.network import check_launch, has_port, launch_of
+from api.ecs.network import check_launch, has_port, launch_type_of
 from api.ecs.present import ZONE
 from api.ecs.run_task import (
     NO_VPC,
@@ -146,7 +146,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     count = call.get("desiredCount")
     if strategy is SchedulingStrategy.REPLICA and count is None:
         raise invalid("desiredCount is required for a REPLICA service.")
-    launch_type = launch_of(call.params)
+    launch_type = launch_type_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     payer = payer_for(call, state)
     payer.check(definition)
@@ -272,7 +272,7 @@ def _changed(
     if new.capacity_provider_strategy != before.capacity_provider_strategy:
         _check_pools(call, state, new)
         if new.capacity_provider_strategy:
-            new = replace(new, launch_type=launch_of(call.params))
+            new = replace(new, launch_type=launch_type_of(call.params))
     is_deployed = _deployed(new) != _deployed(before)
     if is_deployed and new.team in call.who.tenant_of(view.cluster):
         new = replace(new, confined=True)  # even if an operator created it

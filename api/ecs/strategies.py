@@ -12,9 +12,11 @@ from cluster import strategies
 from cluster.jobs import all_jobs
 from cluster.kinds import Kind
 from cluster.records import Cluster, ServiceStatus
-from cluster.state import ClusterState
+from cluster.records.pools import CapacityProvider
+from cluster.state import At, ClusterState
 from cluster.strategies import ANY_MACHINE, Item
 from journal.offers import Offer
+from journal.types import Revision
 
 LISTED_MAX = 100
 
@@ -30,18 +32,23 @@ def check_strategy(state: ClusterState, cluster: str, items: Sequence[Item]) -> 
         raise invalid(f"capacityProviderStrategy: {why}.")
 
 
-def listing(state: ClusterState, before: Cluster, new: Cluster) -> list[Offer]:
+def listing(
+    state: ClusterState, before: Cluster, new: Cluster, created: CapacityProvider | None = None
+) -> list[Offer]:
     """Check a change of a cluster's providers, and return what to offer together with it.
 
     Earlier releases stored any names, so those that it lists already may stay. An added pool is written
-    again, so that a deletion at the same time conflicts. Raises ``ApiError``.
+    again, so that a deletion at the same time conflicts. ``created``: a pool that is new in this offer.
+    Raises ``ApiError``.
     """
     names, default = new.capacity_providers, new.default_capacity_provider_strategy
+    creating = [changing(At(created, Revision(0)), created)] if created else []
     if (names, default) == (before.capacity_providers, before.default_capacity_provider_strategy):
-        return []
+        return creating
     if len(names) > LISTED_MAX:
         raise invalid(f"capacityProviders can have at most {LISTED_MAX} items, not {len(names)}.")
-    pools, added = state.records(Kind.POOL), sorted(set(names) - {*before.capacity_providers, *ANY_MACHINE})
+    known = {*before.capacity_providers, *ANY_MACHINE, *([created.name] if created else [])}
+    pools, added = state.records(Kind.POOL), sorted(set(names) - known)
     if missing := [name for name in added if name not in pools]:
         raise invalid(f"capacityProviders: the capacity provider {shortened(missing[0])} does not exist.")
     if default != before.default_capacity_provider_strategy and (why := strategies.problem(default)):
@@ -50,13 +57,13 @@ def listing(state: ClusterState, before: Cluster, new: Cluster) -> list[Offer]:
         if name not in names and name not in ANY_MACHINE:
             raise invalid(f"defaultCapacityProviderStrategy: {shortened(name)} is not in capacityProviders.")
     removed = set(before.capacity_providers) - {*names, *ANY_MACHINE}
-    for user, items in _users(state, new.cluster_name) if removed else ():
+    for user, items in strategies_in_use(state, new.cluster_name) if removed else ():
         if used := sorted(removed.intersection(item.capacity_provider for item in items)):
             raise ApiError("ResourceInUseException", f"The capacity provider {used[0]} is in use by {user}.")
-    return [changing(pools[name], pools[name].record) for name in added]
+    return creating + [changing(pools[name], pools[name].record) for name in added]
 
 
-def _users(state: ClusterState, cluster: str) -> Iterator[tuple[str, Iterable[Item]]]:
+def strategies_in_use(state: ClusterState, cluster: str) -> Iterator[tuple[str, Iterable[Item]]]:
     for view in state.services(cluster):
         if view.service.status is ServiceStatus.ACTIVE:
             yield f"service {view.name}", view.service.capacity_provider_strategy

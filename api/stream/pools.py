@@ -26,7 +26,7 @@ def details(state: ClusterState, known: Before) -> Iterator[tuple[str, str, dict
     for (cluster, pool), number in known.items():
         for decision in (it for it in _decisions(state, cluster, pool) if it.number > number):
             detail = {
-                "eventType": "WARN" if decision.act is Act.GIVE_UP else "INFO",
+                "eventType": "WARN" if decision.act in (Act.GIVE_UP, Act.KEEP) else "INFO",
                 "decision": decision.act,
                 "machines": decision.machines,
                 "message": decision.message,

@@ -51,6 +51,8 @@ class Context:
     """The ``Result.parts`` of this key that are backing off: pass them over."""
     contention: int = 0
     """Grows by one with each attempt at this key that had a rejection, and shrinks with each other one."""
+    history: str = ""
+    """``Journal.history``, by which a restored backup is told from the journal that it was taken of."""
 
     def value(self, key: bytes) -> bytes | None:
         """Return what one of ``records`` holds; None: it does not exist."""

@@ -102,7 +102,8 @@ class Runtime:
             raise ValueError(f"the feed does not follow {sorted(missing)}")
 
     def context(self) -> Context:
-        return Context(self.feed.state, self.wall(), self.rng, trio.current_time(), self.feed.records)
+        feed, history = self.feed, self.journal.history
+        return Context(feed.state, self.wall(), self.rng, trio.current_time(), feed.records, history=history)
 
     def errors(self) -> list[str]:
         """Return a line for each failing key, and for each record that is set aside."""

@@ -44,7 +44,7 @@ class ManagedScaling(Record):
     minimum_scaling_step_size: int = 1
     maximum_scaling_step_size: int = MACHINES_MAX
     instance_warmup_period: int = 300
-    """Seconds after its request for which a new machine counts against the maximum step, and is kept."""
+    """Seconds after its request for which a new machine counts against the maximum step."""
 
     def problem(self) -> str | None:
         least, most = self.minimum_scaling_step_size, self.maximum_scaling_step_size
@@ -109,11 +109,13 @@ class CapacityProvider(Record):
 
 
 class MachineState(StrEnum):
-    """The provider keeps a machine up in the first three, and stops it in STOPPING."""
+    """The provider keeps a machine up in the first four, and stops it in STOPPING."""
 
     REQUESTED = "REQUESTED"
     JOINED = "JOINED"
     DRAINING = "DRAINING"
+    UNKNOWN = "UNKNOWN"
+    """The journal cannot tell what it holds: it had no record, or one from a backup. It is kept."""
     STOPPING = "STOPPING"
     GONE = "GONE"
     GIVEN_UP = "GIVEN_UP"
@@ -137,6 +139,8 @@ class Machine(Record):
     """How often a drain of it was undone. Each time doubles the wait before its tasks are moved again."""
     has_failed: bool = False
     """Once it is stopped it is GIVEN_UP, not GONE."""
+    is_missing: bool = False
+    """Its agent is disconnected and its provider does not list it. It does not count against the maximum."""
     started_at: float | None = None
     """When the provider's program reported that it was started."""
     error: str = ""
@@ -145,7 +149,7 @@ class Machine(Record):
     @property
     def is_wanted(self) -> bool:
         """Say whether it should be running."""
-        return self.state in (MachineState.REQUESTED, MachineState.JOINED, MachineState.DRAINING)
+        return self.state is not MachineState.STOPPING and not self.has_ended
 
     @property
     def has_ended(self) -> bool:
@@ -163,6 +167,7 @@ class Act(StrEnum):
     UNDRAIN = "UNDRAIN"
     RELEASE = "RELEASE"
     GIVE_UP = "GIVE_UP"
+    KEEP = "KEEP"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +222,8 @@ class PoolStatus(Record):
     """How often in a row machines failed to start or join."""
     retry_at: float | None = None
     """After a failure: no machine is requested before then. Cleared when it has passed."""
+    history: str = ""
+    """The id and mark (``journal.witness``) of the journal that wrote its machines' records."""
     sample: MachineSample | None = None
     reservations: tuple[Reservation, ...] = ()
     decisions: tuple[PoolDecision, ...] = ()

@@ -22,6 +22,8 @@ class Provider(Record):
     attributes: Mapping[str, str] = empty_map()
     machines_max: int | None = None
     """The most machines that it starts for this pool in one cluster; None: it names no limit."""
+    clusters: tuple[str, ...] | None = None
+    """Those to which its scheduler is bound; None: it is not."""
     host: str = ""
     """Where the scheduler runs, for people."""
     error: str = ""
@@ -35,6 +37,9 @@ class Provider(Record):
     def is_pending(self) -> bool:
         """Say whether the first ``describe`` is still under way."""
         return not self.is_described and not self.error
+
+    def serves(self, cluster: str) -> bool:
+        return self.clusters is None or cluster in self.clusters
 
     def problem(self) -> str | None:
         amounts = self.cpu, self.memory, self.machines_max or 0, *self.resources.values()

@@ -84,6 +84,7 @@ class Demand:
             count=count,
             strategy=self.strategy,
             explains=explains,
+            unit=self.unit,
             placed=started + Counter(self.placed) if started else self.placed,
             waiting=self.count - (started.total() if started else 0),
         )

@@ -169,7 +169,7 @@ class Ledger:
     def awaits_machines(self, demand: Demand) -> bool:
         """Say whether one of a demand's own pools can grow for it. Raises ``QueryInvalid``."""
         pools = (item.capacity_provider for item in demand.need.pools)
-        return any(not why_full(self.state, self.cluster, pool, demand.need) for pool in pools)
+        return any(not why_full(self.state, self.cluster, pool, demand.need, demand.unit) for pool in pools)
 
     @cached_property
     def _largest_gaps(self) -> list[tuple[int, int]]:

@@ -63,6 +63,8 @@ class Request:
     """By capacity provider: the tasks that their service, run or step has already."""
     waiting: int = 0
     """How many of its tasks wait in all, if more than ``count``."""
+    unit: int = 1
+    """How many of them must start together: no pool grows for a gang that is too large for it."""
     may_wait: bool = True
     """False: nobody will ask again, so a pool that has no room is passed over even if it can grow."""
 
@@ -198,7 +200,9 @@ def _taking(
         return partial(take_in, OTHERS), None
     waiting = max(request.count, request.waiting)
     where = state, request.cluster, judge.need
-    dealer = Dealer(*where, strategy, request.placed, waiting=waiting, may_wait=request.may_wait)
+    dealer = Dealer(
+        *where, strategy, request.placed, waiting=waiting, may_wait=request.may_wait, unit=request.unit
+    )
     return partial(dealer.take, take_in), dealer
 
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from cluster.fargate import fargate_pool, way_to_machines
+from cluster.fargate import fargate_pool, pool_to_grow, way_to_machines
 from cluster.feasible import Need
 from cluster.growth import why_full
 from cluster.state import ClusterState
-from cluster.strategies import ANY_MACHINE, Origin, Placed, Strategy
+from cluster.strategies import ANY_MACHINE, FARGATE, Origin, Placed, Strategy
 
 OTHERS = ""
 """Stands for the machines that are in none of a strategy's pools."""
@@ -36,9 +36,10 @@ class Dealer:
         *,
         waiting: int,
         may_wait: bool,
+        unit: int,
     ) -> None:
         self._state, self._cluster, self._need, self._strategy = state, cluster, need, strategy
-        self._placed, self._waiting = Counter(placed), waiting
+        self._placed, self._waiting, self._unit = Counter(placed), waiting, unit
         self._may_wait = may_wait and strategy.origin is Origin.OWN
         self._without_room: set[str] = set()
         self._why_full: dict[str, str] = {}
@@ -72,7 +73,7 @@ class Dealer:
 
     def _full(self, pool: str) -> str:
         if pool not in self._why_full:
-            self._why_full[pool] = why_full(self._state, self._cluster, pool, self._need)
+            self._why_full[pool] = why_full(self._state, self._cluster, pool, self._need, self._unit)
         return self._why_full[pool]
 
     def awaited(self, unplaced: int) -> Counter[str]:
@@ -81,11 +82,11 @@ class Dealer:
 
     def why(self, unplaced: int) -> str:
         """Return what the tasks without a place wait for, or why their pools are full."""
-        if awaited := self.awaited(unplaced):
+        where = self._state, self._cluster
+        grown = {pool: pool_to_grow(*where, pool) for pool in self._strategy.pools}
+        if awaited := dict.fromkeys(grown[pool] for pool in self.awaited(unplaced)):
             return "; ".join(f"pool {pool} has no room and can grow" for pool in awaited)
-        is_fargate = not ANY_MACHINE.isdisjoint(self._strategy.pools)
-        if is_fargate and (way := way_to_machines(self._state, self._cluster)):
+        if FARGATE in grown.values() and (way := way_to_machines(*where)):
             return f"the cluster has no container instances; {way}"
-        has_pool = is_fargate and fargate_pool(self._state, self._cluster) is not None
-        named = (pool for pool in self._strategy.pools if has_pool or pool not in ANY_MACHINE)
+        named = (pool for pool in dict.fromkeys(grown.values()) if pool != FARGATE or fargate_pool(*where))
         return "; ".join(f"pool {pool} has no room and {self._full(pool)}" for pool in named)

@@ -57,11 +57,21 @@ class Changes:
     def request(self, rng: random.Random) -> str:
         """Return the new machine's name, which is fit for a host."""
         stem = re.sub(r"[^a-z0-9]+", "-", self.pool.name.lower())[:40].strip("-") or "machine"
-        name, now = f"{stem}-{rng.getrandbits(40):010x}", self._census.now
-        machine = Machine(name=name, requested_at=now, since=now)
+        name = f"{stem}-{rng.getrandbits(40):010x}"
+        self.add(name, MachineState.REQUESTED)
+        return name
+
+    def add(self, name: str, state: MachineState, reason: str = "") -> None:
+        now = self._census.now
+        machine = Machine(name=name, state=state, reason=reason, requested_at=now, since=now)
         self.parts.append(put_if(Kind.MACHINE.key(self._cluster, self.pool.name, name), 0, machine))
         self.touched.add(name)
-        return name
+
+    def note_missing(self, member: Member, is_missing: bool) -> None:
+        at = self.pool.view.machines[member.name]
+        changed = replace(at.record, is_missing=is_missing)
+        self.parts.append(change_machine(self._cluster, self.pool.name, at, changed))
+        self.touched.add(member.name)
 
     def move(self, member: Member, state: MachineState, reason: str = "", **fields: Any) -> None:
         """Give a machine another state, and its instance the status that goes with it."""
@@ -75,7 +85,7 @@ class Changes:
             self.deregister(member)
         elif state is MachineState.DRAINING:
             self._set_status(member, InstanceStatus.DRAINING, is_as_seen=True)
-        elif member.is_in(MachineState.DRAINING):
+        elif member.is_in(MachineState.DRAINING) and instance and instance.status is InstanceStatus.DRAINING:
             self._set_status(member, InstanceStatus.ACTIVE, is_as_seen=False)
         self.touched.add(member.name)
 
@@ -111,7 +121,8 @@ class Changes:
     @property
     def is_over(self) -> bool:
         """Say whether nothing is left of a deleted pool but its status."""
-        return self.pool.is_deleted and self.pool.view.observed is not None and not self.pool.view.machines
+        view = self.pool.view
+        return self.pool.is_deleted and view.observed is not None and not (view.machines or self.parts)
 
     @property
     def is_empty(self) -> bool:

@@ -31,4 +31,4 @@ class PoolController(Controller):
     def reconcile(self, context: Context, key: Key) -> Result:
         from schedulers.pools.decide import decide  # only a scheduler with pools pays for it
 
-        return decide(context.state, key[0], context.now, context.rng)
+        return decide(context.state, key[0], context.now, context.rng, context.history)

@@ -17,16 +17,16 @@ from schedulers.pools.upkeep import Upkeep
 PAUSE_S = 0.2
 PAUSE_S_PER_ITEM = 1e-3
 PAUSE_S_MAX = 10.0
-"""A step looks at every instance, task and job, so the next one waits in proportion."""
+"""A step looks at every instance, task, job and run, so the next one waits in proportion."""
 
 
-def decide(state: ClusterState, cluster: str, now: float, rng: random.Random) -> Result:
+def decide(state: ClusterState, cluster: str, now: float, rng: random.Random, history: str = "") -> Result:
     """Record what became of machines first; sizes are computed only from records that are up to date."""
     census = Census(state, cluster, now)
     every, wake_at = [Changes(census, pool) for pool in census.pools.values()], inf
     for changes in every:
         upkeep = Upkeep(census, changes)
-        upkeep.run()
+        upkeep.run(history)
         wake_at = min(wake_at, upkeep.wake_at)
         if offer := offer_of(every):
             return Result([offer], warning=_given_up(changes))
@@ -38,12 +38,10 @@ def decide(state: ClusterState, cluster: str, now: float, rng: random.Random) ->
         if changes.touched:
             break
     offer, wake_at = offer_of(every), min(wake_at, forecast.changes_at)
-    items = state.instance_count(cluster) + state.counts(cluster).live + len(state.jobs(cluster))
-    pause_s = min(PAUSE_S_MAX, PAUSE_S + items * PAUSE_S_PER_ITEM)
-    is_busy = any(changes.touched for changes in every)
-    return Result(
-        [offer] if offer else [], None if wake_at == inf else wake_at, pause_s=0.0 if is_busy else pause_s
-    )
+    work = state.counts(cluster).live + len(state.jobs(cluster)) + len(state.queue(cluster))
+    least_s = 0.0 if any(changes.touched for changes in every) else PAUSE_S
+    pause_s = min(PAUSE_S_MAX, least_s + (state.instance_count(cluster) + work) * PAUSE_S_PER_ITEM)
+    return Result([offer] if offer else [], None if wake_at == inf else wake_at, pause_s=pause_s)
 
 
 def _given_up(changes: Changes) -> str:

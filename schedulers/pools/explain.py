@@ -17,10 +17,13 @@ from schedulers.pools.outlook import Outlook
 def obstacles(census: Census, outlook: Outlook) -> Iterator[str]:
     """Yield what keeps a pool from being as large as it needs to be, or would."""
     pool, record, status = outlook.pool, outlook.pool.record, outlook.pool.status
+    absent = (it for it in pool.members if it.machine and it.machine.is_wanted and not it.is_connected)
+    if kept := sum(it not in pool.running and bool(census.keeps(it)) for it in absent):
+        yield f"it keeps {counted(kept, 'lost machine')}: see `synod pool release {pool.name} MACHINE`"
     if pool.is_deleted:
         yield "the cluster no longer has this pool: its machines go once they are empty"
         return
-    providers = providers_of(census.state, pool.name)
+    providers = providers_of(census.state, census.cluster, pool.name)
     yield from sorted({f"its provider fails: {it.error}" for it in providers if it.error})
     if not providers:
         yield f"no scheduler has a provider for it: `synod scheduler --provider {pool.name}=PROGRAM`"
@@ -51,13 +54,16 @@ def why_there(census: Census, outlook: Outlook, member: Member) -> str:
         return machine.reason + (f"; its provider cannot stop it: {machine.error}" if machine.error else "")
     if machine is not None and machine.state is MachineState.REQUESTED:
         return "its agent has not joined yet" if machine.started_at else "its provider has not started it yet"
+    missing = "; its provider does not list it" if machine and machine.is_missing else ""
+    if machine is not None and machine.state is MachineState.UNKNOWN:
+        return f"{machine.reason}: it is kept until its agent has reported what it holds{missing}"
     if instance is None or instance.status is InstanceStatus.INACTIVE:
         data = census.data_on(machine.instance) if machine else ""
-        return "its instance was deregistered" + (f", but it {data}" if data else "")
+        return "its instance was deregistered" + (f", but it {data}" if data else "") + missing
     if not instance.connected and machine is not None:
         kept, left_s = census.keeps(member), member.lost_at - census.now
         when = f"; it is given up in {left_s:.0f} s" if 0 < left_s < float("inf") else ""
-        return "its agent is disconnected" + (f", but it {kept}" if kept else when)
+        return "its agent is disconnected" + (f", but it {kept}" if kept else when) + missing
     if member.is_in(MachineState.DRAINING):
         tasks = len(census.state.live_tasks(census.cluster, instance.id))
         return f"it goes when {counted(tasks, 'task')} on it ha{'s' if tasks == 1 else 've'} moved or ended"

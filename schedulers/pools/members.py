@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from math import inf
 
+from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.kinds import Kind
 from cluster.lifecycle import wanted_count
 from cluster.new_machines import NewMachine, new_machine
 from cluster.pools import PoolView, pool_names, pool_view
 from cluster.providers import provider_of
 from cluster.records import DesiredStatus, InstanceStatus
-from cluster.records.jobs import JobState
+from cluster.records.jobs import Attempt, JobState
 from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.volumes import SHOWN
@@ -40,7 +41,7 @@ class Member:
     @property
     def is_active(self) -> bool:
         """Say whether it has joined, and nobody drains it."""
-        has_joined = self.machine is None or self.machine.state is MachineState.JOINED
+        has_joined = self.machine is None or self.is_in(MachineState.JOINED, MachineState.UNKNOWN)
         return has_joined and self.instance is not None and self.instance.status is InstanceStatus.ACTIVE
 
     @property
@@ -55,7 +56,7 @@ class Pool:
         self.view, self.name, self.status = view, view.name, view.status
         self.is_deleted = view.desired is None
         self.record = view.desired.record if view.desired else CapacityProvider(name=view.name, size=0)
-        self.provider = provider_of(census.state, view.name)
+        self.provider = provider_of(census.state, census.cluster, view.name)
         self.new: NewMachine | None = (
             new_machine(census.state, view, self.provider) if self.provider else None
         )
@@ -73,10 +74,10 @@ class Pool:
         self.draining = [it for it in self.members if it.is_in(MachineState.DRAINING) and it.is_connected]
         self.size = len(self.running) + len(self.requested)
         """The machines that take tasks, or soon will."""
-        unended = sum(it.machine is not None and not it.machine.has_ended for it in self.members)
+        unended = sum(not (at.record.has_ended or at.record.is_missing) for at in view.machines.values())
         by_hand = sum(it.machine is None for it in self.running)
         self.vacancies = self.ceiling - unended - by_hand
-        """How many more it may request. A machine counts until its provider has stopped it."""
+        """How many more it may request. A machine counts until its provider has stopped or lost it."""
         if self.provider and self.provider.machines_max is not None:
             self.vacancies = min(self.vacancies, self.provider.machines_max - unended)
 
@@ -143,10 +144,10 @@ class Census:
 
     def keeps(self, member: Member) -> str:
         """Return what would be lost with a machine, going on from "it"; "" if nothing would."""
+        if member.is_in(MachineState.UNKNOWN):
+            return "may hold what this journal does not know of"
         if member.instance is None:
-            return ""
-        if self.has_unreadable_records:
-            return "may hold something: a record of a task, a job or a volume is invalid"
+            return self.data_on(member.machine.instance) if member.machine and member.machine.instance else ""
         if data := self.data_on(member.instance.id):
             return data
         for task in self.state.live_tasks(self.cluster, member.instance.id):
@@ -175,6 +176,9 @@ class Census:
         return ""
 
     def data_on(self, instance: str) -> str:
+        """Return what its disk may hold, going on from "it". Only an operator stops a machine with any."""
+        if self.has_unreadable_records:
+            return "may hold something: a record of a task, a job or a volume is invalid"
         return self._volumes.get(instance) or self._job_data.get(instance, "")
 
     @cached_property
@@ -187,19 +191,21 @@ class Census:
         copies = [
             (instance, name, copy.store or at.record.store or instance)
             for instance, at in state.inventories(cluster).items()
-            if (view := state.instance(cluster, instance)) and view.status is not InstanceStatus.INACTIVE
             for name, copy in at.record.volumes.items()
             if not (copy.missing or copy.unclaimed or state.volume(cluster, name))
         ]
         keepers: dict[tuple[str, str], str] = {}
-        for instance, name, store in sorted(copies, key=lambda it: (self._is_started(it[0]), it)):
+        for instance, name, store in sorted(copies, key=lambda it: (self._rank_as_keeper(it[0]), it)):
             if keepers.setdefault((name, store), instance) == instance:
                 kept.setdefault(instance, f"holds volume {name}")
         return kept
 
-    def _is_started(self, instance: str) -> bool:
+    def _rank_as_keeper(self, instance: str) -> int:
+        """Those that were joined by hand come first, and deregistered ones last."""
         view = self.state.instance(self.cluster, instance)
-        return view is not None and MACHINE_ATTRIBUTE in view.attributes
+        if view is None or view.status in (None, InstanceStatus.INACTIVE):
+            return 2
+        return int(MACHINE_ATTRIBUTE in view.attributes)
 
     @cached_property
     def _job_data(self) -> dict[str, str]:
@@ -210,7 +216,18 @@ class Census:
                 if at.record.has_output or (view and view.state is not JobState.SUCCEEDED):
                     what = "an output" if at.record.has_output else "a checkpoint"
                     kept.setdefault(instance, f"holds {what} of job {job}")
+            for attempt in self.state.records(Kind.OPEN_ATTEMPT, self.cluster, job).values():
+                if self._has_left_data(attempt.record):
+                    kept.setdefault(attempt.record.instance, f"holds data of job {job}")
         return kept
+
+    def _has_left_data(self, attempt: Attempt) -> bool:
+        """An attempt of a gang stays open, and its data unrecorded, until the whole gang has ended."""
+        task = self.state.task(self.cluster, attempt.task)
+        if not (task and task.status and (task.status.output_bytes or task.status.checkpoint_bytes)):
+            return False
+        view = self.state.instance(self.cluster, task.instance)
+        return view is None or view.attributes.get(JOB_DIRECTORIES.attribute) != SHARED_DIRECTORIES
 
     @cached_property
     def open_attempts(self) -> Counter[str]:

@@ -6,8 +6,9 @@ from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field, replace
 
-from cluster.feasible import Judge, Need, need_of_service
+from cluster.feasible import Judge, Need, allowance, need_of_service
 from cluster.query import QueryInvalid
+from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.volumes import as_service_runs
 from schedulers.job.demand import Unplaceable, definition_of, need_of_run
@@ -18,6 +19,7 @@ from schedulers.pools.waiting import waiting
 EMPTIED_MAX = 50
 """Machines with tasks that one look at a pool tries to empty. The next look goes on."""
 UNDRAINED_S_MAX = 86_400.0
+SPREAD_MIN = 2
 
 
 @dataclass(slots=True)
@@ -101,12 +103,25 @@ class Forecast:
                 outlook.stays[member.name] = (
                     f"runs {counted(len(tasks), 'task')}, and emptier machines go first"
                 )
-            elif self._move(member.instance.id, tasks, set(outlook.tally.ids)):
-                outlook.removable.append(member)
+            elif why := self._why_spread(outlook.pool, tasks) or self._move(
+                member.instance.id, tasks, set(outlook.tally.ids)
+            ):
+                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')}{why}"
             else:
-                outlook.stays[member.name] = (
-                    f"runs {counted(len(tasks), 'task')} that no other machine in use has room for"
-                )
+                outlook.removable.append(member)
+
+    def _why_spread(self, pool: Pool, tasks: list[TaskView]) -> str:
+        """A service that asks to be spread keeps two machines, unless the size was set by hand."""
+        state, cluster = self.census.state, self.census.cluster
+        for name in (
+            sorted({it.task.service for it in tasks if it.task.service}) if pool.record.size is None else ()
+        ):
+            view = state.service(cluster, name)
+            if view and any(it.type is StrategyType.SPREAD for it in view.service.placement_strategy):
+                hosts = {at.record.instance for at in state.service_index(cluster, name).values()}
+                if len(hosts.intersection(self.packing.present) - self._leaving) == SPREAD_MIN:
+                    return f", and service {name} is to be spread"
+        return ""
 
     def _load(self, member: Member) -> tuple[float, int, str]:
         assert member.instance is not None
@@ -114,27 +129,34 @@ class Forecast:
         cpu, memory = sum(it.cpu for it in tasks), sum(it.memory for it in tasks)
         return max(cpu / max(whole.cpu, 1), memory / max(whole.memory, 1)), len(tasks), member.name
 
-    def _move(self, instance: str, tasks: list[TaskView], own: Set[str]) -> bool:
-        """Give all of a machine's tasks to machines that stay, or none. ``own``: those of its pool."""
-        sketch, moved = self.packing.sketch, list[tuple[str, Need, int]]()
+    def _move(self, instance: str, tasks: list[TaskView], own: Set[str]) -> str:
+        """Give all of a machine's tasks to machines that stay, or return why not. ``own``: its pool's."""
+        sketch, moved = self.packing.sketch, list[tuple[str, Need, int, str]]()
         others = [it for it in self.packing.present if it != instance and it not in self._leaving]
         alike = {_kind(view): view for view in tasks}
         for kind, left in Counter(map(_kind, tasks)).items():
             judge = self._judge(alike[kind])
+            # A service's successor starts beside the old task, so both are charged for a while.
+            team = judge.need.team if judge and alike[kind].task.service else ""
+            lacks_quota = judge and team and allowance(sketch, self.census.cluster, judge.need) < left
             # A task that names its pools would go by their weights, and so come back to this one.
             for other in (it for it in others if it in own or not judge.pools) if judge else ():
                 assert judge is not None
                 if left and (taken := min(left, judge.room(sketch.view(other)))):
                     sketch.take(other, judge.need.claim, taken, judge.need.group)
-                    moved.append((other, judge.need, taken))
+                    sketch.charge(team, judge.need.claim, taken)
+                    moved.append((other, judge.need, taken, team))
                     left -= taken
-            if left:
-                for other, need, taken in moved:
+            if left or lacks_quota:
+                for other, need, taken, payer in moved:
                     sketch.give_back(other, need.claim, taken, need.group)
-                return False
+                    sketch.charge(payer, need.claim, -taken)
+                if left:
+                    return " that no other machine in use has room for"
+                return f", and the quota of team {team} has no room for successors"
         self._leaving.add(instance)
-        self._receivers.update(other for other, _, _ in moved)
-        return True
+        self._receivers.update(other for other, *_ in moved)
+        return ""
 
     def _judge(self, view: TaskView) -> Judge | None:
         """Return the judge of a task's successor; None if there can be none."""
@@ -156,10 +178,18 @@ class Forecast:
         except (Unplaceable, QueryInvalid):
             return None
 
+    def _is_busy(self, member: Member) -> bool:
+        """A lost machine needs a replacement only for tasks that could start on one."""
+        tasks = self.census.work_on(member)
+        if self.census.now < member.lost_at:
+            return bool(tasks)
+        judges = map(self._judge, tasks)
+        return any(judge and not judge.need.volumes for judge in judges)
+
     def _size(self, outlook: Outlook) -> None:
         pool, tally, record = outlook.pool, outlook.tally, outlook.pool.record
         ours = set(tally.ids) - self._leaving
-        busy = (it.instance.id for it in pool.members if it.instance and self.census.work_on(it))
+        busy = (it.instance.id for it in pool.members if it.instance and self._is_busy(it))
         filled = len(ours & {*busy, *self._receivers})
         outlook.needed = filled + tally.beyond
         desired = pool.size

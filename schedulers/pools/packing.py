@@ -7,15 +7,17 @@ machine takes all the tasks that it has room for at once, and those beyond the m
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
+from cluster.fargate import pool_to_grow
 from cluster.feasible import Judge, Need, allowance
+from cluster.growth import room_at_maximum
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
-from cluster.strategies import ANY_MACHINE, FARGATE, Origin, strategy_in
+from cluster.strategies import ANY_MACHINE, Origin, strategy_in
 from schedulers.job.demand import Demand
 from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch
@@ -63,6 +65,8 @@ class Packing:
         """The sources of tasks that get no machine."""
         self._coming: dict[str, Pool] = {}
         """The machines that are not there yet."""
+        self._passed: Counter[Hashable] = Counter()
+        """By list of machines and shape of demand: how many at its head have no room left."""
         members = (member for pool in census.pools.values() for member in pool.members)
         unready = {it.instance.id for it in members if it.instance and not it.is_active}
         views = (
@@ -97,27 +101,30 @@ class Packing:
     def _pack(self, demand: Demand) -> None:
         need = demand.need
         strategy = strategy_in(self._census.state, self._cluster, need.pools, need.launch_type)
-        names = dict.fromkeys(FARGATE if name in ANY_MACHINE else name for name in strategy.pools)
-        pools = [self._census.pools[name] for name in names if name in self._census.pools]
+        names = {name: pool_to_grow(self._census.state, self._cluster, name) for name in strategy.pools}
+        pools = [
+            self._census.pools[name] for name in dict.fromkeys(names.values()) if name in self._census.pools
+        ]
         count = min(demand.count, allowance(self.sketch, self._cluster, need))
         count = 0 if count < demand.unit else count
         if count < demand.count:
+            self.stranded.add(demand.source)
             self._say(pools, demand, demand.count - count, f"the quota of team {demand.team} allows no more")
         deal = _Deal(demand, count, Judge(self.sketch, need), Counter(demand.placed))
         before = {pool.name: len(self.tallies[pool.name].ids) for pool in pools}
-        if strategy.origin is not Origin.OWN or FARGATE in names:
-            self._fill(deal, self.present, deal.left)
+        if strategy.origin is not Origin.OWN or not ANY_MACHINE.isdisjoint(names):
+            self._fill(deal, self._untried(deal, "(present)", self.present), deal.left)
         full: set[str] = set()
         while deal.left and (shares := strategy.shares(deal.placed, deal.left, full)):
             for name, share in shares.items():
-                pool = self._census.pools.get(FARGATE if name in ANY_MACHINE else name)
+                pool = self._census.pools.get(names[name])
                 given = self._fill(deal, self._machines_of(pool, deal), share) if pool else 0
                 deal.placed[name] += given
                 if given < share:
                     full.add(name)
         if strategy.origin is not Origin.OWN:
-            self._fill(deal, list(self._coming), deal.left)
-        if demand.gang and deal.left:
+            self._fill(deal, self._untried(deal, "(coming)", list(self._coming)), deal.left)
+        if deal.left and self._is_too_large(demand):
             for name, length in before.items():
                 self._remove_after(self.tallies[name], length)
             deal.given, deal.left = Counter(), count
@@ -125,10 +132,25 @@ class Packing:
         if deal.left:
             self._overflow(deal, pools)
 
+    def _is_too_large(self, demand: Demand) -> bool:
+        """Say whether a gang that lacks room would lack it even if other work made way."""
+        return demand.gang and (
+            bool(demand.need.volumes)
+            or demand.count > room_at_maximum(self._census.state, self._cluster, demand.need)
+        )
+
+    def _untried(self, deal: _Deal, name: str, machines: list[str]) -> Iterator[str]:
+        """Yield those that no demand of this shape has used up. The next is asked for only when one is."""
+        key = name, deal.demand.shape, deal.demand.need.networks
+        for index in range(self._passed[key], len(machines)):
+            yield machines[index]
+            if not (deal.demand.gang and deal.given):  # which it may give back
+                self._passed[key] = index + 1
+
     def _machines_of(self, pool: Pool, deal: _Deal) -> Iterator[str]:
         """Yield those that it has, and then new ones for as long as they are asked for."""
         tally = self.tallies[pool.name]
-        yield from list(tally.ids)
+        yield from self._untried(deal, pool.name, tally.ids)
         if pool.record.follows_demand and self._room_on_new(pool, deal.demand.need):
             while tally.new < pool.may_add + len(pool.draining):
                 tally.new += 1
@@ -186,7 +208,7 @@ class Packing:
             else:
                 tally.beyond += -(-deal.left // room)
                 tally.waiting += deal.left
-                if demand.gang:
+                if self._is_too_large(demand):
                     self._say([pool], demand, deal.left, "the whole gang needs more machines than it can add")
                 return
 

@@ -9,8 +9,7 @@ from typing import Final, NamedTuple
 from cluster.fargate import could_use_pool
 from cluster.kinds import Kind
 from cluster.pools import pool_names
-from cluster.records import InstanceStatus
-from cluster.records.pools import MACHINE_ATTRIBUTE, Machine, MachineState
+from cluster.records.pools import Machine, MachineState
 from cluster.state import At, ClusterState
 from cluster.strategies import FARGATE
 
@@ -61,13 +60,17 @@ def served_pools(state: ClusterState, configured: Collection[str]) -> set[str]:
     return pools
 
 
-def has_turn(state: ClusterState, pool: str, scheduler: str) -> bool:
-    """Say whether it is for this scheduler to start and stop the pool's machines.
+def has_turn(state: ClusterState, cluster: str, pool: str, scheduler: str) -> bool:
+    """Say whether it is for this scheduler to start and stop the pool's machines in a cluster.
 
     That is the newest one whose program works, so one that restarts does not wait for its own old lease. It
     only saves calls: programs must tolerate duplicates anyway.
     """
-    copies = {name: at.record for name, at in state.records(Kind.PROVIDER, pool).items()}
+    copies = {
+        name: at.record
+        for name, at in state.records(Kind.PROVIDER, pool).items()
+        if at.record.serves(cluster)
+    }
     ranks = ((it.is_described, not it.error, name) for name, it in copies.items() if not it.is_pending)
     return any(name == scheduler for *_, name in sorted(ranks)[-1:])
 
@@ -86,19 +89,6 @@ def due(machine: Machine) -> str:
     return START if is_new else ""
 
 
-def orphans(state: ClusterState, listed: Set[Host], before: Set[Host]) -> list[Host]:
-    """Return the listed machines to stop. ``before``: the previous list. The state must be newer than both.
-
-    One that has ended was started late. One without a record may be from before a restore of the journal: it
-    gets until the next list, and stays for as long as its instance is registered.
-    """
-    found = []
-    for host in sorted(listed):
-        if (at := host.record(state)) is not None:
-            is_orphan = at.record.has_ended
-        else:
-            views = state.instances_with(host.cluster, MACHINE_ATTRIBUTE, host.name)
-            is_orphan = host in before and all(view.status is InstanceStatus.INACTIVE for view in views)
-        if is_orphan:
-            found.append(host)
-    return found
+def orphans(state: ClusterState, listed: Set[Host]) -> list[Host]:
+    """Return the listed machines that have ended: they were started late. One without a record is kept."""
+    return [host for host in sorted(listed) if (at := host.record(state)) and at.record.has_ended]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -29,6 +29,8 @@ from journal.client.router import Backoff
 from journal.errors import InvalidRequest, JournalError, PermissionDenied
 from journal.offers import Delete, Offer, Put
 from schedulers.pools import provider_tokens as tokens
+from schedulers.pools.changes import MACHINES_PER_OFFER_MAX
+from schedulers.pools.provider_list import differences
 from schedulers.pools.provider_plan import (
     ANY_POOL,
     PROVIDER_CALLS_MAX,
@@ -97,10 +99,13 @@ class ProviderShell:
             if pool.is_served and name not in served:
                 pool.look_again.set()
             pool.is_served = name in served
-            for host, machine in hosts_of(state, name) if has_turn(state, name, self._name) else ():
-                if due(machine) and host not in self._busy:
+            for host, machine in hosts_of(state, name):
+                if due(machine) and host not in self._busy and self._has_turn(host):
                     self._busy.add(host)
                     nursery.start_soon(self._settle, host)
+
+    def _has_turn(self, host: Host) -> bool:
+        return has_turn(self._feed.state, host.cluster, host.pool, self._name)
 
     def _backoff(self) -> Backoff:
         return Backoff(self._timing.retry_s, self._timing.retry_s_max, self._rng)
@@ -143,6 +148,7 @@ class ProviderShell:
             pool.look_again = trio.Event()
             record, pause_s = pool.record, self._timing.list_every_s
             try:
+                pool.record = replace(pool.record, clusters=await tokens.own_clusters(self._journal))
                 described = read_description(await self._call("describe", name))
                 await tokens.require_grant(self._journal)
                 record = described
@@ -154,7 +160,7 @@ class ProviderShell:
                     self._log.error("provider.failed", pool=name, reason=record.error)
             except JournalError:
                 pause_s = backoff.next_s()
-            pool.record = replace(record, host=pool.record.host)
+            pool.record = replace(record, host=pool.record.host, clusters=pool.record.clusters)
             self._to_publish.set()
             if not (pool.is_served or pool.listed or any(host.pool == name for host in self._busy)):
                 del self._pools[name]
@@ -164,9 +170,12 @@ class ProviderShell:
 
     async def _list(self, name: str) -> None:
         pool = self._pools[name]
-        listed = {Host(cluster, name, it) for cluster, it in read_machines(await self._call("list", name))}
+        known = {host for host, _ in hosts_of(await self._newest(), name) if pool.record.serves(host.cluster)}
+        lines = read_machines(await self._call("list", name))
+        pool.listed = {Host(cluster, name, it) for cluster, it in lines if pool.record.serves(cluster)}
         state = await self._newest()
-        before, pool.listed = pool.listed, listed
+        for cluster in sorted({host.cluster for host in known | pool.listed}):
+            await self._compare(cluster, name, known)
         failures: list[str] = []
 
         async def stop(host: Host) -> None:
@@ -178,19 +187,40 @@ class ProviderShell:
                 failures.append(f"orphan {host.name}: {error}")
 
         async with trio.open_nursery() as nursery:
-            for host in orphans(state, listed, before):
+            for host in orphans(state, pool.listed):
                 nursery.start_soon(stop, host)
-        if self._journal.credentials is not None and has_turn(self._feed.state, name, self._name):
-            joined = (host for host, it in hosts_of(self._feed.state, name) if it.instance)
+        if self._journal.credentials is not None:
+            joined = (
+                host for host, it in hosts_of(self._feed.state, name) if it.instance and self._has_turn(host)
+            )
             await tokens.delete_tokens(self._journal, {instance_for(*host) for host in joined})
         if failures:
             raise ProviderFailed(min(failures))
+
+    async def _compare(self, cluster: str, pool: str, known: set[Host]) -> None:
+        listed = {host.name for host in self._pools[pool].listed if host.cluster == cluster}
+        names = {host.name for host in known if host.cluster == cluster}
+
+        def decide(state: ClusterState) -> tuple[Offer | None, bool]:
+            offer = differences(state, cluster, pool, listed=listed, known=names, now=self._wall())
+            return offer, offer is not None
+
+        # Bounded, because two schedulers whose lists differ undo each other's notes.
+        for _ in range(0, len(listed | names), MACHINES_PER_OFFER_MAX):
+            if not await change(self._journal, self._feed, decide):
+                break
+
+    def _describe_again(self, names: Iterable[str]) -> None:
+        """Pools may share their provider's limit, so ``machinesMax`` changes with the others' machines."""
+        for pool in (self._pools[name] for name in names):
+            if pool.record.machines_max is not None:
+                pool.look_again.set()
 
     # -- start and stop ---------------------------------------------------------------------
 
     async def _settle(self, host: Host) -> None:
         """Do what a machine's record asks for, one call at a time."""
-        backoff, failed_starts, token = self._backoff(), 0, ""
+        backoff, failed_starts = self._backoff(), 0
         while True:
             try:
                 await self._newest()
@@ -201,8 +231,7 @@ class ProviderShell:
                         async with self._pools[host.pool].calls:
                             if self._due(host) != START:  # it may have waited for long
                                 continue
-                            token = token or await self._admit(host)
-                            await self._start(host, token)
+                            await self._start(host, await self._admit(host))
                         await self._report(host, partial(machine_started, now=self._wall()), _is_unstarted)
                     else:
                         await self._stop(host)
@@ -219,18 +248,20 @@ class ProviderShell:
                 self._log.warning("provider.delayed", pool=host.pool, machine=host.name, reason=str(error))
             await trio.sleep(backoff.next_s())
         self._busy.discard(host)
+        if not any(it.pool == host.pool for it in self._busy):
+            self._describe_again(self._pools.keys() - {host.pool})
         self._notify()
 
     def _due(self, host: Host) -> str:
         at = host.record(self._feed.state)
-        return due(at.record) if at and has_turn(self._feed.state, host.pool, self._name) else ""
+        return due(at.record) if at and self._has_turn(host) else ""
 
     async def _admit(self, host: Host) -> str:
         if self._journal.credentials is None:
             return ""
         await tokens.require_grant(self._journal)
         pool = pool_view(self._feed.state, host.cluster, host.pool).desired
-        life_s = pool.record.join_timeout_s if pool else JOIN_TIMEOUT_S_DEFAULT
+        life_s = self._timing.change_s + (pool.record.join_timeout_s if pool else JOIN_TIMEOUT_S_DEFAULT)
         async with self._of_tokens:
             return str(await tokens.admit(self._journal, *host, life_s) or "")
 

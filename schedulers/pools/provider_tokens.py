@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from cluster.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for, is_granted
 from cluster.offers.common import label_of
+from cluster.roles import BINDINGS
 from journal.client import Journal, OfferRejected
 from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
@@ -31,6 +32,14 @@ async def require_grant(journal: Journal) -> None:
     if not is_granted(record.value if record else None):
         command = f"synod put {grant_key(who.name).decode()} {GRANTED.decode()}"
         raise ProviderFailed(f"{who.short} may not admit machines; to allow it, run `{command}`")
+
+
+async def own_clusters(journal: Journal) -> tuple[str, ...] | None:
+    """Return the clusters to which this scheduler is bound; None if it is not."""
+    if journal.credentials is None or (who := journal.credentials.identity).role is not Role.SCHEDULER:
+        return None
+    record = await journal.get(BINDINGS + who.short.encode())
+    return None if record is None else tuple((record.value or b"").decode(errors="replace").split())
 
 
 async def admit(journal: Journal, cluster: str, pool: str, machine: str, life_s: float) -> JoinToken | None:

@@ -9,6 +9,7 @@ from cluster import keys
 from cluster.new_machines import sample_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import Act, Machine, MachineState
+from journal.witness import find_witness, mark_of, marked_at
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Census, Member
 
@@ -16,6 +17,8 @@ BACKOFF_FIRST_S = 10.0
 BACKOFF_MAX_S = 600.0
 ENDED_KEEP_S = 3_600.0
 ENDED_MAX = 20
+REPORT_S = 60.0
+"""How long the agent of an UNKNOWN machine gets to report its tasks and volumes."""
 SAMPLE_KEEP_S = 86_400.0
 """Agents are upgraded: an old sample must not keep a pool from growing for ever."""
 
@@ -25,9 +28,17 @@ class Upkeep:
         self._census, self._changes, self._pool, self._now = census, changes, changes.pool, census.now
         self.wake_at = inf
         self._has_given_up = False
+        starts = (at.record.started_at or 0.0 for at in self._pool.view.machines.values())
+        self._latest_start = max(starts, default=0.0)
+        """A provider starts a few machines at a time. While it gets on, the others are not late."""
 
-    def run(self) -> None:
+    def run(self, history: str) -> None:
         changes, pool, status = self._changes, self._pool, self._pool.status
+        if witness := find_witness(history):  # without its nodes, which come and go
+            history = str(witness._replace(folders={})).removesuffix("/")
+        if status.history != history:
+            self._distrust(history)
+            return
         if status.retry_at is not None and self._is_due(status.retry_at):
             changes.status = replace(changes.status, retry_at=None)
         if status.sample is not None and self._is_due(status.sample.taken_at + SAMPLE_KEEP_S):
@@ -42,14 +53,38 @@ class Upkeep:
             )
             if machine.state is MachineState.REQUESTED:
                 self._await(member, machine)
+            elif machine.state is MachineState.UNKNOWN:
+                self._adopt(member, machine, is_registered)
             elif machine.is_wanted:
                 self._watch(member, machine, is_registered)
             elif is_registered:  # it joined too late
                 changes.deregister(member)
-            elif machine.has_ended and (
-                pool.is_deleted or member in oldest or self._is_due(machine.since + ENDED_KEEP_S)
-            ):
-                changes.forget(member)
+            elif machine.has_ended:
+                is_done = pool.is_deleted and machine.instance  # else a `start` may still be under way
+                if is_done or member in oldest or self._is_due(machine.since + ENDED_KEEP_S):
+                    changes.forget(member)
+
+    def _distrust(self, history: str) -> None:
+        """The records are from a backup. Their machines may have got data since, or serve another journal."""
+        changes, why = self._changes, "the journal was restored from a backup"
+        states = MachineState.REQUESTED, MachineState.JOINED, MachineState.DRAINING
+        members = [it for it in self._pool.members if it.is_in(*states)][: changes.room]
+        for member in members:
+            changes.move(member, MachineState.UNKNOWN, why)
+        if members:
+            changes.decide(Act.KEEP, [it.name for it in members], why)
+        else:
+            changes.status = replace(changes.status, history=history, surplus_times=())
+
+    def _adopt(self, member: Member, machine: Machine, is_registered: bool) -> None:
+        """A backup also has the leases of the agents that were connected then: those prove nothing."""
+        alive = member.instance.alive if member.instance and is_registered else None
+        if alive and alive.record.connected_at >= marked_at(mark_of(self._pool.status.history)):
+            if self._is_due(max(alive.record.connected_at, machine.since) + REPORT_S):
+                self._changes.move(member, MachineState.JOINED, error="", is_missing=False)
+                self._changes.decide(Act.JOIN, [member.name], "its agent has connected to this journal")
+        elif machine.is_missing and not is_registered:
+            self._changes.forget(member)
 
     def _is_due(self, at: float) -> bool:
         if at > self._now:
@@ -68,7 +103,7 @@ class Upkeep:
             changes.decide(Act.JOIN, [member.name], f"joined after {self._now - machine.requested_at:.0f} s")
         elif machine.error:
             self._fail(member, f"could not be started: {machine.error}")
-        elif self._is_due((machine.started_at or machine.requested_at) + timeout_s):
+        elif self._is_due((machine.started_at or max(machine.requested_at, self._latest_start)) + timeout_s):
             what = "did not join" if machine.started_at else "was not started by a provider"
             self._fail(
                 member, f"cannot start tasks: {alive.trouble}" if alive else f"{what} within {timeout_s:g} s"

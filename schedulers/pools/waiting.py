@@ -41,7 +41,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
             need = demand.need
             is_divided = len(strategy_in(state, cluster, need.pools, need.launch_type).items) > 1
             alike = demand.shape, need.networks, demand.team, demand.priority
-            key = len(merged) if demand.gang or is_divided else alike
+            key = len(merged) if demand.gang or demand.is_service or is_divided else alike
             if key in merged:
                 merged[key].count += demand.count
             else:

@@ -200,6 +200,21 @@ def _heading(row: Json) -> str:
     return f"pool {name}{default} {how}"
 
 
+@pool.command(epilog=examples("synod pool release batch batch-0a1b2c3d4e --force"))
+@workload_options
+@click.argument("name")
+@click.argument("machines", nargs=-1, required=True, metavar="MACHINE...")
+@option("--force", is_flag=True, help="Destroy them even if they run tasks or may hold data.")
+def release(target: AnyTarget, cluster_name: str, name: str, machines: tuple[str, ...], force: bool) -> None:
+    """Destroy machines that a pool keeps.
+
+    They are not drained. The pool starts others if it needs them.
+    """
+    params = {"cluster": cluster_name, "name": name, "machines": list(machines), "force": force}
+    result = call(target, "synod", "ReleaseFromPool", params)
+    emit(target.as_json, result, *(f"machine {it} was released" for it in result["released"]))
+
+
 @pool.command(epilog=examples("synod pool delete batch"))
 @workload_options
 @click.argument("name")

@@ -40,9 +40,8 @@ class LocalProvider(LocalCluster):
         cpu, memory = _size(state, pool)
         runtime, _socket = self._runtime()
         attributes = {RUNTIME: runtime.partition(",")[0]} | ({RUNTIMES: runtime} if "," in runtime else {})
-        return json.dumps(
-            {"cpu": cpu, "memory": memory, "attributes": attributes, "machinesMax": LOCAL_MACHINES_MAX}
-        )
+        left = LOCAL_MACHINES_MAX - sum(plan.pool != pool for plan in state.pool_agents)
+        return json.dumps({"cpu": cpu, "memory": memory, "attributes": attributes, "machinesMax": left})
 
     def list_machines(self, pool: str) -> str:
         return "\n".join(f"{plan.cluster} {plan.machine}" for plan in self.pool_agents if plan.pool == pool)

@@ -9,13 +9,14 @@ import pytest
 import trio
 
 from api.ecs import waiting
+from api.ecs.network import launch_of
 from api.ecs.sweep import outlived
-from cluster import keys
+from cluster import keys, offers
 from cluster.confinement import CONFINES
 from cluster.demands import JOB_DIRECTORIES
 from cluster.kinds import Kind
-from cluster.records import Cluster
-from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.records import Cluster, ContainerInstance, VolumeHome, attributes, resources
+from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, Machine, MachineState, PoolStatus
 from cluster.records.providers import Provider
 from cluster.strategies import Item
 from journal.offers import Offer, Put
@@ -256,6 +257,8 @@ async def test_a_task_waits_as_provisioning_for_a_pool_that_can_grow(tmp_path, a
         await it.quota("zebra", maximum={"tasks": 1})
         some = await it.aws("zebra", "RunTask", **{**params, "taskDefinition": "zebra-f"}, count=2)
         assert (len(some["tasks"]), some["failures"][0]["reason"]) == (1, "QUOTA")
+        more = await it.aws("zebra", "RunTask", **{**params, "taskDefinition": "zebra-f"})
+        assert (more["tasks"], more["failures"][0]["reason"]) == ([], "QUOTA")
 
         await it.aws("data", "TagResource", resourceArn=placed, tags=[{"key": "k", "value": "v"}])
         await it.aws("data", "StopTask", task=stopped, reason="no more")
@@ -304,3 +307,38 @@ async def test_a_fargate_task_in_a_new_cluster_waits_for_a_provider_that_is_late
         it.here.nursery.start_soon(announce)
         [task] = (await it.aws("admin", "RunTask", cluster="own", **params))["tasks"]
         assert task["lastStatus"] == "PROVISIONING"
+
+
+async def test_a_started_machine_stays_in_its_pool_and_its_data_keeps_the_cluster(tmp_path, autojump_clock):
+    async with pooled(tmp_path) as it:
+        await it.aws("admin", "CreateCluster", clusterName="own")
+        given = attributes({POOL_ATTRIBUTE: "FARGATE", MACHINE_ATTRIBUTE: "m"})
+        instance = ContainerInstance(registered_resources=resources(1, 1), attributes=given)
+        await it.here.journal.offer(offers.register_instance("own", "i", instance))
+        await put(it, keys.volume("own", "v"), VolumeHome(name="v", instance="i"))
+        await put(
+            it,
+            Kind.MACHINE.key("own", "FARGATE", "m"),
+            Machine(name="m", state=MachineState.JOINED, instance="i"),
+        )
+        await put(it, Kind.POOL_STATUS.key("own", "FARGATE"), PoolStatus(history=it.here.journal.cluster))
+        for name, value, why in [
+            (POOL_ATTRIBUTE, "small", "its pool started it"),
+            (POOL_ATTRIBUTE, "FARGATE", "only an agent"),
+            (MACHINE_ATTRIBUTE, "other", "only an agent"),
+        ]:
+            changes = [{"name": name, "value": value, "targetId": "i"}]
+            with pytest.raises(Refused, match=why):
+                await it.aws("admin", "PutAttributes", cluster="own", attributes=changes)
+        with pytest.raises(Refused, match="machine m may hold data"):
+            await it.aws("admin", "DeleteCluster", cluster="own")
+        await it.here.journal.delete(keys.volume("own", "v"))
+        await it.aws("admin", "DeleteCluster", cluster="own")
+
+
+def test_launch_of_returns_what_it_was_released_with():
+    assert launch_of({}) == ("EC2", "")
+    assert launch_of({"capacityProviderStrategy": strategy(FARGATE=1, FARGATE_SPOT=2)}) == (
+        "FARGATE",
+        "FARGATE_SPOT",
+    )

@@ -10,11 +10,13 @@ import trio
 
 from api.commands.session import Failed, Misused, Rejected, Session
 from api.ecs.arns import EcsArns
+from api.ecs.strategies import LISTED_MAX
 from api.stream.derive import fold
 from api.stream.event import Type
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.measure.pools import PoolSource
+from cluster.offers.common import delete_if
 from cluster.records import Cluster, VolumeHome
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer
@@ -102,6 +104,42 @@ async def test_it_says_what_keeps_a_pool_from_growing(w):
     assert "did not join within 600 s" in await whys(w)
     w.must(Offer((Delete(Kind.PROVIDER.key("p", "s")),)))
     assert "no scheduler has a provider" in (await obstacles())[0]
+
+
+async def test_an_operator_releases_a_machine_that_is_kept(w):
+    w.lists("m")
+    [obstacle] = (await w.command("DescribePool", name="p"))["obstacles"]
+    assert "`synod pool release p MACHINE`" in obstacle and "had no record" in (await whys(w))[0]
+    with pytest.raises(Failed, match="started no machine x"):
+        await w.command("ReleaseFromPool", name="p", machines=["m", "x"], force=True)
+    with pytest.raises(Rejected, match="machine m may hold"):
+        await w.command("ReleaseFromPool", name="p", machines=["m"])
+    w.join("m")
+    w.put(keys.volume(C, "v"), VolumeHome(name="v", instance="m"))
+    w.forced.add("m")
+    for _ in range(2):
+        await w.command("ReleaseFromPool", name="p", machines=["m"], force=True)
+        w.run(1)
+    assert w.record("m").has_ended and w.acts() == ["KEEP", "RELEASE"]
+
+
+async def test_an_operator_limits_the_pool_fargate(w):
+    await w.command("ScalePool", name="FARGATE", settings={"maximum": 1})
+    with pytest.raises(Rejected, match="only --max"):
+        await w.command("ScalePool", name="FARGATE", size=1)
+    w.put(Kind.PROVIDER.key("FARGATE", "s"), w.outlook().pool.provider)
+    w.service("web", 20, launch_type="FARGATE")
+    w.run(2 * BOOT_S)
+    assert len(w.machines(pool="FARGATE")) == len(w.requests) == 1
+
+
+async def test_adding_a_pool_to_a_cluster_conflicts_with_its_deletion_and_has_a_limit(w):
+    deletion = delete_if(Kind.POOL.key("p"), w.state.records(Kind.POOL)["p"].revision)
+    await w.command("CreatePool", cluster="default", name="p")
+    assert not isinstance(w.offer(deletion), int)
+    w.put(keys.cluster(C), Cluster(cluster_name=C, capacity_providers=tuple(map(str, range(LISTED_MAX)))))
+    with pytest.raises(Rejected, match=f"at most {LISTED_MAX}"):
+        await w.command("CreatePool", name="q")
 
 
 async def test_creating_and_deleting_keep_the_clusters_strategy_right(w):

@@ -7,6 +7,7 @@ from collections import Counter
 
 import pytest
 
+from cluster import strategies
 from cluster.strategies import Item, Strategy, problem
 
 
@@ -55,3 +56,12 @@ def test_shares_are_what_placing_one_by_one_comes_to() -> None:
 def test_what_ecs_refuses(given: list[tuple[str, int, int]], why: str | None) -> None:
     found = problem(items(*given))
     assert found is None if why is None else why in (found or "")
+
+
+def test_large_weights_are_not_dealt_task_by_task(monkeypatch):
+    asked = []
+    monkeypatch.setattr(
+        strategies, "_turn", lambda *given, real=strategies._turn: asked.append(1) or real(*given)
+    )
+    strategy = strategies.Strategy(strategies.read_items(["a:1000", "b:1000"]))
+    assert strategy.shares({}, 1_999) == {"a": 1_000, "b": 999} and len(asked) <= 4

@@ -110,6 +110,7 @@ def of_commands(app, task):
         "name": f"{CLUSTER}-x",
         "names": [f"{CLUSTER}-x"],
         "tasks": [task],
+        "machines": ["m"],
         "port": 80,
         "stop_timeout_s": 1,
         "attributes": {},

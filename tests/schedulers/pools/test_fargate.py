@@ -1,4 +1,4 @@
-"""The pool FARGATE, which has no record, on virtual time."""
+"""The pool FARGATE on virtual time."""
 
 from __future__ import annotations
 
@@ -38,6 +38,19 @@ def test_it_grows_for_its_tasks_and_its_machines_go_when_they_are_empty(asked) -
     assert len(w.machines(pool=FARGATE)) == 2
     w.run(15)
     assert not w.machines(pool=FARGATE) and not w.state.instance_count(C)
+
+
+@pytest.mark.parametrize("asked", [{"launch_type": FARGATE}, {"capacity_provider_strategy": items(FARGATE)}])
+def test_the_default_pool_stands_in_for_it_beside_other_machines(asked) -> None:
+    w = PoolWorld(minimum=1)
+    w.put(Kind.PROVIDER.key(FARGATE, "s"), WORKS)
+    w.run(BOOT_S + 1)
+    w.service("web", 5, **asked)
+    w.run(BOOT_S + 10)
+    assert len(w.machines()) == 2 and w.state.counts(C).live == 5
+    assert any(
+        "pool p has no room and can grow" in it.message for it in w.state.service(C, "web").rollout.events
+    )
 
 
 def test_it_does_not_grow_for_other_tasks() -> None:

@@ -9,8 +9,10 @@ from math import inf
 import pytest
 
 from cluster import keys, offers
+from cluster.fargate import POOL
 from cluster.feasible import Judge
 from cluster.kinds import Kind
+from cluster.offers.pools import machine_started
 from cluster.records import (
     ConstraintType,
     ContainerDefinition,
@@ -24,6 +26,7 @@ from cluster.records import (
 from cluster.records.pools import MachineState, Switch
 from cluster.runtimes import DOCKER, RUNTIME
 from journal.offers import Delete, Offer
+from schedulers.pools.decide import decide
 from schedulers.pools.upkeep import BACKOFF_FIRST_S, ENDED_KEEP_S
 from tests.support.schedulers.jobs import SLOT, C
 from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
@@ -143,9 +146,52 @@ def test_a_gang_gets_all_its_machines_or_none():
     w.submit("large", w.step(count=13, gang=True))
     w.run(10)
     assert not w.requests and "the whole gang" in w.outlook().tally.not_counted[0]
+    assert "can grow" not in w.why("large")
     w.submit("fits", w.step(count=9, gang=True))
     w.run(BOOT_S + 1)
     assert len(w.requests) == 3 and len(w.running("fits")) == 9
+
+
+@pytest.mark.parametrize("machines", [2, 4])
+def test_a_gang_that_fits_the_maximum_gets_the_last_machine_and_preempts_for_the_rest(machines):
+    w, own = PoolWorld(maximum=4), {"capacity_provider_strategy": items("p")}
+    w.submit("low", w.step(count=3, slots=4))
+    w.run(BOOT_S + 1)
+    w.submit("gang", w.step(count=machines, slots=4, gang=True, priority=5, run=own))
+    w.run(BOOT_S + 60)
+    assert len(w.running("gang")) == machines and len(w.stopped) == machines - 1
+
+
+def test_urgent_work_that_names_no_pool_preempts_and_the_pool_grows_for_its_victim():
+    w = PoolWorld()
+    w.submit("low", w.step(slots=4))
+    w.run(BOOT_S + 1)
+    w.submit("urgent", w.step(slots=4, priority=5))
+    w.run(BOOT_S / 2)
+    assert w.running("urgent") and not w.running("low")
+    w.run(BOOT_S)
+    assert w.running("low") and len(w.requests) == 2
+
+
+def test_full_machines_are_not_tried_again_for_each_job(monkeypatch):
+    w, asked = PoolWorld(size=20), []
+    w.add_pool("q", size=0)
+    w.service("web", 20, slots=4)
+    w.run(BOOT_S + 1)
+    for number in range(50):
+        w.submit(f"j{number}", w.step(run={"capacity_provider_strategy": items("p", "q")}))
+    w.change_pool(auto_scaling_group_provider=POOL.auto_scaling_group_provider)  # which moves no tasks
+    monkeypatch.setattr(Judge, "room", lambda *given, real=Judge.room: asked.append(1) or real(*given))
+    assert w.outlook().tally.waiting == 50 and len(asked) < 3 * (20 + 50)
+
+
+def test_a_machine_is_not_late_while_its_provider_is_starting_others():
+    w = PoolWorld(size=2)
+    w.must(*decide(w.state, C, w.now, w.rng).offers)
+    w.now += JOIN_S - 1
+    w.must(machine_started(C, "p", w.state.records(Kind.MACHINE, C, "p")[w.requests[0]], w.now))
+    assert not decide(w.state, C, w.now + JOIN_S - 1, w.rng).warning
+    assert "was not started by a provider" in decide(w.state, C, w.now + JOIN_S, w.rng).warning
 
 
 def test_the_work_does_not_grow_with_the_length_of_an_array(monkeypatch):

@@ -6,18 +6,18 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 
-from cluster import offers
 from cluster.kinds import Kind
+from cluster.pools import pool_view
 from cluster.providers import provider_of, providers_of
-from cluster.records import ContainerInstance, attributes, resources
-from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
+from cluster.records.pools import CapacityProvider, Machine, MachineState, PoolStatus
+from cluster.records.providers import Provider
 from schedulers.pools import provider_shell
+from schedulers.pools.controller import PoolController
 from schedulers.pools.provider import ProviderController
 from schedulers.pools.provider_plan import PROVIDER_CALLS_MAX, START_ATTEMPTS_MAX, Timing
 from schedulers.pools.provider_program import ProviderFailed
@@ -97,7 +97,9 @@ async def test_two_copies_start_and_stop_each_machine_once_and_few_at_a_time(
     names = [f"m{number}" for number in range(20)]
     async with clouded(tmp_path, monkeypatch) as cloud:
         cloud.scheduler("one"), cloud.scheduler("two")
-        await cloud.here.until(lambda state: sum(it.is_described for it in providers_of(state, "p")) == 2)
+        await cloud.here.until(
+            lambda state: sum(it.is_described for it in providers_of(state, "c", "p")) == 2
+        )
         for name in names:
             await cloud.put(name)
         await cloud.until(lambda it: it.started_at, names)
@@ -143,19 +145,45 @@ async def test_a_start_fails_a_few_times_and_a_stop_is_retried_until_it_works(
         await cloud.until(lambda it: it.has_ended and not it.error)
 
 
-async def test_orphans_are_stopped_unless_they_are_registered(tmp_path, monkeypatch, autojump_clock):
+async def test_of_the_listed_machines_only_those_that_have_ended_are_stopped(
+    tmp_path, monkeypatch, autojump_clock
+):
     async with clouded(tmp_path, monkeypatch) as cloud:
-        cloud.machines = {"late", "unknown", "restored", "wanted"}
+        cloud.machines = {"late", "unknown", "wanted"}
         await cloud.put("late", MachineState.GONE)
         await cloud.put("wanted", MachineState.JOINED)
-        instance = ContainerInstance(registered_resources=resources(1, 1))
-        instance = replace(instance, attributes=attributes({MACHINE_ATTRIBUTE: "restored"}))
-        await cloud.here.journal.offer(offers.register_instance("c", "i", instance))
+        await cloud.put("reclaimed", MachineState.JOINED)
         cloud.scheduler()
-        await trio.sleep(TIMING.list_every_s / 2)
-        assert cloud.machines == {"unknown", "restored", "wanted"}
-        await trio.sleep(TIMING.list_every_s)
-        assert cloud.machines == {"restored", "wanted"}
+        await trio.sleep(3 * TIMING.list_every_s)
+        assert cloud.machines == {"unknown", "wanted"} and cloud.count("stop") == 1
+        await cloud.until(lambda it: it.state is MachineState.UNKNOWN, ["unknown"])
+        await cloud.until(lambda it: it.is_missing == (it.name == "reclaimed"), ["wanted", "reclaimed"])
+
+
+async def test_the_controller_knows_which_journal_it_follows(tmp_path, monkeypatch, autojump_clock):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        journal = cloud.here.journal
+        await journal.put(Kind.POOL_STATUS.key("c", "p"), PoolStatus(history="earlier").pack())
+        await cloud.put("m")
+        await cloud.here.now()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run_controllers, journal, [PoolController()])
+            await cloud.here.until(lambda state: pool_view(state, "c", "p").status.history == journal.cluster)
+            await cloud.until(lambda it: it.state is MachineState.UNKNOWN)
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_newer_scheduler_of_other_clusters_does_not_have_the_turn(
+    tmp_path, monkeypatch, autojump_clock
+):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        bound = Provider(cpu=1, memory=1, clusters=("staging",))
+        await cloud.here.journal.put(Kind.PROVIDER.key("p", "newest"), bound.pack())
+        state = await cloud.here.until(lambda state: provider_of(state, "staging", "p"))
+        assert not providers_of(state, "c", "p")
+        cloud.scheduler()
+        await cloud.put("m")
+        await cloud.until(lambda it: it.started_at)
 
 
 async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypatch, autojump_clock):
@@ -166,17 +194,19 @@ async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypa
 
         monkeypatch.setattr(provider_shell, "call", call)
         cloud.scheduler("bad")
-        state = await cloud.here.until(lambda state: any(it.error for it in providers_of(state, "p")))
-        assert "expected cpu" in providers_of(state, "p")[0].error and provider_of(state, "p") is None
+        state = await cloud.here.until(lambda state: any(it.error for it in providers_of(state, "c", "p")))
+        assert (
+            "expected cpu" in providers_of(state, "c", "p")[0].error and provider_of(state, "c", "p") is None
+        )
         good = cloud.scheduler("good")
-        await cloud.here.until(lambda state: provider_of(state, "p"))
+        await cloud.here.until(lambda state: provider_of(state, "c", "p"))
         cloud.scheduler("bad")
-        await cloud.here.until(lambda state: sum(bool(it.error) for it in providers_of(state, "p")) == 2)
+        await cloud.here.until(lambda state: sum(bool(it.error) for it in providers_of(state, "c", "p")) == 2)
         await cloud.put("m")
         await cloud.until(lambda it: it.started_at)
         assert cloud.machines == {"m"}
         good.cancel()
-        await cloud.here.until(lambda state: not provider_of(state, "p"))
+        await cloud.here.until(lambda state: not provider_of(state, "c", "p"))
 
 
 async def test_a_program_for_any_pool_costs_nothing_until_there_is_one(tmp_path, monkeypatch, autojump_clock):
@@ -187,6 +217,6 @@ async def test_a_program_for_any_pool_costs_nothing_until_there_is_one(tmp_path,
         await trio.sleep(5)
         assert not cloud.calls and await journal.revision() == before
         await journal.put(Kind.POOL.key("p"), CapacityProvider(name="p").pack())
-        await cloud.here.until(lambda state: provider_of(state, "p"))
+        await cloud.here.until(lambda state: provider_of(state, "c", "p"))
         await journal.delete(Kind.POOL.key("p"))
-        await cloud.here.until(lambda state: not providers_of(state, "p"))
+        await cloud.here.until(lambda state: not providers_of(state, "c", "p"))

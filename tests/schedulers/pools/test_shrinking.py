@@ -13,7 +13,9 @@ from cluster.kinds import Kind
 from cluster.records import (
     DeploymentConfiguration,
     InstanceStatus,
+    PlacementStrategy,
     SchedulingStrategy,
+    StrategyType,
     VolumeCopy,
     VolumeHome,
     VolumeInventory,
@@ -137,10 +139,45 @@ def test_a_drain_lets_a_jobs_task_finish_and_is_undone_when_demand_returns():
     assert w.state.instance(C, draining).status is InstanceStatus.ACTIVE
     assert len(w.requests) == 2 and w.acts()[-1] == "UNDRAIN"
 
-    w = PoolWorld()
-    w.script = lambda task: (2_000 if task.task.job.index in (0, 4) else 10, 0)
+    w, first = PoolWorld(), {}
+    w.script = lambda task: (2_000 if first.setdefault(task.instance, task.id) == task.id else 10, 0)
     w.submit("j", w.step(count=5, slots=1))
     assert w.complete("j") == "SUCCEEDED" and not w.stopped
+    w.run(1)
+    drain, release = (next(it for it in w.decisions if it.act == act) for act in ("DRAIN", "RELEASE"))
+    assert release.decided_at - drain.decided_at > 1_000
+
+
+@pytest.mark.parametrize("is_draining", [False, True])
+def test_a_machine_stays_in_use_if_a_quota_has_no_room_for_successors(is_draining):
+    w = with_machines(2)
+    w.share("a", maximum={"tasks": 2 + is_draining})
+    w.service("web", 2, team="a")
+    w.run(2 * IDLE_S, until=lambda: w.machines(MachineState.DRAINING))
+    w.share("a", maximum={"tasks": 2})
+    w.run(20 * IDLE_S)
+    assert len(w.machines(MachineState.JOINED)) == 2 and w.acts().count("DRAIN") == is_draining
+    assert all("the quota of team a has no room" in why for why in w.outlook().stays.values())
+
+
+def test_a_drain_is_undone_for_a_service_that_waits_behind_one_of_the_same_shape():
+    w = with_machines(2)
+    w.service("web", 2)
+    w.run(5)
+    w.change_pool(size=1)
+    w.must(next_offer(w))
+    for number in range(3):
+        w.must(placing(w, w.machines(MachineState.JOINED)[0], f"t{number}"))
+    w.service("a", 1)
+    w.run(5)
+    assert w.acts()[-2:] == ["DRAIN", "UNDRAIN"]
+
+
+def test_a_service_that_asks_to_be_spread_keeps_two_machines():
+    w = with_machines(3)
+    w.service("web", 3, placement_strategy=(PlacementStrategy(type=StrategyType.SPREAD, field="instanceId"),))
+    w.run(10 * IDLE_S)
+    assert spread(w) == [1, 2]
 
 
 def test_an_operator_can_undo_a_drain():

@@ -1,6 +1,7 @@
 """A cluster with pools on virtual time: the real fold and controllers, with scripted agents and providers.
 
-Every commit is checked: no machine goes with a task on it, and no pool exceeds its maximum.
+Every commit is checked: no machine goes with data, or with a task while its agent is connected; and no pool
+exceeds its maximum.
 """
 
 from __future__ import annotations
@@ -36,9 +37,11 @@ from cluster.records.pools import (
 )
 from cluster.records.providers import Provider
 from journal.offers import Offer, Put
+from journal.witness import new_mark
 from schedulers.pools.controller import PoolController
 from schedulers.pools.members import Census
 from schedulers.pools.outlook import Forecast
+from schedulers.pools.provider_list import differences
 from schedulers.service.absences import AbsenceController
 from schedulers.service.controller import ServiceController
 from scripts.replay.virtual import Copy
@@ -75,6 +78,9 @@ class PoolWorld(World):
         """Returns how long a machine takes to join, or the error of its start."""
         self.registers = {}
         """Attributes that agents have, and that no provider describes."""
+        self.history = ""
+        self.forced = set()
+        """Machines that an operator may destroy with what they hold."""
         self._joins = {}
         self.copies = [None] * copies
         self.restart()
@@ -83,12 +89,25 @@ class PoolWorld(World):
     def restart(self):
         def others():
             return (
-                PoolController(),
+                self._pool_controller(),
                 _paced(ServiceController(healthy_after_s=1.0)),
                 _paced(AbsenceController()),
             )
 
         self.copies = [Copy(self, *others()) for _ in self.copies]
+
+    def _pool_controller(self):
+        controller = PoolController()
+        real = controller.reconcile
+        controller.reconcile = lambda context, key: real(replace(context, history=self.history), key)
+        return controller
+
+    def restore(self, history=""):
+        """Make the state a backup that is restored a day later."""
+        self.now += 86_400
+        self.history = history or f"main/101.00000000,{new_mark(int(self.now), b'mark')}"
+        self._joins.clear()
+        self.restart()
 
     def put(self, key, record):
         assert record.problem() is None, record.problem()
@@ -105,13 +124,25 @@ class PoolWorld(World):
             view = pool_view(self.state, C, each.owner)
             if (at := view.machines.get(each.name)) is None:
                 continue
-            if each.name not in self.requests:
+            if each.name not in self.requests and at.record.state is MachineState.REQUESTED:
                 self.requests.append(each.name)
                 pool = view.desired.record
-                there = sum(not it.record.has_ended for it in view.machines.values())
+                there = sum(
+                    not (it.record.has_ended or it.record.is_missing) for it in view.machines.values()
+                )
                 assert there <= (pool.maximum if pool.size is None else pool.size), "over its maximum"
-            if at.record.state is MachineState.STOPPING and not at.record.has_failed:
-                assert not self.state.live_tasks(C, each.name), "released with a task on it"
+            if at.record.state is MachineState.STOPPING and each.name not in self.forced:
+                self._check_nothing_is_lost(at.record)
+
+    def _check_nothing_is_lost(self, machine):
+        state, name = self.state, machine.name
+        for task in state.live_tasks(C, name):
+            assert machine.has_failed and not state.instance(C, name).connected, "released with a task on it"
+            assert task.task.service or task.task.job, "given up with a task that nothing restarts"
+        assert all(at.record.instance != name for at in state.volumes(C)), "stopped with a volume"
+        for job in state.jobs(C):
+            data = state.records(Kind.JOB_DATA, C, job).get(name)
+            assert not (data and data.record.has_output), "stopped with an output"
 
     # -- people -----------------------------------------------------------------------------
 
@@ -185,6 +216,11 @@ class PoolWorld(World):
         return [str(it.act) for it in self.decisions]
 
     # -- providers --------------------------------------------------------------------------
+
+    def lists(self, *names):
+        known = set(pool_view(self.state, C, "p").machines)
+        while offer := differences(self.state, C, "p", listed=set(names), known=known, now=self.now):
+            self.must(offer)
 
     def act(self):
         for pool in pool_names(self.state, C):

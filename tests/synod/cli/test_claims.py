@@ -55,6 +55,7 @@ REFUSES = {
     "framework teardown toil": "no framework matches 'toil'",
     "pool create batch --cluster-name defualt": "did you mean default?",
     "pool scale batch 4": "has no pool batch",
+    "pool release batch m": "has no pool batch",
     "pool delete batch": "has no pool batch",
     "quota rm data": "no share of team data",
     "cron rm nihgtly": "did you mean nightly?",

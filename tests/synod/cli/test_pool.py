@@ -43,9 +43,12 @@ def test_a_pool_from_create_to_delete(synod, here):
     }.items():
         done = pool(line)
         assert done.code == 64 and error in done.err, done
+    assert pool("release w m").out == "machine m was released\n"
+    assert "0 to 2 machines" in pool("scale FARGATE --max 2").out
     assert "machines that go once they are empty: 1" in pool("delete w").out
     assert pool("list --json").json["pools"][0]["mode"] == "deleted"
     with sync.connect(here.endpoints) as journal:
         journal.delete(Kind.MACHINE.key(CLUSTER, "w", "m"))
         journal.delete(Kind.POOL_STATUS.key(CLUSTER, "w"))
+        journal.delete(Kind.POOL.key("FARGATE"))
         journal.delete(Kind.CLUSTER.key(CLUSTER))

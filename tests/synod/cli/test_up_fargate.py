@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import json
+import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from cluster.kinds import Kind
+from cluster.records.pools import JOIN_TIMEOUT_S_DEFAULT
+from cluster.records.providers import Provider
+from cluster.roles import BINDINGS
 from journal import sync
 from journal.offers import prefix_range
-from journal.security.records import TOKENS
+from journal.security.records import TOKENS, read_token
+from schedulers.pools.provider_plan import Timing
 from synod.local import LocalCluster, LocalClusterError
 from synod.local.aws import client
-from synod.local.provider import LocalProvider
+from synod.local.plan import SCHEDULER
+from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider
 from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
@@ -49,12 +57,23 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
             [own] = ecs.describe_clusters(clusters=["own"])["clusters"]
             return own["runningTasksCount"], own["pendingTasksCount"]
 
+        with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+            journal.put(BINDINGS + f"scheduler/{SCHEDULER}1".encode(), b"default own")
+        began = int(time.time())
         ecs.register_task_definition(**DEFINITION)
         ecs.create_cluster(clusterName="own")
         ecs.create_service(cluster="own", **SERVICE)
         until(lambda: counts() == (1, 0))
         [plan] = cluster.pool_agents
         instance = cluster.instance_of(plan.agent)
+        described = json.loads(LocalProvider.load(cluster.folder).describe("other"))
+        assert described["machinesMax"] == LOCAL_MACHINES_MAX - 1
+        with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+            [(_, record)] = journal.scan(*prefix_range(Kind.PROVIDER.key("FARGATE"))).items
+            assert Provider.unpack(record.value).clusters == ("default", "own")
+            revisions = range(journal.revision(), 0, -1)
+            _, token = next(it for at in revisions for it in journal.scan(*prefix_range(TOKENS), at=at).items)
+            assert read_token(token.value).expires_s >= began + Timing().change_s + JOIN_TIMEOUT_S_DEFAULT
 
         processes = cluster.tasks()
         assert plan.name in synod("down", "--json", *here).json["stopped"]
