@@ -87,6 +87,7 @@ class Site:
         command = [
             *(SPARK / "spark-submit", "--master", f"spark://{HOST}:{self.spark_port}"),
             *("--properties-file", EXAMPLE / "driver.conf", "--driver-memory", "512m"),
+            *("--conf", "spark.hadoop.fs.permissions.umask-mode=000"),
             *("word_count.py", partitions, seconds),
         ]
         environment = {"PATH": f"{SPARK}:{os.environ['PATH']}", "HOME": str(folder), "SPARK_LOCAL_IP": HOST}

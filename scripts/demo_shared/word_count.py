@@ -29,5 +29,9 @@ def words(partition: int, lines: Iterable[str]) -> Iterator[tuple[str, int]]:
 
 with SparkContext(appName="word count") as spark:
     text = spark.parallelize((FOLDER / "text").read_text().splitlines(), PARTITIONS)
-    counts = text.mapPartitionsWithIndex(words).reduceByKey(add, 2).collectAsMap()
+    pairs = text.mapPartitionsWithIndex(words).reduceByKey(add, 2)
+    pairs.map(json.dumps).saveAsTextFile(str(FOLDER / "pairs"))
+counts = dict(
+    json.loads(line) for part in FOLDER.glob("pairs/part-*") for line in part.read_text().splitlines()
+)
 (FOLDER / "counts.json").write_text(json.dumps(counts))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import boto3
 import httpx
 import pytest
 
@@ -52,6 +53,15 @@ def test_workers_come_within_the_share_hand_over_their_work_and_go(site):
         master = httpx.get(f"http://127.0.0.1:{site.spark_ui_port}/json/", trust_env=False, timeout=STEP_S)
         return [worker["state"] for worker in master.json()["workers"]]
 
+    def is_master_protected():
+        keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
+        with closing(
+            boto3.client("ecs", "us-east-1", endpoint_url=f"http://127.0.0.1:{site.api_port}", **keys)
+        ) as ecs:
+            tasks = ecs.list_tasks(serviceName=f"{SPARK_TEAM}-spark-master")["taskArns"]
+            [task] = ecs.get_task_protection(cluster="default", tasks=tasks)["protectedTasks"]
+        return task["protectionEnabled"]
+
     def release(*partitions):
         for partition in partitions:
             (folder / f"hold.{partition}").unlink()
@@ -64,6 +74,7 @@ def test_workers_come_within_the_share_hand_over_their_work_and_go(site):
     with site.count_words(folder, PARTITIONS, 0) as driver, ExitStack() as stack:
         stack.callback(driver.kill)
         until(lambda: len(begun()) == 2)
+        assert is_master_protected()
         release(0, 1)
         until(lambda: len(begun()) == PARTITIONS)
         (_, stopped), (_, other) = begun()[2:]
@@ -81,3 +92,4 @@ def test_workers_come_within_the_share_hand_over_their_work_and_go(site):
     assert [partition for partition, _ in begun()] == list(range(PARTITIONS)), "a task was repeated"
     until(lambda: any(row.get("idle") for row in site.spark_workers()))
     until(lambda: not site.spark_workers())
+    until(lambda: not is_master_protected())

@@ -20,6 +20,8 @@ from urllib.request import ProxyHandler, build_opener
 MASTER, PORT, UI_PORT = (os.environ[f"POOL_{name}"] for name in ("MASTER", "PORT", "UI_PORT"))
 PID_FILE = Path("worker.pid")
 DEMAND_EVERY_S = 2
+PROTECT_EVERY_S = 60
+UI = f"http://{MASTER}:{UI_PORT}"
 
 
 def get(url: str) -> Any:
@@ -71,13 +73,12 @@ def master() -> None:
     become("master.Master", MASTER, "-Dspark.ui.reverseProxy=true -Dspark.master.rest.enabled=false", *where)
 
 
-def workers_wanted() -> int:
+def workers_wanted(apps: list[Any]) -> int:
     """Each worker runs one executor. The master does not know how many are wanted, but each driver does."""
-    url = f"http://{MASTER}:{UI_PORT}"
-    cluster, wanted = get(f"{url}/json/"), 0
-    for app in cluster["activeapps"]:
+    wanted = 0
+    for app in apps:
         try:
-            gauges = get(f"{url}/proxy/{app['id']}/metrics/json/")["gauges"]
+            gauges = get(f"{UI}/proxy/{app['id']}/metrics/json/")["gauges"]
             values = {name.rpartition(".")[2]: gauge["value"] for name, gauge in gauges.items()}
             # An executor above the target may hold shuffle data: the driver decides when it goes.
             wanted += max(values["numberTargetExecutors"], values["numberAllExecutors"])
@@ -87,13 +88,23 @@ def workers_wanted() -> int:
 
 
 def demand() -> None:
+    """Publish the demand. While applications run, protect the master: they would not survive its move."""
     import boto3
     from botocore.exceptions import BotoCoreError, ClientError
 
     cloudwatch, pool = boto3.client("cloudwatch"), {"Name": "Pool", "Value": os.environ["POOL_NAME"]}
+    ecs, protect_at = boto3.client("ecs"), 0.0
+    this_task = {"cluster": os.environ["SYNOD_CLUSTER"], "tasks": [os.environ["SYNOD_TASK"]]}
     while True:
         try:
-            datum = {"MetricName": "WorkersWanted", "Dimensions": [pool], "Value": workers_wanted()}
+            apps = get(f"{UI}/json/")["activeapps"]
+            if apps and time.monotonic() >= protect_at:
+                ecs.update_task_protection(**this_task, protectionEnabled=True, expiresInMinutes=60)
+                protect_at = time.monotonic() + PROTECT_EVERY_S
+            elif protect_at and not apps:
+                ecs.update_task_protection(**this_task, protectionEnabled=False)
+                protect_at = 0.0
+            datum = {"MetricName": "WorkersWanted", "Dimensions": [pool], "Value": workers_wanted(apps)}
             cloudwatch.put_metric_data(
                 Namespace=os.environ["POOL_NAMESPACE"], MetricData=[{**datum, "StorageResolution": 1}]
             )
