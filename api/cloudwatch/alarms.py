@@ -42,8 +42,12 @@ NO_SNS = "are not performed: there is no SNS; send the alarm's events to a targe
 )
 async def put_metric_alarm(call: Call[Arns]) -> Mapping[str, Any]:
     """Create an alarm, or replace all of one except its tags and its state."""
+    from cluster.measure.catalog import why_never
+
     owner, given = call.api.teams.owner, tags.tagged(read_alarm(call.params), call.params)
     new = replace(given, team=owner(given.name), updated_at=call.now())
+    if never := next(filter(None, map(why_never, new.metrics)), None):
+        call.warnings["The alarm's metric"] = f"will never have data: {never}"
 
     def decide(state: ClusterState) -> Offer:
         old = _find(state, new.name)

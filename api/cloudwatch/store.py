@@ -152,11 +152,13 @@ class _Registry:
         if len(self._known) + more > METRICS_MAX:
             why = f"There can be at most {METRICS_MAX} metrics, and there are {len(self._known)}"
         elif more and not self._held.admits(team, Usage(more), Usage(METRICS_MAX)):
-            why = f"Team {team} has used its share of the {METRICS_MAX} metrics: {SHARE_RULE}"
+            held = sum(self._teams.owner(each) == team for each in self._known.values())
+            why = f"Team {team} would exceed its share of the {METRICS_MAX} metrics: {SHARE_RULE}"
+            why += f". It has {held}, and {METRICS_MAX - len(self._known)} are free"
         else:
             return
         advice = "Each set of dimensions makes a metric of its own; `synod metric rm` deletes some"
-        raise ApiError("LimitExceeded", f"{why}. {advice}.")
+        raise ApiError("LimitExceeded", f"{why}; this call would add {more}. {advice}.")
 
 
 # -- their values -----------------------------------------------------------------------

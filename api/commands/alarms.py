@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+import trio
+
 from api.commands.session import Json, Session
 from cluster import alarms
 from cluster.alarms import AlarmView
+from cluster.measure.catalog import why_never
+from cluster.measure.namespaces import APPLICATION, ECS, NETWORK
+from cluster.measure.reader import open_reader
+from cluster.processes import warnings
+from cluster.state import ClusterState
 
 DESCRIBE = "cloudwatch:DescribeAlarms"
+CHECK_S = 3.0
+"""How long a listing tries alarms' metrics, to warn of those that are incomplete."""
 
 
 async def list_alarms(session: Session) -> Json:
@@ -15,8 +26,28 @@ async def list_alarms(session: Session) -> Json:
     own = next((team for team in permissions.who.teams if permissions.may(DESCRIBE, f"alarm:{team}")), "*")
     await permissions.require(DESCRIBE, f"alarm:{own}")
     state = (await session.feed()).state
-    views = (view for view in alarms.every(state) if permissions.may(DESCRIBE, f"alarm:{view.alarm.name}"))
+    views = [view for view in alarms.every(state) if permissions.may(DESCRIBE, f"alarm:{view.alarm.name}")]
+    if views:
+        await _warn_of_stale(session, state, views)
     return {"revision": state.revision, "alarms": sorted(map(_row, views), key=lambda row: row["name"])}
+
+
+async def _warn_of_stale(session: Session, state: ClusterState, views: Sequence[AlarmView]) -> None:
+    """A state that is not being evaluated must not pass for a current one."""
+    now = session.wall()
+    if not session.is_remote and any(
+        it.name == "no_api" for it in warnings(await session.statuses_until("api"), now)
+    ):
+        session.note("synod: no API process is running, so alarms are not evaluated: start `synod api`")
+    async with open_reader(session.journal, lambda: state, session.agent_access(), session.wall) as reader:
+        with trio.move_on_after(CHECK_S):
+            for alarm in sorted((view.alarm for view in views), key=lambda alarm: alarm.name):
+                if never := next(filter(None, map(why_never, alarm.metrics)), None):
+                    session.note(f"synod: the metric of alarm {alarm.name} will never have data: {never}")
+                remote = [it for it in alarm.metrics if it.namespace in (ECS, APPLICATION, NETWORK)]
+                if not all([(await reader.read(it, now - 10, now, 10)).complete for it in remote]):
+                    why = "an agent or a balancer that has part of its metric does not answer"
+                    session.note(f"synod: the state of alarm {alarm.name} may be out of date: {why}")
 
 
 def _row(view: AlarmView) -> Json:

@@ -188,20 +188,25 @@ class Session(ABC):
         """Return that warning; empty if a scheduler is running."""
         from cluster.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
 
+        statuses = await self.statuses_until("scheduler")
+        if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
+            return alarm.text
+        return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
+
+    async def statuses_until(self, program: str) -> list[NodeStatus]:
+        """Ask the nodes for their status, until one knows a process of this program."""
         statuses: list[NodeStatus] = []
 
         async def ask(endpoint: str) -> None:
             with suppress(JournalError):
                 statuses.append(status := await self.journal.status(endpoint, timeout_s=STATUS_TIMEOUT_S))
-                if any(each.program == "scheduler" for each in status.processes):
+                if any(each.program == program for each in status.processes):
                     nursery.cancel_scope.cancel()  # so a dead node costs no time
 
         async with trio.open_nursery() as nursery:
             for endpoint in self.journal.endpoints:
                 nursery.start_soon(ask, endpoint)
-        if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
-            return alarm.text
-        return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
+        return statuses
 
     @contextmanager
     def suggesting(self, action: str, cluster: str | None = None) -> Iterator[None]:

@@ -7,11 +7,12 @@ from dataclasses import asdict
 from functools import cache
 from typing import Annotated
 
-from api.auth.policy.charging import on_work
+from api.auth.policy.charging import denied, on_work
+from api.aws.errors import ApiError, translate
 from api.commands.session import Json, Misused, Session
 from cluster.measure.gather import Gatherer
 from cluster.measure.history import DAY_S
-from cluster.measure.top import VIEWS, consumers, query_of
+from cluster.measure.top import MOMENT_S, VIEWS, consumers, query_of, seconds_sampled
 from cluster.measure.usage import UsageSource
 
 LIST, SEE = "ecs:ListTasks", "ecs:DescribeTasks"
@@ -35,7 +36,8 @@ async def get_usage(
     permissions, now = session.permissions, session.wall()
     await permissions.require_own_work(LIST, cluster)
     if view == "machines":  # their totals include every team's work
-        await permissions.require_all([on_work(permissions.arns, LIST, cluster, "")])
+        with translate(ApiError, denied, "Machines' usage includes every team's; try `synod top teams`. {}"):
+            await permissions.require_all([on_work(permissions.arns, LIST, cluster, "")])
     since, at = (None if it is None else it / 1_000 for it in (since_ms, at_ms))
     _check(view, now, since, at)
     await session.require_cluster(cluster)
@@ -50,6 +52,11 @@ async def get_usage(
         return is_visible(task) if has_record else permissions.may_work(SEE, cluster, team, task)
 
     found = consumers(view, tracks, may_see)
+    if (
+        since is not None
+        and 0 < (sampled_s := seconds_sampled(tracks)) < 0.9 * (query.end - since) - MOMENT_S
+    ):
+        session.note(f"synod: the averages are over the {sampled_s:.0f} s of that time that have a history")
     rows = [{name: _rounded(it) for name, it in asdict(each).items()} for each in found[:limit]]
     span = {"start": query.start, "end": query.end, "complete": not missing, "missing": missing}
     return {"cluster": cluster, **span, view: rows, "omitted": len(found) - len(rows)}

@@ -50,6 +50,7 @@ async def usage(past: Past, visit: Visit) -> Json:
         "cpu": _line(uses, lambda it: it.cpu / it.samples),
         "memory": _line(uses, lambda it: it.memory / it.samples),
         "missing": len(found.missing),
+        "axis": _axis(query),
     }
 
 
@@ -81,6 +82,7 @@ async def traffic(visit: Visit) -> Json:
         "errors": _line(rows, lambda it: (it.target_5xx + it.own_5xx) / minutes),
         "latency": _line((it for it in rows if it.timed), lambda it: it.latency / it.timed),
         "missing": len(found.missing),
+        "axis": _axis(query),
     }
 
 
@@ -94,6 +96,10 @@ def _query(visit: Visit, match: dict[str, str]) -> Query:
     period_s = step_s * math.ceil(span_s / POINTS_MAX / step_s)
     end = until // period_s * period_s
     return Query(end - math.ceil(span_s / period_s) * period_s, end, period_s, match)
+
+
+def _axis(query: Query) -> Json:
+    return {"from": query.start, "to": query.end, "step": query.period_s}
 
 
 def _rows(found: Gathered, query: Query) -> Iterable[Row]:

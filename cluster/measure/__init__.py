@@ -8,6 +8,6 @@
   takes the samples, saves them as ``frames`` and answers queries; ``gather`` asks many recorders.
 * ``usage``, ``traffic``: the sources of tasks' and of load balancers' metrics; ``top`` PURE: who used what.
 * ``task_counts``, ``pools``: the sources that need only the cluster's state.
-* ``namespaces`` PURE: how long and how finely each metric is kept.
+* ``namespaces`` PURE: how long and how finely each metric is kept. ``catalog``: which can exist.
 * ``reader``: asks the source of a metric's namespace. The API and the schedulers both read through it.
 """

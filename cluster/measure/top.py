@@ -64,9 +64,14 @@ def consumers(view: str, tracks: Sequence[Found], may_see: Callable[[str, str], 
     if view == "machines":
         found = list(_machines(machines, of_tasks))
     else:
-        sampled_s = max((it[OFFERED].seconds for it in machines.values() if OFFERED in it), default=0)
-        found = _sums(view, of_tasks, sampled_s)
+        found = _sums(view, of_tasks, seconds_sampled(tracks))
     return sorted(found, key=lambda it: (-it.cpu, -it.memory, it.name))
+
+
+def seconds_sampled(tracks: Sequence[Found]) -> float:
+    """Return how much of the span the longest history covers."""
+    machines = (track.rows for track in tracks if track.labels[0] == OFFERED)
+    return max((sum(Use._make(row).seconds for row in rows) for rows in machines), default=0)
 
 
 def _sums(view: str, of_tasks: Iterable[tuple[str, dict[str, str], Use]], sampled_s: float) -> list[Consumer]:

@@ -33,6 +33,11 @@ NAMES: Final = {
 }
 
 
+def dimensions_of(name: str) -> list[set[str]]:
+    """Return the sets of dimensions that a metric can be read by."""
+    return [{GROUP}, {GROUP, BALANCER}, *([] if name in (*HOSTS, PER_TARGET) else [{BALANCER}])]
+
+
 def group_dimension(group: TargetGroup) -> str:
     return f"targetgroup/{group.name}/{group.id}"
 
@@ -75,8 +80,7 @@ class TrafficSource:
 
     async def read(self, metric: Metric, start: float, end: float, period_s: float) -> Series:
         name, dimensions = metric.name, metric.dimensions
-        is_known = name in NAMES[metric.namespace] and dimensions and set(dimensions) <= {GROUP, BALANCER}
-        if not is_known or (name in (*HOSTS, PER_TARGET) and GROUP not in dimensions):
+        if name not in NAMES[metric.namespace] or set(dimensions) not in dimensions_of(name):
             return Series()
         match = {{GROUP: "group", BALANCER: "balancer"}[key]: value for key, value in dimensions.items()}
         tracks, missing = await self.ask(Query(start, end, period_s, match, ("balancer",)))

@@ -212,6 +212,8 @@ async def top(machines, view, permissions=None, **given):
         return Stub(state=machines)
 
     session = Stub(wall=lambda: NOW, feed=feed, require_cluster=feed, agent_access=lambda: None)
+    machines.notes = []
+    session.note = machines.notes.append
     session.permissions = permissions or Permissions()
     found = await get_usage(session, cluster="c", view=view, **given)
     return [(row["name"], row["tasks"], row["cpu"], row["cpu_reserved"]) for row in found[view]]
@@ -222,6 +224,9 @@ async def test_top_now_over_a_span_and_in_the_past(machines):
     assert await top(machines, "machines") == [("b", 2, 700, 500), ("a", 2, 356, 200)]
     teams = await top(machines, "teams", since_ms=(NOW - 60) * 1_000)
     assert teams == [("shop", 2, 700, 600), ("", 1, 256, 0), ("data", 0.5, 50, 50)]
+    assert not machines.notes
+    await top(machines, "teams", since_ms=(NOW - 3 * DAY_S) * 1_000)
+    assert "over the 2000 s" in machines.notes[0]
     for ago_s in (100, 895, 905, 1_530):  # rows become a minute apart
         at_ms = (NOW - ago_s) * 1_000
         assert await top(machines, "services", at_ms=at_ms) == [("web", 2, 700, 600), ("free", 1, 256, 0)]

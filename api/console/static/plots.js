@@ -11,19 +11,26 @@ export const SAMPLES_MAX = 300;
  * @param {string} name
  * @param {Point[]} points
  * @param {(value: number) => string} format
- * @param {{value?: string, remark?: string, isBad?: boolean, of?: string}} [shown]
+ * @param {{value?: string, remark?: string, isBad?: boolean, of?: string, axis?: Axis}} [shown]
  *   the value, where it is not the last point's; `of` tells plots of one name apart
  */
-export function plot(name, points, format, { value, remark, isBad, of } = {}) {
+export function plot(name, points, format, { value, remark, isBad, of, axis } = {}) {
   const pointer = kept(`plot ${name} ${of}`, () => ({ share: NaN }));
   const [first, last] = [points.at(0), points.at(-1)];
   const peak = Math.max(0, ...points.map((point) => point[1]));
-  /** @param {Point} point */
-  const x = ([time]) => (first && last && last[0] > first[0] ? (time - first[0]) / (last[0] - first[0]) : 0);
+  const { from = first?.[0] ?? 0, to = last?.[0] ?? 0, step = Infinity } = axis ?? {};
+  /** @param {number[]} point */
+  const x = ([time]) => (to > from ? Math.min(1, Math.max(0, (time - from) / (to - from))) : 0);
   const top = format(peak) === format(0) ? Infinity : peak; // what reads as nothing is drawn as nothing
-  const line = points.map(
-    (point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / top) * 100).toFixed(1)}`,
-  );
+  const starts = [...points.keys()].filter((n) => !n || points[n][0] - points[n - 1][0] > step);
+  const runs = starts.map((start, n) => {
+    const run = points.slice(start, starts[n + 1]);
+    const line = run.map(
+      (point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / top) * 100).toFixed(1)}`,
+    );
+    const end = axis ? x([run[run.length - 1][0] + step]) : 1;
+    return { left: x(run[0]) * 100, line: `${line.join(" ")} H${end * 100}` };
+  });
   const pointed = points.find((point) => x(point) >= pointer.share);
   /** @param {MouseEvent} event */
   function onmousemove(event) {
@@ -50,10 +57,10 @@ export function plot(name, points, format, { value, remark, isBad, of } = {}) {
         onmousemove,
         onmouseleave: () => (pointer.share = NaN),
       },
-      last && h("path.area", { d: `M0,100 ${line.join(" ")} H100 V100` }),
-      last && h("path.line", { d: `M${line.join(" ")} H100` }),
+      last && h("path.area", { d: runs.map(({ left, line }) => `M${left},100 ${line} V100`).join(" ") }),
+      last && h("path.line", { d: runs.map(({ line }) => `M${line}`).join(" ") }),
       pointed && h("path.rule", { d: `M${x(pointed) * 100},0 V100` }),
     ),
-    h("p.axis", null, quiet(first && `since ${clock(first[0])}`), quiet(first && `peak ${format(peak)}`)),
+    h("p.axis", null, quiet(first && `since ${clock(from)}`), quiet(first && `peak ${format(peak)}`)),
   );
 }

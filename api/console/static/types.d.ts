@@ -44,6 +44,8 @@ interface Task extends Amounts, Health {
   ended?: number;
   exit?: number | null;
 }
+/** The times at a plot's edges. A point holds for `step` seconds; without it, until the next. */
+type Axis = { from: number; to: number; step?: number };
 interface Service extends Health {
   id: string;
   /** Its Compose project, if it has one. */
@@ -256,8 +258,8 @@ interface Answers {
   nodes: { time: number; nodes: JournalNode[]; conflicts: Conflict[] };
   commits: { commits: Commit[] };
   logs: { lines: LogLine[]; next: string; older: boolean };
-  usage: { cpu: Point[]; memory: Point[]; missing: number };
-  traffic: { requests: Point[]; errors: Point[]; latency: Point[]; missing: number };
+  usage: { cpu: Point[]; memory: Point[]; missing: number; axis: Axis };
+  traffic: { requests: Point[]; errors: Point[]; latency: Point[]; missing: number; axis: Axis };
   "terminal/open": { terminal: string };
   "terminal/screen": { lines: StyledText[][]; applicationKeys: boolean; version: number; ended: string };
   "terminal/type": {};

@@ -17,6 +17,12 @@ const REFRESHES = 150;
 
 const spanName = () => Object.keys(SPANS).find((name) => name === here.query.plots) ?? "5 minutes";
 
+/** Cut a line to the span of the plots of usage, to show it beside them. @param {Point[]} points */
+export function inSpan(points) {
+  const axis = { from: moment() - SPANS[spanName()], to: moment() };
+  return { axis, points: points.filter((_, n) => (points[n + 1]?.[0] ?? Infinity) > axis.from) };
+}
+
 /** Chooses how far back a page's plots of usage go. */
 export const spanChoice = () =>
   h(
@@ -54,9 +60,13 @@ export function usage(of, id, has) {
   const lacks = silent(used, "agent");
   return [
     plot(`CPU${what}`, used.cpu, cpu, {
+      axis: used.axis,
       remark: lacks ?? (has && (has.cpu ? `of ${cpu(has.cpu)}` : "none is reserved")),
     }),
-    plot(`Memory${what}`, used.memory, memory, { remark: lacks ?? (has && `of ${memory(has.memory)}`) }),
+    plot(`Memory${what}`, used.memory, memory, {
+      axis: used.axis,
+      remark: lacks ?? (has && `of ${memory(has.memory)}`),
+    }),
   ];
 }
 
@@ -69,8 +79,8 @@ export function traffic(id) {
   return h(
     "div.cards",
     null,
-    plot("Requests", served.requests, number, { remark, of: id }),
-    plot("Errors", served.errors, number, { remark, isBad, of: id }),
-    plot("Latency", served.latency, latency, { remark: "on average", of: id }),
+    plot("Requests", served.requests, number, { remark, of: id, axis: served.axis }),
+    plot("Errors", served.errors, number, { remark, isBad, of: id, axis: served.axis }),
+    plot("Latency", served.latency, latency, { remark: "on average", of: id, axis: served.axis }),
   );
 }

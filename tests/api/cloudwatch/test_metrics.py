@@ -255,7 +255,7 @@ async def test_limits_of_metrics_and_of_the_rate_leave_room_for_other_teams(
 
     async with watched(tmp_path, teams=teams) as (_, watch):
         await watch.put(*several(4))
-        with pytest.raises(Failed, match="LimitExceeded: Team web has used its share of the 8 metrics"):
+        with pytest.raises(Failed, match=r"LimitExceeded: Team web .* has 4, and 4 are free; .* add 1"):
             await watch.put(*several(1), namespace="web/other")
         await watch.put(*several(2), namespace="db")
         with pytest.raises(Failed, match="at most 8 metrics, and there are 6"):

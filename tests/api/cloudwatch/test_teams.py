@@ -2,9 +2,12 @@
 
 import pytest
 import trio
+from botocore.awsrequest import AWSRequest
 
+from api.cloudwatch import SERVICE
 from tests.agent.world import CLUSTER
-from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.callers import call_of, signed_by
+from tests.support.api.tenants import Refused, read, shared_cluster
 
 INSIGHTS = "ECS/ContainerInsights"
 ONE = [{"MetricName": "m", "Value": 1}]
@@ -70,3 +73,22 @@ async def test_a_new_metric_is_committed_in_the_name_of_who_put_it(tmp_path, aut
                 if labels := [each.label for each in message.commits if "metrics of zebra" in each.label]:
                     break
         assert labels == ["zebra: new metrics of zebra"]
+
+
+async def test_an_alarm_that_cannot_work_now_or_ever_is_warned_of(tmp_path, autojump_clock):
+    rule = {"Statistic": "Sum", "Period": 60, "EvaluationPeriods": 1, "Threshold": 1}
+    rule |= {"AlarmName": "a", "ComparisonOperator": "GreaterThanThreshold"}
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.run("data", "data-f")  # on an agent without a history
+        for of, why, is_never in (
+            (metric("AWS/ApplicationELB", "HTTPCode_Target_5xx_Count"), "HTTPCode_Target_5XX_Count", True),
+            (metric("AWS/ECS", "CPUUtilization", ServiceName="a"), "ClusterName and ServiceName", True),
+            (metric("AWS/警", "m"), "there is no namespace", True),
+            (metric("AWS/ECS", "CPUUtilization", ClusterName=CLUSTER), "may be out of date", False),
+        ):
+            reply = await it.app.respond(call_of("admin", SERVICE, "PutMetricAlarm", rule | of))
+            assert ("will never have data" in str(reply.headers)) is is_never
+            request = AWSRequest("GET", "http://api.example/_synod/commands/synod/ListAlarms")
+            assert why in await read(await it.app.respond(signed_by("admin", "synod", request)))
+        with pytest.raises(Refused, match="includes every team's"):
+            await it.command("data", "GetUsage", view="machines")

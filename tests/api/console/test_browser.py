@@ -406,6 +406,15 @@ def test_a_plot_of_next_to_nothing_is_flat(me):
     assert line == "M0.00,100.0 100.00,100.0 H100"
 
 
+def test_a_plot_keeps_its_axis_and_its_gaps(me):
+    me.open("cluster")
+    script = """async () => {
+        const {plot} = await import("./plots.js"), axis = {from: 0, to: 20, step: 5};
+        return plot("CPU", [[5, 1], [15, 1]], String, {axis}).children[2].children[1].props.d;
+    }"""
+    assert me.page.evaluate(script) == "M25.00,0.0 H50 M75.00,0.0 H100"
+
+
 def test_the_keyboard_finds_and_filters(me):
     me.open("services")
     me.page.get_by_label("Filter services").press_sequentially("WEB")

@@ -11,7 +11,7 @@ import { applyCompose } from "../projects.js";
 import { reachedAt } from "../reached.js";
 import { pastRevision, rows } from "../replica.js";
 import { START_SERVICE, startButtons, updateActions } from "../starting.js";
-import { spanChoice, usage } from "../usage.js";
+import { inSpan, spanChoice, usage } from "../usage.js";
 import { repeated, watch } from "../watch.js";
 import {
   ago,
@@ -146,6 +146,7 @@ export function servicePage(id) {
   const own = tasks().filter((task) => task.ofService && task.name === id);
   const ordered = liveFirst(own);
   const [events, pager] = paged("events", more?.events ?? [], 15);
+  const running = inSpan(history(own).tasks);
   return h(
     "div.page",
     null,
@@ -166,7 +167,8 @@ export function servicePage(id) {
     h(
       "div.cards",
       null,
-      plot("Running", history(own).tasks, number, {
+      plot("Running", running.points, number, {
+        axis: running.axis,
         value: number(service.running),
         isBad: isBad(service.health),
         remark: service.health === "finished" ? "all have finished" : `of ${number(service.wanted)} wanted`,
