@@ -29,8 +29,12 @@ def why_full(state: ClusterState, cluster: str, pool: str, need: Need, unit: int
     view = pool_view(state, cluster, pool_to_grow(state, cluster, pool))
     provider = provider_of(state, cluster, view.name)
     if provider is None:
-        is_pending = any(each.is_pending for each in providers_of(state, cluster, view.name))
-        return "" if is_pending and view.desired else "has no provider that starts machines"
+        providers = providers_of(state, cluster, view.name)
+        if view.desired and any(each.is_pending for each in providers):
+            return ""
+        if any(each.error for each in providers):
+            return f"has a provider that fails: see `synod pool show {view.name}`"
+        return "has no provider that starts machines"
     if view.name == FARGATE and other_machines(state, cluster):
         return "does not grow in a cluster that has other machines"
     if (desired := fargate_settings(state) if view.name == FARGATE else view.desired) is None:

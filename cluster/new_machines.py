@@ -2,11 +2,12 @@
 
 The provider describes its size and attributes. Only its agent knows the rest, such as its runtimes. So the
 registration of the latest machine is kept as a sample; without one, the agent is assumed to meet whatever a
-task definition demands of it.
+task definition demands of it, and to have the runtime and platform that a constraint asks for.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -19,6 +20,7 @@ from cluster.records import Alive, ContainerInstance, ServiceStatus, attributes,
 from cluster.records.instances import ADDRESS_ATTRIBUTE, HOST_ATTRIBUTE
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, MachineSample
 from cluster.records.providers import Provider
+from cluster.runtimes import RUNTIME
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.planned import less
 from journal.types import Revision
@@ -26,6 +28,8 @@ from journal.types import Revision
 NEW = "(new)"
 """In place of an instance's id."""
 _OF_ONE_MACHINE = (HOST_ATTRIBUTE, ADDRESS_ATTRIBUTE, MACHINE_ATTRIBUTE)
+_FOUND_BY_AGENT = frozenset((RUNTIME, "ecs.os-type", "ecs.cpu-architecture"))
+_NAMED = re.compile(r"attribute:([\w./-]+)")
 
 
 class NewMachine(NamedTuple):
@@ -38,7 +42,11 @@ class NewMachine(NamedTuple):
         if self.is_sampled:
             return need
         known = tuple(demand for demand in need.demands if demand.attribute in self.view.attributes)
-        return replace(need, demands=known, networks=frozenset())
+        unknown = _FOUND_BY_AGENT.difference(self.view.attributes)
+        constraints = tuple(
+            it for it in need.constraints if unknown.isdisjoint(_NAMED.findall(it.expression))
+        )
+        return replace(need, demands=known, constraints=constraints, networks=frozenset())
 
 
 def new_machine(state: ClusterState, pool: PoolView, provider: Provider) -> NewMachine:

@@ -17,9 +17,11 @@ from schedulers.pools.outlook import Outlook
 def obstacles(census: Census, outlook: Outlook) -> Iterator[str]:
     """Yield what keeps a pool from being as large as it needs to be, or would."""
     pool, record, status = outlook.pool, outlook.pool.record, outlook.pool.status
-    absent = (it for it in pool.members if it.machine and it.machine.is_wanted and not it.is_connected)
-    if kept := sum(it not in pool.running and bool(census.keeps(it)) for it in absent):
-        yield f"it keeps {counted(kept, 'lost machine')}: see `synod pool release {pool.name} MACHINE`"
+    wanted = (it for it in pool.members if it.machine and it.machine.is_wanted)
+    unused = (it for it in wanted if pool.size > pool.ceiling or not (it.is_connected or it in pool.running))
+    if kept := sum(bool(census.keeps(it)) for it in unused):
+        command = f"synod pool release {pool.name} MACHINE"
+        yield f"it keeps {counted(kept, 'machine')} only for what would be lost: see `{command}`"
     if pool.is_deleted:
         yield "the cluster no longer has this pool: its machines go once they are empty"
         return

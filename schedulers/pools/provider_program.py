@@ -29,6 +29,7 @@ TERM_S: Final = 3.0
 """Between SIGTERM and SIGKILL."""
 _STDERR_BYTES: Final = 8_192
 _SHOWN: Final = 300
+_EXAMPLE: Final = 'for 4 cores and 15,000 MiB, print {"cpu": 4096, "memory": 15000}'
 _DESCRIBED: Final = ("cpu", "memory", "resources", "attributes", "machinesMax")
 
 
@@ -123,12 +124,14 @@ def read_description(output: bytes) -> Provider:
     """Return what ``describe`` printed. Raises ``ProviderFailed``."""
     if len(output) > DESCRIPTION_BYTES_MAX:
         raise ProviderFailed(f"describe printed more than {DESCRIPTION_BYTES_MAX:,} bytes")
+    if not output.strip():
+        raise ProviderFailed(f"describe printed nothing; {_EXAMPLE}")
     try:
         fields = json.loads(output)
         described = Provider.from_map(fields)
         described.pack()
     except RecordInvalid as error:
-        raise ProviderFailed(f"describe: {printable(str(error))[:_SHOWN]}") from None
+        raise ProviderFailed(f"describe: {printable(str(error))[:_SHOWN]}; {_EXAMPLE}") from None
     except (ValueError, OverflowError, RecursionError) as error:
         raise ProviderFailed(f"describe did not print valid JSON: {printable(str(error))[:_SHOWN]}") from None
     if unknown := sorted(fields.keys() - set(_DESCRIBED)):

@@ -55,6 +55,8 @@ class _Pool:
     record: Provider = field(default_factory=lambda: Provider(host=socket.gethostname()))
     listed: set[Host] = field(default_factory=set)
     calls: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(PROVIDER_CALLS_MAX))
+    revoking: trio.Lock = field(default_factory=trio.Lock)
+    """So that one of its revocations waits ahead of other pools' tokens, and not thousands."""
     look_again: trio.Event = field(default_factory=trio.Event)
     is_served: bool = True
 
@@ -277,7 +279,7 @@ class ProviderShell:
         refusal = None
         if self._journal.credentials is not None:
             try:
-                async with self._of_tokens:
+                async with self._pools[host.pool].revoking, self._of_tokens:
                     await tokens.revoke(self._journal, *host)
             except PermissionDenied as error:
                 refusal = error

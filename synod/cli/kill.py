@@ -28,14 +28,15 @@ from synod.cli.output import emit
 def kill(folder: Path, timeout_s: float, as_json: bool, process: str) -> None:
     """Kill a process of a local cluster, to test failures.
 
-    Sends SIGKILL to PROCESS: `leader`, a node's number, or a name such as `agent-1`. Only processes that
-    `synod up` started in --dir are killed.
+    Sends SIGKILL to PROCESS: `leader`, a node's number, a name such as `agent-1`, or a pool's machine.
+    Only processes that `synod up` started in --dir are killed.
     """
     cluster = load_local(folder)
     number = cluster.leader(timeout_s) if process == "leader" else process
     if number is None:
         raise unavailable("there is no leader", "`synod quorum` shows why.")
     name = f"node-{number}" if str(number).isdecimal() else process
+    name = next((plan.name for plan in cluster.pool_agents if plan.machine == name), name)
     running = cluster.running()
     if name not in running:
         there = (

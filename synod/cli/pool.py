@@ -145,7 +145,7 @@ def list_pools(target: AnyTarget, cluster_name: str) -> None:
 def _cells(row: Json) -> tuple[object, ...]:
     notes = ["default"] * row["is_default"] + row["obstacles"][:1]
     mode = f"fixed at {row['size']}" if row["mode"] == "fixed" else row["mode"]
-    bounds = row["settings"]["minimum"], row["settings"]["maximum"]
+    bounds = ("-" if mode == "deleted" else row["settings"][it] for it in ("minimum", "maximum"))
     return row["name"], mode, *bounds, *(row[it] for it in COLUMNS[4:-1]), "; ".join(notes) or "-"
 
 

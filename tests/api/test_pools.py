@@ -116,11 +116,14 @@ async def test_an_operator_releases_a_machine_that_is_kept(w):
         await w.command("ReleaseFromPool", name="p", machines=["m"])
     w.join("m")
     w.put(keys.volume(C, "v"), VolumeHome(name="v", instance="m"))
+    w.run(IDLE_S)
+    assert not (await w.command("DescribePool", name="p"))["obstacles"]
+    assert (await w.command("ScalePool", name="p", size=0))["obstacles"] == [obstacle]
     w.forced.add("m")
     for _ in range(2):
         await w.command("ReleaseFromPool", name="p", machines=["m"], force=True)
         w.run(1)
-    assert w.record("m").has_ended and w.acts() == ["KEEP", "RELEASE"]
+    assert w.record("m").has_ended and w.acts() == ["KEEP", "JOIN", "RELEASE"]
 
 
 async def test_an_operator_limits_the_pool_fargate(w):

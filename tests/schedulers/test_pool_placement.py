@@ -105,7 +105,7 @@ def test_a_task_waits_for_a_pool_that_can_grow_and_the_others_get_their_shares()
         (growing("c", "a", size=99), "a new machine needs 100 CPU units, 99 left"),
         (growing("c", "a", auto_scaling_group_provider=AutoScalingGroupProvider()), "scaling disabled"),
         (growing("c", "a") | {keys.cluster("c"): Cluster(cluster_name="c")}, "is not a capacity provider"),
-        (growing("c", "a") | {Kind.PROVIDER.key("a", "s"): Provider(error="x")}, "has no provider"),
+        (growing("c", "a") | {Kind.PROVIDER.key("a", "s"): Provider(error="x")}, "provider that fails"),
         (
             growing("c", "a") | {Kind.POOL_STATUS.key("c", "a"): PoolStatus(failures=1, retry_at=9.0)},
             "fails to",

@@ -141,6 +141,16 @@ def test_a_pool_learns_from_its_first_machine_what_its_agents_cannot_do():
     assert "runs Docker, and the task has no image" in w.outlook().tally.not_counted[0]
 
 
+@pytest.mark.parametrize("runtime", ["process", DOCKER])
+def test_one_machine_is_tried_for_a_runtime_that_its_provider_does_not_describe(runtime):
+    w = PoolWorld()
+    w.registers = {RUNTIME: runtime}
+    of_a_command = member_of("attribute:runtime == process or attribute:synod.runtimes exists")
+    w.submit("j", w.step(run={"placement_constraints": of_a_command}))
+    w.run(10 * IDLE_S)
+    assert len(w.requests) == 1 and len(w.started) == (runtime == "process")
+
+
 def test_a_gang_gets_all_its_machines_or_none():
     w = PoolWorld(maximum=3)
     w.submit("large", w.step(count=13, gang=True))

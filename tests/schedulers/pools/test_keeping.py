@@ -100,6 +100,17 @@ def test_a_lost_machine_is_not_replaced_for_a_task_that_nothing_restarts():
     assert len(w.requests) == len(w.machines()) == 1
 
 
+def test_a_lost_machine_that_stays_gets_one_replacement_for_its_services_task():
+    w = with_machines(1)
+    w.must(placing(w, w.requests[0]))
+    w.service("web", 1)
+    w.run(5)
+    w.must(placing(w, w.machine(1), "elsewhere"))
+    w.disconnect(w.requests[0])
+    w.run(10 * JOIN_S)
+    assert len(w.requests) == len(w.machines()) == 2
+
+
 @pytest.mark.parametrize("is_deregistered", [True, False])
 @pytest.mark.parametrize("held", ["a gang's output", "an unreadable volume", "a volume without a home"])
 def test_data_keeps_a_machine_that_is_lost_or_deregistered(held, is_deregistered):

@@ -97,7 +97,8 @@ def test_output_is_read(spelled) -> None:
 @pytest.mark.parametrize(
     ("output", "error"),
     [
-        (b"", "not print valid JSON"),
+        (b"", "printed nothing"),
+        (b'{"cpu": 1, "memory": "16G"}', "memory: expected.* MiB"),
         (b"[" * 5000, "not print valid JSON"),
         (b" " * 9000, "more than 8,192 bytes"),
         (b"[]", "expected a map"),

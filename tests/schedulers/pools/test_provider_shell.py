@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,6 +17,8 @@ from cluster.pools import pool_view
 from cluster.providers import provider_of, providers_of
 from cluster.records.pools import CapacityProvider, Machine, MachineState, PoolStatus
 from cluster.records.providers import Provider
+from journal.client import Journal
+from journal.security.identity import Role
 from schedulers.pools import provider_shell
 from schedulers.pools.controller import PoolController
 from schedulers.pools.provider import ProviderController
@@ -184,6 +187,28 @@ async def test_a_newer_scheduler_of_other_clusters_does_not_have_the_turn(
         cloud.scheduler()
         await cloud.put("m")
         await cloud.until(lambda it: it.started_at)
+
+
+async def test_one_pools_revocations_do_not_hold_up_another_pool(tmp_path, monkeypatch, autojump_clock):
+    async def slow_get(*given, real=Journal.get, **more):
+        await trio.sleep(0.1)
+        return await real(*given, **more)
+
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        monkeypatch.setattr(Journal, "get", slow_get)
+        monkeypatch.setattr(
+            Journal, "credentials", SimpleNamespace(identity=SimpleNamespace(role=Role.OPERATOR))
+        )
+        for pool in ("p", "huge"):
+            await cloud.here.journal.put(Kind.POOL.key(pool), CapacityProvider(name=pool).pack())
+        for name in (f"h{number}" for number in range(60)):
+            machine = Machine(name=name, state=MachineState.STOPPING)
+            await cloud.here.journal.put(Kind.MACHINE.key("c", "huge", name), machine.pack())
+        cloud.scheduler(pool="*")
+        await cloud.here.until(lambda state: pool_view(state, "c", "huge").in_state(MachineState.GONE))
+        await cloud.put("m", MachineState.STOPPING)
+        await cloud.until(lambda it: it.has_ended)
+        assert cloud.count("stop") < 30
 
 
 async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypatch, autojump_clock):

@@ -47,6 +47,7 @@ def test_a_pool_from_create_to_delete(synod, here):
     assert "0 to 2 machines" in pool("scale FARGATE --max 2").out
     assert "machines that go once they are empty: 1" in pool("delete w").out
     assert pool("list --json").json["pools"][0]["mode"] == "deleted"
+    assert "w deleted - -" in " ".join(pool("list").out.split())
     with sync.connect(here.endpoints) as journal:
         journal.delete(Kind.MACHINE.key(CLUSTER, "w", "m"))
         journal.delete(Kind.POOL_STATUS.key(CLUSTER, "w"))

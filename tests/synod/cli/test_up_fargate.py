@@ -80,6 +80,7 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
         assert processes and not any(each.alive for each in processes)
         with pytest.raises(LocalClusterError, match="is down"):
             LocalProvider.load(cluster.folder).start_machine("own", "FARGATE", "late", "")
+        assert f"{plan.name} is not running" in synod("kill", plan.machine, *here).err
         assert synod("up", "--detach", "--no-detect", *here).code == 0
         until(cluster.tasks)
         pid = cluster.running()[plan.name]
