@@ -292,6 +292,14 @@ class Kind(StrEnum):
         "balancer/process/<process>", "records.BalancerProcess", "a live balancer; bound to its lease",
         balancer="put delete")
 
+    # The network
+    VPC = "vpc", Declaration("network/vpc/<vpc>", "records.vpcs.Vpc", "a VPC", named_by="id")
+    SUBNET = "subnet", Declaration(
+        "network/subnet/<subnet>", "records.vpcs.Subnet", "a subnet", named_by="id")
+    SECURITY_GROUP = "security group", Declaration(
+        "network/group/<security group>", "records.vpcs.SecurityGroup", "a security group and its rules",
+        named_by="id")
+
     # Providers of pools' machines
     PROVIDER = "provider", Declaration(
         "provider/<pool>/<scheduler>", "records.providers.Provider",

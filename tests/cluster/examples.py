@@ -278,6 +278,20 @@ RECORDS: dict[bytes, Any] = {
         "targets": [{"group": "web", "state": "healthy", "address": "10.0.0.2", "port": 80}]
     },
     keys.balancer_process(BALANCER): {"serves": True, "ports": [80]},
+    Kind.VPC.key("vpc-1"): {"id": "vpc-1", "cidrBlock": "10.0.0.0/16"},
+    Kind.SUBNET.key("subnet-1"): {
+        "id": "subnet-1",
+        "vpcId": "vpc-1",
+        "zone": "a",
+        "cidrBlock": "10.0.1.0/24",
+    },
+    Kind.SECURITY_GROUP.key("sg-1"): {
+        "id": "sg-1",
+        "name": "web",
+        "rules": [
+            {"id": "sgr-1", "protocol": "tcp", "fromPort": 80, "toPort": 80, "cidrIpv4": "10.0.0.0/16"}
+        ],
+    },
     Kind.PROVIDER.key("p", "s"): {"cpu": 1024, "memory": 2048, "machinesMax": 4},
     keys.namespace(NAMESPACE): {"name": "local", "negativeTtl": 5},
     keys.registry(REGISTRY): {"name": "web", "namespace": NAMESPACE, "ttls": {"A": 5}},
