@@ -11,19 +11,23 @@ To add a filter: write a function (judge, view, taken) that yields refusals, and
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 
 from cluster.demands import Demand, demands_of
 from cluster.kinds import Kind
-from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, compiled, facts_of
+from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, QueryInvalid, compiled, facts_of
 from cluster.reach import Reach
 from cluster.records import (
+    Capacity,
     CapacityProviderStrategyItem,
     Claim,
     ConstraintType,
     InstanceStatus,
     PlacementConstraint,
+    SchedulingStrategy,
     Service,
+    ServiceStatus,
     TaskDefinition,
     TaskOverride,
 )
@@ -32,7 +36,9 @@ from cluster.records.pins import Pinned
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 from cluster.records.shares import UNLIMITED, charge_of
 from cluster.runtimes import processes_under, runtimes_of
-from cluster.state import ClusterState, InstanceView
+from cluster.state import At, ClusterState, InstanceView
+from cluster.state.indexes import PAGE_MAX
+from cluster.state.planned import less
 from cluster.strategies import allowed_pools
 from cluster.volumes import Whereabouts, is_in_directory, volumes_of
 from journal.offers import Offer
@@ -178,6 +184,7 @@ class Judge:
         self._first = first
         self._whereabouts: dict[str, Whereabouts] = {}
         self._reaches: dict[str, Reach] = {}
+        self._daemons: dict[str, list[Judge]] = {}
         self.need = need
         of_type = {kind: [c for c in need.constraints if c.type is kind] for kind in ConstraintType}
         self.queries: tuple[Query, ...] = tuple(
@@ -251,9 +258,11 @@ class Judge:
             return 0
         if view.alive.record.trouble and self.trouble(view):
             return 0
-        if MACHINE_ATTRIBUTE in view.attributes and _is_being_stopped(self.state, view):
-            return 0
         left, claim = view.capacity.record, self.need.claim
+        if MACHINE_ATTRIBUTE in view.attributes:
+            if _is_being_stopped(self.state, view):
+                return 0
+            left = self.after_daemons(view, left)
         one_only = self.distinct or self._exclusive or claim.ports or claim.ports_udp
         room = 1 if one_only else ROOM_MAX
         if left.cpu < 0 or left.memory < 0:  # it is held, and the journal would refuse even a claim of 0
@@ -276,6 +285,21 @@ class Judge:
                 return 0
         # A group is on an instance or not: if one of this need's does not keep out another, none does.
         return 1 if room > 1 and self.looks_at_tasks and self.refusal(view, 1) is not None else room
+
+    def after_daemons(self, view: InstanceView, left: Capacity) -> Capacity:
+        """Return what is left of a pool's machine once it has the daemons that it lacks and could take now.
+
+        The work that it was started for would fill it before them. Tenants' daemons do not count: nobody is
+        charged for this room.
+        """
+        if self.need.daemon or MACHINE_ATTRIBUTE not in view.attributes:
+            return left
+        if view.cluster not in self._daemons:
+            self._daemons[view.cluster] = list(_daemons_of(self.state, view.cluster))
+        for daemon in self._daemons[view.cluster]:
+            if not self.state.wanted_on(view.cluster, view.id).get(daemon.need.group) and daemon.room(view):
+                left = less(left, daemon.need.claim)
+        return left
 
     def trouble(self, view: InstanceView) -> str:
         """Return why a connected agent cannot start such a task now; continues "instance x"."""
@@ -303,6 +327,18 @@ class Judge:
             running_tasks=facts.running_tasks,
             groups=(*facts.groups, self.need.group),
         )
+
+
+def _daemons_of(state: ClusterState, cluster: str) -> Iterator[Judge]:
+    page = state.list_services(
+        cluster, status=ServiceStatus.ACTIVE, strategy=SchedulingStrategy.DAEMON, limit=PAGE_MAX
+    )
+    for service in (view.service for view in page.items if not view.service.confined):
+        if at := state.definition(service.task_definition):
+            need = need_of_service(service, at.record)
+            if allowance(state, cluster, need):
+                with suppress(QueryInvalid):
+                    yield Judge(state, need)
 
 
 # -- filters ------------------------------------------------------------------------------
@@ -430,6 +466,14 @@ def _resources(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
             yield from _short(f"RESOURCE:{name}", name, number, rest, held)
 
 
+def _leaves_room_for_daemons(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal]:
+    if (at := view.capacity) is None or (left := judge.after_daemons(view, at.record)) is at.record:
+        return
+    later = replace(view, capacity=At(left, at.revision))
+    if any(_resources(judge, later, taken)) and not any(_resources(judge, view, taken)):
+        yield Refusal("DAEMON", "keeps its room for a daemon that has not started", "room beside its daemons")
+
+
 def _short(code: str, unit: str, wanted: int, left: int, held: str = "") -> Iterator[Refusal]:
     if wanted > left:
         missing, left = wanted - left, max(left, 0)
@@ -464,5 +508,6 @@ _FILTERS: tuple[Filter, ...] = (
     _in_reach,
     _distinct,
     _resources,
+    _leaves_room_for_daemons,
 )
 """In the order in which they are asked; the first refusal is the one that is told."""

@@ -102,6 +102,19 @@ def test_a_new_machine_has_less_room_by_its_daemons():
     assert len(w.requests) == 4
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("work", ["service", "job"])
+def test_the_work_that_waited_for_a_machine_leaves_room_for_its_daemons(work, seed):
+    w = PoolWorld(seed=seed, maximum=2)
+    w.script = lambda _task: (inf, 0)
+    w.service("app", 12) if work == "service" else w.submit("j", w.step(count=12))
+    for name in ("logs", "stats"):
+        w.service(name, 0, slots=0.75, scheduling_strategy=SchedulingStrategy.DAEMON)
+    w.run(3 * BOOT_S)
+    running = [it.task.service for it in w.running()]
+    assert (running.count("logs"), running.count("stats"), len(running)) == (2, 2, 8)
+
+
 def test_ports_and_distinct_instances_take_a_machine_each():
     w = PoolWorld()
     w.service(
