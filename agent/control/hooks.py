@@ -20,7 +20,8 @@ from agent.host.folder import container_folder
 from agent.sessions.command import CannotRun, Start, Wanted
 from agent.sessions.frames import Kind
 from agent.supervision.state import read_json, write_json
-from cluster.records.container_hooks import Hook, drain_step, idle_probe
+from cluster.records import StopCode
+from cluster.records.container_hooks import DRAIN_ON_NOTICE_S_MAX, Hook, drain_step, idle_probe
 
 NOTE = "drain.json"
 PROBE_S_MAX = 10.0
@@ -95,6 +96,8 @@ class Hooks:
                 self._look_at(where[0])
 
     async def _drain(self, where: Where, step: Hook) -> None:
+        if self._tasks[where[0]].task.stop_code is StopCode.TERMINATION_NOTICE:
+            step = Hook(step.command, min(step.seconds, DRAIN_ON_NOTICE_S_MAX))
         log = self._log.bind(task=where[0], container=where[1])
         path, now = container_folder(self._folder, *where) / NOTE, self._wall()
         note = {"startedAt": now}

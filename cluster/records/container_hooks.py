@@ -17,6 +17,8 @@ DRAIN_TIMEOUT_S_DEFAULT = 120
 IDLE_INTERVAL_S_DEFAULT = 10
 HOOK_S_MAX = 3_600
 """The longest time limit of a drain step, and the longest interval of an idle probe."""
+DRAIN_ON_NOTICE_S_MAX = 120
+"""Of a task that is preempted or given up: the room is owed to other work."""
 HOOK_CHARACTERS_MAX = 16_384
 
 

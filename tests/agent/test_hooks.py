@@ -25,7 +25,7 @@ from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
 from cluster.confinement import tenant_refusal
 from cluster.demands import HOOKS, demands_of
-from cluster.records import LastStatus
+from cluster.records import LastStatus, StopCode
 from cluster.records.container_hooks import (
     DRAIN_LABEL,
     DRAIN_TIMEOUT_LABEL,
@@ -160,11 +160,13 @@ class Commands:
 
 
 @asynccontextmanager
-async def agent(path: Path, commands: Commands) -> AsyncIterator[tuple[Hooks, trio.abc.ReceiveChannel[str]]]:
+async def agent(
+    path: Path, commands: Commands, local: LocalTask | None = None
+) -> AsyncIterator[tuple[Hooks, trio.abc.ReceiveChannel[str]]]:
     """One agent process; the channel has its news."""
     (path / "tasks" / "t").mkdir(parents=True, exist_ok=True)
     tell, news = trio.open_memory_channel[str](10)
-    tasks: dict[str, LocalTask] = {"t": replace(LOCAL, definition=HOOKED)}
+    tasks: dict[str, LocalTask] = {"t": local or replace(LOCAL, definition=HOOKED)}
     log = structlog.get_logger()
     hooks = Hooks(path, tasks, look_at=tell.send_nowait, wall=trio.current_time, log=log)
     hooks.start = commands.start
@@ -211,3 +213,18 @@ async def test_a_probe_that_hangs_means_busy(tmp_path: Path, autojump_clock: Moc
         await news.receive()
         assert (trio.current_time(), hooks.idle) == (60 + PROBE_S_MAX, {WHERE: False})
     assert not hooks.idle
+
+
+@pytest.mark.parametrize(
+    ("code", "ends"), [(StopCode.USER_INITIATED, 3600), (StopCode.TERMINATION_NOTICE, 120)]
+)
+async def test_a_preempted_task_cannot_drain_for_long(
+    tmp_path: Path, autojump_clock: MockClock, code: StopCode, ends: int
+) -> None:
+    slow = replace(MAIN, docker_labels={DRAIN_LABEL: "drain", DRAIN_TIMEOUT_LABEL: "3600"})
+    definition = replace(DEFINITION, container_definitions=(slow,))
+    local = replace(LOCAL, definition=definition, task=replace(STOPPED_TASK, stop_code=code))
+    async with agent(tmp_path, Commands(), local) as (hooks, news):
+        hooks.drain(*WHERE)
+        await news.receive()
+    assert trio.current_time() == ends
