@@ -16,6 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from api.apply.difference import changes as differences
 from api.apply.steps import CREATE, KEEP, UPDATE, Step
+from api.aws.errors import DENIED, UNKNOWN
 from api.commands import SERVICE
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
@@ -160,7 +161,7 @@ def apply(
         connect = partial(
             api_client, "application-autoscaling", endpoint_url, folder, identity, profile, timeout_s
         )
-        described = _without_scaled_counts(connect, described, there)
+        described = _without_scaled_counts(connect, target, described, there)
         with validating(hint=UNCHANGED):
             steps = plan(described, there, team)
         of_apps = apply_apps(dry_run=True)
@@ -254,25 +255,35 @@ def _look(api: Any, described: Described) -> There:
 
 
 def _without_scaled_counts(
-    connect: Callable[[], AbstractContextManager[Any]], described: Described, there: There
+    connect: Callable[[], AbstractContextManager[Any]], target: KeyTarget, described: Described, there: There
 ) -> Described:
     """A file's count is only the first one of a service that scales."""
     services = list(described.services)
     for number, one in enumerate(services):
         now = there.services[one.cluster, one.name]
         if now and one.params.get("desiredCount", now["desiredCount"]) != now["desiredCount"]:
-            named = {"ServiceNamespace": "ecs", "ResourceIds": [f"service/{one.cluster}/{one.name}"]}
-            with connect() as api, _faults("DescribeScalableTargets"):
-                try:
-                    targets = api.describe_scalable_targets(**named)["ScalableTargets"]
-                except ClientError as error:
-                    if error.response["ResponseMetadata"]["HTTPStatusCode"] >= 500:
-                        raise
-                    continue  # an earlier release, or a policy that was written for one
-            if targets:
+            with connect() as api:
+                scales = _scales(api, target, one.cluster, one.name)
+            if scales:
                 params = {name: value for name, value in one.params.items() if name != "desiredCount"}
                 services[number] = replace(one, params=params)
     return replace(described, services=tuple(services))
+
+
+def _scales(api: Any, target: KeyTarget, cluster: str, name: str) -> bool:
+    """Raises ``CommandFailed`` if that cannot be found out: a guess could stop most tasks at a peak."""
+    named = {"ServiceNamespace": "ecs", "ResourceIds": [f"service/{cluster}/{name}"]}
+    with _faults("DescribeScalableTargets"):
+        try:
+            return bool(api.describe_scalable_targets(**named)["ScalableTargets"])
+        except ClientError as error:
+            code = error.response["Error"].get("Code")
+            if code == UNKNOWN:  # an earlier release
+                return False
+            if code != DENIED:
+                raise
+    # This needs only ecs:DescribeServices.
+    return bool(call(target, SERVICE, "DescribeService", {"cluster": cluster, "name": name}).get("scaling"))
 
 
 def _definition(api: Any, name: str) -> Any:

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import click
 import pytest
+from botocore.client import BaseClient
+from botocore.exceptions import ClientError
 
 from synod.cli.apply import apply
 from synod.cli.failures import CommandFailed
@@ -72,7 +74,11 @@ def test_files_are_applied_once(
 
 
 def test_a_file_leaves_the_count_to_autoscaling(
-    served: Served, ecs: Ecs, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    served: Served,
+    ecs: Ecs,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ecs.create_cluster(clusterName="elastic")
     define(ecs, "elastic")
@@ -90,6 +96,23 @@ def test_a_file_leaves_the_count_to_autoscaling(
     for verb in ("autoscale", "show"):
         assert "a/b/Work k=v: target 5 per task; scale-in after 300 s" in run(service, verb, "web")
     assert run(apply, str(file)).endswith("nothing to change\n")
+    refusals, send = (
+        ["AccessDeniedException", "ThrottlingException", "UnknownOperationException"],
+        BaseClient._make_api_call,
+    )
+
+    def refusing(client: BaseClient, operation: str, params: object) -> object:
+        if operation == "DescribeScalableTargets" and refusals:
+            raise ClientError(
+                {"Error": {"Code": refusals.pop(0)}, "ResponseMetadata": {"HTTPStatusCode": 400}}, operation
+            )
+        return send(client, operation, params)
+
+    monkeypatch.setattr(BaseClient, "_make_api_call", refusing)
+    assert run(apply, str(file)).endswith("nothing to change\n")
+    with pytest.raises(CommandFailed, match="Throttling"):
+        run(apply, str(file))
+    assert "desiredCount: 2 -> 1" in run(apply, "--dry-run", str(file))
     assert run(service, "autoscale", "web", "--off") == "service web does not scale\n"
     assert "desiredCount: 2 -> 1" in run(apply, str(file))
     ecs.delete_service(cluster="elastic", service="web", force=True)
