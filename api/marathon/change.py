@@ -31,6 +31,7 @@ from cluster.keys import uuid_of
 from cluster.kinds import Kind
 from cluster.records import Service, ServiceStatus, TaskDefinition
 from cluster.records.marathon import App, AppAction, AppDeployment, AppGroup, AppStep, AppVersion, Verb
+from cluster.scaling import scaled
 from cluster.state import At, ServiceView
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
@@ -334,12 +335,16 @@ class Planner:
         )
         return ServiceView(cluster=self._cluster, name=name, desired=At(service, Revision(0)))
 
+    def _percents(self, service: Service, config: Json, instances: int) -> tuple[int, int]:
+        scales = scaled(self._state, self._cluster, service.service_name)
+        return translate.percents(config["upgradeStrategy"], None if scales else instances)
+
     def _rescaled(self, app: AppView, config: Json, instances: int, *, restarts: bool) -> AppVersion:
         """Return a version that keeps what the service runs, even if another API has deployed that."""
         service, who = app.view.service, self._catalog.who
         if restarts or instances > service.desired_count:
             check_service_change(who, self._cluster, service)
-        least, most = translate.percents(config["upgradeStrategy"], instances)
+        least, most = self._percents(service, config, instances)
         if config["upgradeStrategy"] != app.applied.spec["upgradeStrategy"]:
             least, most = service.minimum_healthy_percent, service.maximum_percent
         return AppVersion(
@@ -370,7 +375,7 @@ class Planner:
         stored_payer(state, cluster, service.team, confined).check(definition)
         _check_balancers(service, definition, path)
         self._parts.append(offers.register_task_definition(definition, at=state.revision))
-        least, most = translate.percents(config["upgradeStrategy"], instances)
+        least, most = self._percents(service, config, instances)
         return AppVersion(
             version=self._version,
             config_version=self._version,

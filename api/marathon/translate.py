@@ -186,13 +186,16 @@ def _expression(text: str, path: str, attributes: list[str]) -> str:
     return text
 
 
-def percents(strategy: Mapping[str, float], instances: int) -> tuple[int, int]:
+def percents(strategy: Mapping[str, float], instances: int | None) -> tuple[int, int]:
     """Return the minimum and maximum percent of a rolling update.
 
     Marathon rounds the maximum up, and allows one more task where nothing could move; ECS does neither.
+    ``instances`` is None for a service that scales: any maximum above 100 % gives it that one task.
     """
     least, most = round(100 * strategy["minimumHealthCapacity"]), 100
     most += round(100 * strategy["maximumOverCapacity"])
+    if instances is None:
+        return least, max(most, 101) if least else most
     tasks = max(minimum_healthy(instances, most), minimum_healthy(instances, least) + 1)
     if instances and maximum_live(instances, most) < tasks:
         most = math.ceil(100 * tasks / instances)

@@ -17,7 +17,7 @@ from schedulers.job.draft import JobDraft
 from schedulers.job.runs import RunDraft
 from schedulers.job.services import ServiceDraft
 from schedulers.service import rolling
-from schedulers.service.view import goal_of, tasks_of
+from schedulers.service.view import goal_of, tasks_of, with_room_to_scale
 
 
 class Waiting(NamedTuple):
@@ -77,6 +77,7 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:
         tasks_of(state, cluster, service, lambda _instance: False, now),
         goal_of(service, wanted_count(view)),
     )
+    goal = with_room_to_scale(state, view, goal, tasks.members)
     starts, active = rolling.starts(tasks.members, goal), [it for it in tasks.members if it.active]
     count = starts.count + starts.short
     if is_deploying:

@@ -46,7 +46,16 @@ from schedulers.service.rolling import (
     stops,
 )
 from schedulers.service.rollout import Progress
-from schedulers.service.view import Lost, Tasks, ends_of, goal_of, healthy_after, running_since, tasks_of
+from schedulers.service.view import (
+    Lost,
+    Tasks,
+    ends_of,
+    goal_of,
+    healthy_after,
+    running_since,
+    tasks_of,
+    with_room_to_scale,
+)
 
 UNREADABLE_AGAIN_S = 30.0
 """How often a service with an invalid task record is reconciled: deleting that record names no service."""
@@ -386,6 +395,7 @@ def _goal(making: _Making, desired: int) -> Goal:
         fallback.id, making.tasks.members, is_unstartable=is_unstartable(making.state, making.before)
     )
     goal = goal_of(making.service, desired, fallback.id if fallback and is_there and may_run else "")
+    goal = with_room_to_scale(making.state, making.before, goal, making.tasks.members)
     if any(volume.writes for volume in volumes_of_service(making.state, making.before)):
         # A task stops before its successor starts: two databases must not have one directory.
         goal = replace(
@@ -410,6 +420,8 @@ def _replicas(making: _Making) -> None:
         short += _start(making, progress.primary, wanted.count)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
     _stop(making, chosen)
+    for member in chosen:
+        progress.moves.pop(member.id, None)  # no longer needed, which says nothing about its zone
     if short and not held and not chosen and not making.starts:
         _stuck(making, goal)
     if _settle(making, goal) and progress.steady:

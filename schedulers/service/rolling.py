@@ -62,8 +62,8 @@ class Member:
     """It is not stopped while it is well: its own application asked for that."""
     ailing: bool = False
     """Its health check fails, which its grace period excuses still."""
-    idle: bool = False
-    """Its idle probe says that it has no work."""
+    idle: bool | None = None
+    """Whether its idle probe says that it has no work. None: it has no probe."""
     ill_in: str = ""
     """The ARN of a target group in which it is unhealthy."""
 
@@ -277,7 +277,7 @@ def _crowded_first(
             key=lambda m: (
                 m.ailing,
                 m.leaving,
-                m.idle,
+                bool(m.idle),
                 turns.get(m.pool, 0.0),
                 zones[m.zone],
                 instances[m.instance],

@@ -5,8 +5,8 @@ How long a task runs is told by the records: by the clocks of the machine it is 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from cluster.fallback import worth_keeping
 from cluster.records import (
@@ -19,6 +19,7 @@ from cluster.records import (
     StopCode,
     TargetState,
 )
+from cluster.scaling import scaled
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of, health_of, judged_groups
 from cluster.volumes import volumes_of_task
@@ -108,7 +109,7 @@ def tasks_of(
                 protected=(view.task.protected_until or 0.0) > now,
                 ailing=bool(ill_in)
                 or (view.status is not None and view.status.health_status is HealthStatus.UNHEALTHY),
-                idle=bool(view.status and view.status.idle),
+                idle=view.status.idle if view.status else None,
                 ill_in=ill_in,
             )
         )
@@ -222,6 +223,22 @@ def still_needed(state: ClusterState, view: ServiceView) -> tuple[Deployment, ..
         candidates, view.service.desired_count
     )
     return tuple(one for number, one in enumerate(deployments) if number == 0 or one.id in needed)
+
+
+def with_room_to_scale(state: ClusterState, view: ServiceView, goal: Goal, members: Sequence[Member]) -> Goal:
+    """Raise the maximum of a service that scales where a low count, which nobody chose, would block it.
+
+    Rounding must not leave a deployment without room. Nor must tasks that are still stopping hold up the next
+    scale-out: outside deployments, they count only against the maximum of the highest count.
+    """
+    if (of := scaled(state, view.cluster, view.name)) is None:
+        return goal
+    percent = view.service.maximum_percent
+    maximum = max(goal.maximum, goal.minimum + 1) if percent > 100 else goal.maximum
+    if all(member.deployment == goal.primary for member in members):
+        stopping = sum(not member.active for member in members)
+        maximum = max(maximum, min(maximum + stopping, maximum_live(of.scaling.maximum, percent)))
+    return replace(goal, maximum=maximum)
 
 
 def goal_of(service: Service, desired: int, fallback: str = "") -> Goal:

@@ -68,7 +68,7 @@ def settled_zone(view: InstanceView | None, now: float) -> str:
 def movers(members: Sequence[Member], zones: Iterable[str], pool: str = "") -> list[Member]:
     """Return who would go to each of these zones in turn, for as long as that makes the service more even."""
     tasks, instances = by_zone(members), Counter(member.instance for member in members)
-    able = [member for member in members if member.zone and member.pool == pool and not member.protected]
+    able = [member for member in members if member.zone and member.pool == pool and not _stays(member)]
     chosen: list[Member] = []
     for zone in zones:
         best = max(
@@ -81,6 +81,10 @@ def movers(members: Sequence[Member], zones: Iterable[str], pool: str = "") -> l
         tasks.update({best.zone: -1, zone: 1})
         instances[best.instance] -= 1
     return chosen
+
+
+def _stays(member: Member) -> bool:
+    return member.protected or member.idle is False
 
 
 class Followed(NamedTuple):
@@ -100,7 +104,7 @@ def follow(moves: Mapping[str, str], members: Sequence[Member], now: float) -> F
     has_failed = False
     for new_id, old_id in moves.items():
         new, old = by_id.get(new_id), by_id.get(old_id)
-        if old is None or not old.active or old.protected:
+        if old is None or not old.active or _stays(old):
             continue
         if new is None or new.phase in _HOPELESS or not (new.healthy or now < new.created_at + MOVE_S_MAX):
             has_failed = True

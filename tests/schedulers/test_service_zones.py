@@ -104,3 +104,28 @@ def test_a_zone_in_which_tasks_do_not_run_costs_no_task_and_is_tried_seldom(faul
     vars(world).pop("report", None)
     world.run(60)
     assert world.steady() and spread(world) == {"a": 1, "b": 1}
+
+
+def test_busy_tasks_move_only_once_they_are_idle():
+    world = crowded(desired=2)
+    busy, other = (view.id for view in world.tasks())
+    for task in (busy, other):
+        world.report_change(task, idle=False)
+    world.add_instance("b1", zone="b")
+    world.run(100)
+    assert started(world) == 2
+    world.report_change(other, idle=True)
+    world.run(100)
+    assert spread(world) == {"a": 1, "b": 1} and busy in {view.id for view in world.tasks()}
+
+
+def test_a_scale_in_during_a_move_is_no_failure_of_the_zone():
+    world = crowded(desired=2)
+    world.report = lambda _task, _last: None
+    world.add_instance("b1", zone="b")
+    world.run_until(lambda: started(world) == 3, 100)
+    world.least = 1
+    world.update(desired=1)
+    world.run(20)
+    assert any(step.stops for step in world.steps)
+    assert not any("could not move" in it for it in world.events())
