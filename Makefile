@@ -100,7 +100,7 @@ omega: $(STAMP) ## Compare resource offers with shared state, as the Omega paper
 scaling: $(STAMP) ## Compare how services scale with a model of ECS (simulated; half a minute)
 	@$(BIN)/python -m scripts.scaling --plot docs/pictures/autoscaling.svg $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 and back (three minutes)
+scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 and back (five minutes)
 	@$(BIN)/python -m scripts.scaling.real
 
 check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated

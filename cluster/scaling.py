@@ -6,16 +6,17 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from cluster import keys
+from cluster import alarms, keys
 from cluster.kinds import Kind
 from cluster.offers.common import label_of, put_if
 from cluster.records import ServiceStatus
-from cluster.records.scaling import Scaling, ScalingStatus
+from cluster.records.alarms import Alarm
+from cluster.records.scaling import Policy, Scaling, ScalingStatus
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Delete, Offer
 
 _POLICY_ARN = re.compile(
-    r"arn:[^:]*:autoscaling:[^:]*:[^:]*:scalingPolicy:[^:]*"
+    r"arn:[^:]*:autoscaling:[^:]*:[^:]*:scalingPolicy:([^:]*)"
     r":resource/ecs/service/([^/:]+)/([^/:]+):policyName/(.+)"
 )
 
@@ -92,4 +93,21 @@ def policy_arn(region: str, account: str, of: Scaled, policy: str) -> str:
 def policy_in(arn: str) -> tuple[str, str, str] | None:
     """Return the cluster, the service and the name in a policy's ARN; None for any other text."""
     found = _POLICY_ARN.fullmatch(arn)
-    return (found[1], found[2], found[3]) if found else None
+    return (found[2], found[3], found[4]) if found else None
+
+
+def policy_at(of: Scaled, arn: str) -> Policy | None:
+    """Return the policy of a service that an ARN names. One from an earlier target names none."""
+    found = _POLICY_ARN.fullmatch(arn)
+    if not found or found.groups()[:3] != (of.scaling.id, of.view.cluster, of.view.name):
+        return None
+    return next((policy for policy in of.scaling.policies if policy.name == found[4]), None)
+
+
+def alarms_by_service(state: ClusterState) -> dict[tuple[str, str], list[Alarm]]:
+    """Return the alarms that have a policy as an action, by cluster and service, in order of their names."""
+    index: dict[tuple[str, str], list[Alarm]] = {}
+    for alarm in sorted((view.alarm for view in alarms.every(state)), key=lambda alarm: alarm.name):
+        for service in {policy[:2] for policy in map(policy_in, alarm.all_actions) if policy}:
+            index.setdefault(service, []).append(alarm)
+    return index

@@ -12,9 +12,9 @@ from api.aws.errors import invalid
 from api.aws.parameters import acts_on
 from api.cloudwatch.alarm_rights import may_describe
 from api.stream.alarms import alarm_arn
-from cluster import alarms
+from cluster.records.alarms import Alarm
 from cluster.records.scaling import POLICIES_MAX, Adjustment, Policy, Scaling, Step, Steps
-from cluster.scaling import Scaled, policy_arn, policy_in
+from cluster.scaling import Scaled, alarms_by_service, policy_arn, policy_at
 
 STEPS, TRACKING = "StepScalingPolicyConfiguration", "TargetTrackingScalingPolicyConfiguration"
 PREDICTIVE = "PredictiveScalingPolicyConfiguration"
@@ -45,7 +45,10 @@ async def put_scaling_policy(call: Call) -> Mapping[str, Any]:
         return replace(scaling, policies=policies)
 
     target = await lookup.change(call, put)
-    return _links(call, target, name, _alarms_by_policy(call))
+    label = (call.get(TRACKING, {}).get(tracking.PREDEFINED) or {}).get("ResourceLabel")
+    if label and label.split("/")[-2] not in call.state.target_groups:
+        call.warnings["ResourceLabel"] = "names no target group; until that exists, no task is removed"
+    return _links(call, target, name, alarms_by_service(call.state))
 
 
 def _steps(given: Mapping[str, Any]) -> Steps:
@@ -80,7 +83,7 @@ async def delete_scaling_policy(call: Call) -> Mapping[str, Any]:
 @acts_on(f"{TARGET} PolicyNames MaxResults NextToken")
 async def describe_scaling_policies(call: Call) -> Mapping[str, Any]:
     found, more = lookup.page_of(call, lambda scaling: scaling.policies, call.get("PolicyNames", []))
-    named = _alarms_by_policy(call)
+    named = alarms_by_service(call.state)
     shown = [_shown(target, it) | _links(call, target, it.name, named) for target, it in found]
     return {"ScalingPolicies": shown, **more}
 
@@ -113,17 +116,14 @@ def _shown_steps(steps: Steps) -> dict[str, Any]:
     }
 
 
-def _alarms_by_policy(call: Call) -> dict[object, set[str]]:
-    """Return the names of the alarms that have a policy as an action, by (cluster, service, policy)."""
-    named: dict[object, set[str]] = {}
-    for view in alarms.every(call.state):
-        for arn in view.alarm.all_actions:
-            named.setdefault(policy_in(arn), set()).add(view.alarm.name)
-    return named
-
-
-def _links(call: Call, target: Scaled, policy: str, named: Mapping[object, set[str]]) -> dict[str, Any]:
-    names = sorted(named.get((target.view.cluster, target.view.name, policy), ()))
+def _links(
+    call: Call, target: Scaled, policy: str, named: Mapping[tuple[str, str], list[Alarm]]
+) -> dict[str, Any]:
+    names = [
+        alarm.name
+        for alarm in named.get((target.view.cluster, target.view.name), ())
+        if any((it := policy_at(target, arn)) and it.name == policy for arn in alarm.all_actions)
+    ]
     return {
         "PolicyARN": policy_arn(call.arns.region, call.arns.account, target, policy),
         "Alarms": [

@@ -16,6 +16,7 @@ from cluster.records.scaling import Activity, NotScaled, Scaling
 from cluster.scaling import Scaled, delete_scaling, new_scaling, scaled
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
+from schedulers.service.events import steady
 
 _SUSPENDED = {
     "DynamicScalingInSuspended": "scale_in_suspended",
@@ -147,10 +148,18 @@ def _activity(call: Call, target: Scaled, activity: Activity) -> dict[str, Any]:
         description = f"Keeping desired count at {activity.before}."
         return shown | {"Description": description, "StatusCode": "Failed", "NotScaledReasons": [reason]}
     service = target.view.service
-    is_latest = activity == next(it for it in target.status.activities if not it.not_scaled)
+    ended_at = _ended_at(target, activity)
     running = call.state.counts(target.view.cluster, group=service.group).running
-    is_open = is_latest and service.desired_count == activity.after != running
+    is_open = ended_at is None and service.desired_count == activity.after != running
     return shown | {
         "Description": f"Setting desired count to {activity.after}.",
         "StatusCode": "InProgress" if is_open else "Successful",
+        "EndTime": ended_at,
     }
+
+
+def _ended_at(target: Scaled, activity: Activity) -> float | None:
+    """Return when the service was next steady, or was scaled again."""
+    times = [it.created_at for it in target.view.rollout.events if it.message == steady(target.view.name)]
+    times += [it.created_at for it in target.status.activities if not it.not_scaled]
+    return min((time for time in times if time > activity.created_at), default=None)

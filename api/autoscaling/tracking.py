@@ -46,6 +46,7 @@ def read(given: Json, old: Tracking | None = None) -> Tracking:
         scale_out_cooldown_s=given.get("ScaleOutCooldown"),
         scale_in_cooldown_s=given.get("ScaleInCooldown"),
         scale_in_after_s=old.scale_in_after_s if old else None,
+        warm_up_s=old.warm_up_s if old else None,
         disable_scale_in=given.get("DisableScaleIn"),
     )
 

@@ -24,7 +24,7 @@ from cluster.alarms import AlarmView
 from cluster.arn import Arn
 from cluster.kinds import Kind
 from cluster.records.alarms import Alarm, AlarmState, StateValue
-from cluster.scaling import policy_in, scaled
+from cluster.scaling import policy_at, policy_in, scaled
 from cluster.state import ClusterState
 from cluster.update import SetAside
 from journal.offers import Offer, prefix_range
@@ -77,9 +77,11 @@ def _check_actions(call: Call[Arns], state: ClusterState, alarm: Alarm, before: 
         if view := state.service(cluster, service):
             check_service_change(call.who, cluster, view.service)
         target = scaled(state, cluster, service)
-        policies = target.scaling.policies if target else ()
-        if action not in before and not any(it.name == name and it.steps for it in policies):
-            raise refused(f"Service {shortened(service)} has no step scaling policy {shortened(name)}.")
+        policy = policy_at(target, action) if target else None
+        if action not in before and not (policy and policy.steps):
+            raise refused(
+                f"Service {shortened(service)} has no step scaling policy {shortened(name)} with that ARN."
+            )
 
 
 def _find(state: ClusterState, name: str) -> AlarmView | None:

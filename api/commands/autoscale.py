@@ -41,6 +41,7 @@ async def put_autoscaling(
     dimensions: Mapping[str, str] | None = None,
     per_task: float | None = None,
     scale_in_after_s: Annotated[int | None, WAITS] = None,
+    warm_up_s: Annotated[int | None, WAITS] = None,
     removed: tuple[str, ...] = (),
 ) -> Json:
     """Change what is given, and keep the rest. Each policy is named after its parameter."""
@@ -60,6 +61,8 @@ async def put_autoscaling(
         bounds = {key: it for key, it in (("minimum", minimum), ("maximum", maximum)) if it is not None}
         changes: dict[str, Any] = {**bounds, "bounded_at": now} if bounds else {}
         policies = _policies(new, added, removed, per_task, scale_in_after_s, now)
+        if warm_up_s is not None:
+            policies = _warming_up(policies, warm_up_s)
         new = replace(new, policies=policies, **changes)
         try:
             return None if new == old else put_scaling(state, view, new), None
@@ -175,6 +178,17 @@ def _policies(
             policies.get(name, Policy(name=name, created_at=now)), tracking=waiting, steps=None
         )
     return tuple(policies.values())
+
+
+def _warming_up(policies: tuple[Policy, ...], seconds: int) -> tuple[Policy, ...]:
+    changed = {
+        it.name: replace(it, tracking=replace(it.tracking, warm_up_s=seconds))
+        for it in policies
+        if it.tracking and it.tracking.measure in USAGE
+    }
+    if not changed:
+        raise Misused("--warm-up needs --cpu or --memory")
+    return tuple(changed.get(it.name, it) for it in policies)
 
 
 def _advice(state: ClusterState, of: Scaled) -> Iterator[str]:

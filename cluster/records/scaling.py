@@ -18,6 +18,8 @@ from cluster.records.metrics import Metric, MetricQuery
 COUNT_MAX = 5_000
 """Tasks of one service, as in ECS."""
 POLICIES_MAX = 50
+QUERIES_MAX = 50
+"""In all policies of one service: each is evaluated every few seconds."""
 ACTIONS_MAX = 200
 STEPS_MAX = 20
 ACTIVITIES_MAX = 50
@@ -64,6 +66,8 @@ class Tracking(Record):
     scale_in_after_s: int | None = None
     """Not AWS's. How long demand must stay low. ``schedulers.scaling`` has the defaults of all three."""
     disable_scale_in: bool | None = None
+    warm_up_s: int | None = None
+    """Not AWS's. How long a new task is not measured."""
 
     def problem(self) -> str | None:
         if not 1e-9 <= self.target <= 1e18:
@@ -73,7 +77,8 @@ class Tracking(Record):
         expected = self.measure in (Measure.AVERAGE, Measure.TOTAL)
         if (self.metric is not None) + bool(self.queries) != expected:
             return "a customized metric needs either a metric or queries, a predefined one neither"
-        return _wait_problem(self.scale_out_cooldown_s, self.scale_in_cooldown_s, self.scale_in_after_s)
+        cooldowns_s = self.scale_out_cooldown_s, self.scale_in_cooldown_s
+        return _wait_problem(*cooldowns_s, self.scale_in_after_s, self.warm_up_s)
 
 
 class Adjustment(StrEnum):
@@ -194,6 +199,8 @@ class Scaling(Record):
                 return f"a service may have at most {most} {what}"
             if len({each.name for each in named}) < len(named):
                 return f"two {what} have the same name"
+        if sum(len(it.tracking.queries) or 1 for it in self.policies if it.tracking) > QUERIES_MAX:
+            return f"the policies of a service may have at most {QUERIES_MAX} metrics and expressions"
         return _bounds_problem(self.minimum, self.maximum)
 
 
@@ -203,6 +210,7 @@ class NotScaled(StrEnum):
     AT_MAXIMUM = "AlreadyAtMaxCapacity"
     QUOTA = "TeamQuotaReached"
     NO_DATA = "InsufficientData"
+    DEPLOYING = "DeploymentInProgress"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -236,6 +244,8 @@ class ScalingStatus(Record):
     """When a policy last added tasks, and how many there were before."""
     scaled_in_at: float | None = None
     """When a policy last removed tasks; None after a scale-out."""
+    was_undone: bool = False
+    """Whether the last rise of the count began soon after a scale-in."""
     scheduled_through: float = 0.0
     """Scheduled actions that were due up to then have been applied, or passed over."""
     not_scaled: NotScaled | None = None

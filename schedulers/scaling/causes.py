@@ -53,12 +53,14 @@ def goal(tracking: Tracking) -> str:
 
 def high(tracking: Tracking, sample: Sample) -> str:
     where = f" on {tasks(sample.tasks)}" if sample.tasks else ""
+    where += " without start-up use" if sample.discounted > sample.load / 100 else ""
     saturated = ", saturated" if is_saturated(tracking, sample) else ""
     return f"{subject(tracking)} at {amount(tracking, sample.value)}{where}{saturated}; {goal(tracking)}"
 
 
-def low(tracking: Tracking, load: float) -> str:
-    most = f"at most {amount(tracking, load)} in total for {scale_in_after_s(tracking)} s"
+def low(tracking: Tracking, load: float, wait_s: int) -> str:
+    most = f"at most {amount(tracking, load)} in total for {wait_s} s"
+    most += " (an earlier scale-in was soon undone)" if wait_s > scale_in_after_s(tracking) else ""
     return f"{subject(tracking)} {most}; {goal(tracking)}"
 
 

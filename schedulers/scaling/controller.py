@@ -6,10 +6,12 @@ decision is one offer that is conditional on all that it was made from, so any n
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -34,19 +36,40 @@ from schedulers.schedule.zones import zone_of
 from schedulers.service.events import shortened
 
 if TYPE_CHECKING:
+    from cluster.measure.reader import Reader
     from schedulers.scaling.observe import Observer
 
 READS_AT_ONCE = 32
+TEAM_READS_AT_ONCE = 8
+"""Of those, so that one team's slow metrics do not hold up the services of others."""
 READ_AGAIN_S = 1.0
 """The shortest time between two reads for a service, however many messages arrive."""
 _OWN = (Kind.SCALING, Kind.SCALING_STATUS)
+
+
+class Turns:
+    """Limits the services that are read at once."""
+
+    def __init__(self) -> None:
+        self._all = trio.CapacityLimiter(READS_AT_ONCE)
+        self._teams: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def of(self, team: str) -> AsyncIterator[None]:
+        own = self._teams.setdefault(
+            team, trio.CapacityLimiter(TEAM_READS_AT_ONCE if team else READS_AT_ONCE)
+        )
+        async with own, self._all:
+            yield
 
 
 class ScalingController(Shelled):
     name = "scaling"
     kinds = (*_OWN, Kind.SERVICE, Kind.ALARM_STATE)
 
-    def __init__(self) -> None:
+    def __init__(self, reader: Reader | None = None) -> None:
+        """``reader``: in place of the one that asks agents, balancers and the journal."""
+        self._reader = reader
         self._memories: dict[Key, Memory] = {}
         self._observed: dict[Key, Observed] = {}
         self._watched: dict[Key, trio.Event] = {}
@@ -106,13 +129,17 @@ class ScalingController(Shelled):
             self._read_now(self._consumers.pop(queue, ()))
 
         running: set[Key] = set()
-        limit = trio.CapacityLimiter(READS_AT_ONCE)
+        turns = Turns()
 
         async def watch(key: Key) -> None:
-            await self._watch(key, observer, surroundings, limit)
+            await self._watch(key, observer, surroundings, turns)
+            self._observed.pop(key, None)
             running.remove(key)
 
-        async with open_observer(surroundings, on_message) as observer, trio.open_nursery() as nursery:
+        async with (
+            open_observer(surroundings, on_message, self._reader) as observer,
+            trio.open_nursery() as nursery,
+        ):
             while True:
                 self._news = trio.Event()
                 for key in self._watched.keys() - running:
@@ -120,20 +147,19 @@ class ScalingController(Shelled):
                     nursery.start_soon(watch, key)
                 await self._news.wait()
 
-    async def _watch(
-        self, key: Key, observer: Observer, around: Surroundings, limit: trio.CapacityLimiter
-    ) -> None:
+    async def _watch(self, key: Key, observer: Observer, around: Surroundings, turns: Turns) -> None:
         has_failed = False
+        queues: set[str] = set()
         while key in self._watched:
             urgent = self._watched[key] = trio.Event()
             if of := scaled(around.feed.state, *key):
-                for queue in (
-                    it.tracking.queue for it in of.scaling.policies if it.tracking and it.tracking.queue
-                ):
+                self._unsubscribe(key, queues)
+                queues = {it.tracking.queue for it in of.scaling.policies if it.tracking} - {""}
+                for queue in queues:
                     self._consumers.setdefault(queue, set()).add(key)
                 try:
-                    async with limit:
-                        self._observed[key] = await observer.observe(of)
+                    async with turns.of(of.view.service.team):
+                        self._observed[key] = await observer.observe(of, self._observed.get(key, Observed()))
                     has_failed = False
                 except Exception as error:  # its data goes stale; other services must not suffer
                     if not has_failed:
@@ -144,6 +170,13 @@ class ScalingController(Shelled):
             with trio.move_on_after(due_s + 0.01):  # rounding must not end the wait just before it is due
                 await trio.sleep(READ_AGAIN_S)
                 await urgent.wait()
+        self._unsubscribe(key, queues)
+
+    def _unsubscribe(self, key: Key, queues: set[str]) -> None:
+        for queue in queues & self._consumers.keys():
+            self._consumers[queue].discard(key)
+            if not self._consumers[queue]:
+                del self._consumers[queue]
 
     def _read_now(self, concerned: Iterable[Key]) -> None:
         for key in concerned:

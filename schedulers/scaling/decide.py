@@ -36,7 +36,10 @@ class Facts:
     """By the policy's name."""
     samples: Mapping[str, Sequence[Sample]] = field(default_factory=dict)
     breaches: Mapping[str, Sequence[Breach]] = field(default_factory=dict)
+    has_waking_alarm: bool = False
+    """Whether a step policy would start the first task."""
     is_deploying: bool = False
+    """Old and new tasks are live. A deployment that cannot start any may need a scale-in to get room."""
     affordable: int | None = None
     """The highest count that its team's quota allows; None: any."""
 
@@ -50,6 +53,9 @@ class Memory(NamedTuple):
     """When the count last rose, whoever raised it."""
     agreed_at: float = inf
     """When the status last said what holds the count."""
+    noted: tuple[int, NotScaled | None] | None = None
+    """The count and what held it, as this process saw them then. If another sees something else and writes
+    that, this one does not write back."""
 
 
 class Decision(NamedTuple):
@@ -83,14 +89,16 @@ def decide(
         return decision, memory
     status, choice = facts.status, _choose(facts, _proposals(facts, memory, now))
     if choice.wanted > facts.desired:
+        status = replace(status, was_undone=tracking.would_undo(status, now))
         status = replace(status, scaled_out_at=now, scaled_out_from=choice.base, scaled_in_at=None)
     elif choice.wanted < facts.desired:
+        status = replace(status, was_undone=status.was_undone and tracking.would_undo(status, now))
         status = replace(status, scaled_in_at=now, scaled_out_at=None)
-    elif choice.not_scaled is status.not_scaled:
-        return None, memory._replace(agreed_at=now)
+    elif choice.not_scaled is status.not_scaled or memory.noted == (facts.desired, choice.not_scaled):
+        return None, memory._replace(agreed_at=now, noted=(facts.desired, choice.not_scaled))
     elif now - memory.agreed_at < NOTED_AFTER_S:
         return None, memory
-    memory = memory._replace(agreed_at=now)
+    memory = memory._replace(agreed_at=now, noted=None)
     status = replace(status, not_scaled=choice.not_scaled)
     last = status.activities[0].not_scaled if status.activities else None
     if choice.wanted == facts.desired and choice.not_scaled in (None, last):
@@ -108,7 +116,7 @@ def _remember(facts: Facts, memory: Memory, now: float) -> Memory:
         if trend:
             trends[name] = policy, trend
     raised_at = now if facts.desired > memory.desired else min(memory.raised_at, now)
-    return Memory(trends, facts.desired, raised_at, min(memory.agreed_at, now))
+    return Memory(trends, facts.desired, raised_at, min(memory.agreed_at, now), memory.noted)
 
 
 # -- bounds ---------------------------------------------------------------------------
@@ -154,10 +162,13 @@ def _into_bounds(facts: Facts, now: float) -> Decision | None:
 
 def _proposals(facts: Facts, memory: Memory, now: float) -> list[Proposal]:
     stepped = {policy.name: policy.steps for policy in facts.scaling.policies if policy.steps}
-    can_wake = any(each.measure not in tracking.USAGE for each in facts.tracked.values()) or any(
-        step.adjustment > 0 for policy in stepped.values() for step in policy.steps
-    )
+    can_wake = facts.has_waking_alarm or any(map(tracking.wakes, facts.tracked.values()))
     proposals = [_by_tracking(facts, memory, name, can_wake, now) for name in facts.tracked]
+    # With or without data, the policy that only wakes a service has a say only about its last task.
+    proposals = [
+        Proposal(1, leads=False) if it.target == causes.WAKE_TARGET and it.wanted > 1 else it
+        for it in proposals
+    ]
     for name, policy in stepped.items():
         for breach in facts.breaches.get(name, ()):
             if found := steps.wanted(policy, breach, facts.status, facts.desired, facts.running, now):
@@ -173,19 +184,24 @@ def _by_tracking(facts: Facts, memory: Memory, name: str, can_wake: bool, now: f
     if policy.measure in tracking.USAGE and not desired:
         cause = f"{causes.subject(policy)} cannot be measured without a task, and nothing else starts one"
         return stay if can_wake else stay._replace(cause=cause, not_scaled=NotScaled.NO_DATA)
-    is_fresh = trend is not None and abs(now - trend.newest.at) <= tracking.GAP_S
-    if trend and is_fresh and (more := tracking.to_add(policy, trend, desired)):
+    more = None
+    if not desired:
+        more = tracking.to_wake(policy, facts.samples.get(name, ()), facts.status.scaled_in_at or -inf)
+    elif trend and abs(now - trend.newest.at) <= tracking.GAP_S:
+        more = tracking.to_add(policy, trend, desired)
+    if more:
         wanted, sample = more
         return Proposal(wanted, name, causes.high(policy, sample), sample.value, policy.target, facts.running)
     if trend is None or not trend.is_known(now):
         cause = f"data on {causes.subject(policy)} is missing, so no task is removed"
         return stay._replace(cause=cause, not_scaled=NotScaled.NO_DATA)
-    fewer = tracking.to_keep(policy, trend, now, can_wake)
+    wait_s = tracking.present_wait_s(policy, facts.status, now)
+    fewer = tracking.to_keep(policy, trend, now, wait_s, can_wake)
     is_cooling = now - (facts.status.scaled_in_at or -inf) < tracking.scale_in_cooldown_s(policy)
-    if fewer is None or is_cooling or now - memory.raised_at < tracking.scale_in_after_s(policy):
+    if fewer is None or is_cooling or now - memory.raised_at < wait_s:
         return stay
     wanted, load = fewer
-    cause = causes.low(policy, load)
+    cause = causes.low(policy, load, wait_s)
     return Proposal(min(wanted, desired), name, cause, load, policy.target, leads=not policy.disable_scale_in)
 
 
@@ -195,9 +211,14 @@ def _choose(facts: Facts, proposals: Sequence[Proposal]) -> Proposal:
     stay = next((each for each in proposals if each.not_scaled), Proposal(desired))
     largest = max(proposals, key=lambda each: each.wanted, default=stay)
     if largest.wanted < desired:
-        is_allowed = any(each.leads for each in proposals) and not scaling.scale_in_suspended
-        wanted = min(desired, scaling.bounded(largest.wanted))
-        return largest._replace(wanted=wanted) if is_allowed and not facts.is_deploying else stay
+        wanted = scaling.bounded(largest.wanted)
+        if wanted >= desired or scaling.scale_in_suspended or not any(each.leads for each in proposals):
+            return stay
+        largest = max((each for each in proposals if each.cause), key=lambda each: each.wanted)
+        if facts.is_deploying:
+            cause = f"{largest.cause}; that needs {wanted}, but no task is removed during a deployment"
+            return largest._replace(wanted=desired, cause=cause, not_scaled=NotScaled.DEPLOYING)
+        return largest._replace(wanted=wanted)
     if largest.wanted == desired or scaling.scale_out_suspended:
         return stay
     wanted, needs = scaling.bounded(largest.wanted), f"{largest.cause}; that needs {largest.wanted}, but"

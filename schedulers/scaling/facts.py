@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -12,15 +12,15 @@ from cluster.feasible import allowance, need_of_service
 from cluster.health import State, tasks_health
 from cluster.lifecycle import progress_of
 from cluster.records import RolloutState
-from cluster.records.alarms import Comparison, StateValue
+from cluster.records.alarms import Alarm, Comparison, StateValue
 from cluster.records.scaling import Measure, Steps, Tracking
-from cluster.scaling import Scaled, policy_in
+from cluster.scaling import Scaled, policy_at
 from cluster.state import ClusterState, Phase
 from schedulers.scaling.causes import WAKE_TARGET
 from schedulers.scaling.decide import Facts
 from schedulers.scaling.samples import Serving
 from schedulers.scaling.steps import Breach
-from schedulers.scaling.tracking import USAGE, Sample, scale_in_after_s
+from schedulers.scaling.tracking import USAGE, Sample, is_demand, scale_in_after_s
 
 WAKE = "synod:wake"
 """The name of the policy that ``tracked`` adds."""
@@ -32,6 +32,8 @@ class AlarmValues(NamedTuple):
     values: Sequence[float]
     """Of its evaluation periods."""
     complete: bool
+    evaluation: tuple[int, float] | None = None
+    """The revision of its state, and the number of the interval in which they were read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class Observed:
     """By name, with the policy that they were read for."""
     alarms: Mapping[str, AlarmValues] = field(default_factory=dict)
     at: float = 0.0
+    has_waking_alarm: bool = False
 
 
 def tracked(of: Scaled) -> dict[str, Tracking]:
@@ -54,7 +57,7 @@ def tracked(of: Scaled) -> dict[str, Tracking]:
     measures = {each.measure for each in own.values()}
     is_blind = not measures.isdisjoint(USAGE) and Measure.REQUESTS not in measures
     if is_blind and of.scaling.minimum == 0 and of.view.service.load_balancers:
-        wait_s = max(map(scale_in_after_s, own.values()))
+        wait_s = max(own.values(), key=scale_in_after_s).scale_in_after_s
         own[WAKE] = Tracking(
             measure=Measure.REQUESTS,
             target=WAKE_TARGET,
@@ -73,26 +76,30 @@ def serving(state: ClusterState, of: Scaled) -> list[Serving]:
     ]
 
 
-def acted_on(of: Scaled, view: AlarmView) -> Iterator[tuple[str, Steps]]:
-    """Yield the step policies of a service that an alarm applies now."""
-    named = set(map(policy_in, view.acting))
-    for policy in of.scaling.policies:
-        if policy.steps and (of.view.cluster, of.view.name, policy.name) in named:
-            yield policy.name, policy.steps
+def steps_at(of: Scaled, actions: Sequence[str]) -> dict[str, Steps]:
+    """Return by name the step policies of a service that are among an alarm's actions."""
+    return {it.name: it.steps for arn in actions if (it := policy_at(of, arn)) and it.steps}
+
+
+def is_waking(of: Scaled, alarm: Alarm) -> bool:
+    """Say whether an alarm would start a service's first task when work arrives."""
+    policies = steps_at(of, alarm.all_actions if alarm.actions_enabled else ()).values()
+    adds = any(step.adjustment > 0 for policy in policies for step in policy.steps)
+    return adds and any(is_demand(query.metric) for query in alarm.queries)
 
 
 def facts_of(state: ClusterState, of: Scaled, observed: Observed) -> Facts:
     cluster, service, policies = of.view.cluster, of.view.service, tracked(of)
     counts = state.counts(cluster, group=service.group)
     newest = state.counts(cluster, started_by=service.primary.id) if service.primary else counts
-    has_older = counts.running + counts.pending > newest.running + newest.pending
+    is_mixed = counts.running + counts.pending > newest.running + newest.pending > 0
     definition, affordable = state.definition(service.task_definition), None
     if service.team and definition:
         affordable = counts.live + allowance(state, cluster, need_of_service(service, definition.record))
     breaches: dict[str, list[Breach]] = {}
     for name, read in sorted(observed.alarms.items()):
         if (view := alarms.find(state, name)) and view.revision == read.revision:
-            for policy, steps in acted_on(of, view):
+            for policy, steps in steps_at(of, view.acting).items():
                 breaches.setdefault(policy, []).append(_breach(view, steps, read))
     return Facts(
         scaling=of.scaling,
@@ -102,7 +109,8 @@ def facts_of(state: ClusterState, of: Scaled, observed: Observed) -> Facts:
         tracked=policies,
         samples={name: it for name, (policy, it) in observed.samples.items() if policies.get(name) == policy},
         breaches=breaches,
-        is_deploying=has_older and progress_of(of.view).rollout_state is RolloutState.IN_PROGRESS,
+        has_waking_alarm=observed.has_waking_alarm,
+        is_deploying=is_mixed and progress_of(of.view).rollout_state is RolloutState.IN_PROGRESS,
         affordable=affordable,
     )
 

@@ -15,19 +15,24 @@ from cluster.measure.history import INTERVAL_S
 from cluster.measure.queries import QueryInvalid, answer
 from cluster.measure.queues import Backlogs, Followed
 from cluster.measure.reader import Reader, open_reader
+from cluster.records.alarms import Alarm
 from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import Measure, Tracking
-from cluster.scaling import Scaled
+from cluster.scaling import Scaled, alarms_by_service
 from cluster.state import ClusterState
 from cluster.targets import entries_of, group_of_arn
 from journal.errors import JournalError
 from schedulers.scaling import samples
-from schedulers.scaling.facts import AlarmValues, Observed, acted_on, serving, tracked
-from schedulers.scaling.tracking import USAGE, Sample
+from schedulers.scaling.facts import AlarmValues, Observed, is_waking, serving, steps_at, tracked
+from schedulers.scaling.tracking import USAGE, Sample, scale_in_after_s
 
 READ_TIMEOUT_S = 10.0
 CURRENT_S = 180
 """For so long, the newest value of a user's metric stands for the present."""
+FRESH_S = 15
+"""A scale-in needs a value from the second half of its wait, or one that is no older than this."""
+ALARMS_READ_MAX = 20
+"""Of those that act on one service at once. Others act as without data."""
 _ADDITIVE = ("Sum", "SampleCount")
 
 
@@ -36,12 +41,14 @@ class Observer:
         self, reader: Reader, queues: Backlogs, state: Callable[[], ClusterState], wall: Callable[[], float]
     ) -> None:
         self._reader, self._queues, self._state, self._wall = reader, queues, state, wall
+        self._index: dict[tuple[str, str], list[Alarm]] = {}
+        self._indexed_in: float | None = None
 
-    async def observe(self, of: Scaled) -> Observed:
+    async def observe(self, of: Scaled, before: Observed) -> Observed:
         """Read for all policies at once: one that is slow holds up no other for longer than the timeout."""
         found: dict[str, tuple[Tracking, Sequence[Sample]]] = {}
-        has_steps = any(policy.steps for policy in of.scaling.policies)
-        acting = [it for it in alarms.every(self._state()) if any(acted_on(of, it))] if has_steps else []
+        linked = self._alarms(of)
+        acting = [view for view in linked if steps_at(of, view.acting)]
         values = {view.alarm.name: AlarmValues(view.revision, (), False) for view in acting}
 
         async def sample(name: str, tracking: Tracking) -> None:
@@ -50,15 +57,25 @@ class Observer:
 
         async def evaluate(view: AlarmView) -> None:
             with suppress(JournalError, QueryInvalid):
-                values[view.alarm.name] = await self._values(view)
+                values[view.alarm.name] = await self._values(view, before.alarms.get(view.alarm.name))
 
         with trio.move_on_after(READ_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for name, tracking in tracked(of).items():
                     nursery.start_soon(sample, name, tracking)
-                for view in acting:
+                for view in acting[:ALARMS_READ_MAX]:
                     nursery.start_soon(evaluate, view)
-        return Observed(found, values, self._wall())
+        return Observed(found, values, self._wall(), any(is_waking(of, view.alarm) for view in linked))
+
+    def _alarms(self, of: Scaled) -> list[AlarmView]:
+        """Return those that name a service's policies. All services share one search an interval."""
+        if not any(policy.steps for policy in of.scaling.policies):
+            return []
+        state, interval = self._state(), self._wall() // INTERVAL_S
+        if interval != self._indexed_in:
+            self._index, self._indexed_in = alarms_by_service(state), interval
+        indexed = self._index.get((of.view.cluster, of.view.name), ())
+        return [view for alarm in indexed if (view := alarms.find(state, alarm.name))]
 
     async def _samples(self, of: Scaled, tracking: Tracking) -> Sequence[Sample]:
         start, end = samples.window(self._wall())
@@ -80,16 +97,10 @@ class Observer:
                 return []
             counts = backlog.counts(now := self._wall())
             return [Sample(now, counts.visible + counts.in_flight)]
-        point, complete = await self._newest(tracking)
-        if point is None:
-            return []
-        sample = Sample(now := self._wall(), max(point[1], 0.0))
-        if tracking.measure is Measure.AVERAGE:
-            sample = samples.of_average(tracking, of.status, serving(self._state(), of), desired, point, now)
-        return [sample._replace(complete=sample.complete and complete)]
+        return await self._newest(of, tracking)
 
-    async def _newest(self, tracking: Tracking) -> tuple[tuple[float, float] | None, bool]:
-        """Return the newest period of a user's metric that has a value, and whether that is complete."""
+    async def _newest(self, of: Scaled, tracking: Tracking) -> Sequence[Sample]:
+        """Return the sample of the newest period of a user's metric that has a value."""
         statistic = tracking.statistic or "Average"
         queries = tracking.queries or (
             MetricQuery(id="m", metric=tracking.metric, stat=statistic, unit=tracking.unit),
@@ -102,16 +113,29 @@ class Observer:
         start = end - max(3, CURRENT_S // period_s) * period_s
         found = await answer(self._reader, queries, start, end, period_s)
         points = next(iter(found.values()), [])
-        return points[-1] if points else None, not found.incomplete
+        if not points:
+            return []
+        (time, value), now = points[-1], self._wall()
+        sample = Sample(now, max(value, 0.0))
+        if tracking.measure is Measure.AVERAGE:
+            tasks, desired = serving(self._state(), of), of.view.service.desired_count
+            sample = samples.of_average(tracking, of.status, tasks, desired, (time, value), now)
+        is_fresh = now - (time + period_s) <= max(FRESH_S, scale_in_after_s(tracking) / 2)
+        complete = sample.complete and not found.incomplete
+        return [sample._replace(complete=complete, is_current=sample.is_current and is_fresh)]
 
-    async def _values(self, view: AlarmView) -> AlarmValues:
+    async def _values(self, view: AlarmView, known: AlarmValues | None) -> AlarmValues:
+        """Read them no more often than the alarm is evaluated."""
+        evaluation = view.state_revision, self._wall() // view.alarm.interval_s
+        if known and (known.revision, known.evaluation) == (view.revision, evaluation):
+            return known
         alarm, end = view.alarm, self._wall() // 1 + 1
         if any(query.stat in _ADDITIVE for query in alarm.queries):
             end = self._wall() // alarm.interval_s * alarm.interval_s
         start = end - (alarm.evaluation_periods + 2) * alarm.period_s
         found = await answer(self._reader, alarm.queries, start, end, alarm.period_s)
         points = found[alarm.result.id][-alarm.evaluation_periods :]
-        return AlarmValues(view.revision, [value for _, value in points], not found.incomplete)
+        return AlarmValues(view.revision, [value for _, value in points], not found.incomplete, evaluation)
 
 
 def _request_counts(state: ClusterState, of: Scaled, tracking: Tracking) -> Iterator[Metric]:
@@ -127,11 +151,13 @@ def _request_counts(state: ClusterState, of: Scaled, tracking: Tracking) -> Iter
 
 
 @asynccontextmanager
-async def open_observer(around: Surroundings, on_message: Callable[[str], object]) -> AsyncIterator[Observer]:
+async def open_observer(
+    around: Surroundings, on_message: Callable[[str], object], given: Reader | None
+) -> AsyncIterator[Observer]:
     """``on_message``: called with the name of a queue that was read, as soon as a message is sent to it."""
     journal, wall, state = around.journal, around.wall, lambda: around.feed.state
     async with (
         aclosing(Followed(journal, wall, on_message)) as followed,
         open_reader(journal, state, around.access, wall, queues=followed.metrics) as reader,
     ):
-        yield Observer(reader, followed, state, wall)
+        yield Observer(given or reader, followed, state, wall)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from statistics import fmean
 from typing import NamedTuple
 
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.model import Series
-from cluster.records.scaling import ScalingStatus, Tracking
+from cluster.records.scaling import Measure, ScalingStatus, Tracking
 from schedulers.scaling.tracking import Sample
 
 WARM_UP_S = 10
-"""What a task uses to start is not load."""
+"""By default. What a task uses to start is not load."""
+STARTING_S = 60
+"""For this long after its warm-up, a task's CPU counts only as far as older tasks confirm it."""
 LATE_S = 1.0
 """How long after a sample is due it is asked for."""
 PERIODS = 3
@@ -33,11 +36,15 @@ def window(now: float) -> tuple[float, float]:
     return end - PERIODS * INTERVAL_S, end
 
 
+def warm_up_s(tracking: Tracking) -> int:
+    return WARM_UP_S if tracking.warm_up_s is None else tracking.warm_up_s
+
+
 def measured(
     tracking: Tracking, status: ScalingStatus, tasks: Sequence[Serving], at: float
 ) -> Sequence[Serving]:
     """Return the tasks whose use counts. In a cooldown, those that the scale-out added do not yet."""
-    warm = [task for task in tasks if task.is_ready and task.started_at + WARM_UP_S <= at]
+    warm = [task for task in tasks if task.is_ready and task.started_at + warm_up_s(tracking) <= at]
     since = status.scaled_out_at
     if since is not None and at < since + (tracking.scale_out_cooldown_s or 0):
         return [task for task in warm if task.started_at < since] or warm
@@ -54,16 +61,37 @@ def of_usage(
     """Return samples of what tasks use, by their id. Tasks beyond ``desired`` only count towards the mean."""
     samples = []
     for time in sorted({point.time for series in usage.values() for point in series.points}):
-        warm, values = measured(tracking, status, tasks, at := time + INTERVAL_S), []
+        warm, used = measured(tracking, status, tasks, at := time + INTERVAL_S), {}
         for task in warm:
-            points = [each for each in usage.get(task.id, Series()).points if each.time <= time]
-            values += [points[-1].average] if points else []
-        counted = min(len(values), desired)
-        is_whole = len(values) == len(warm) and all(usage[task.id].complete for task in warm)
-        load = sum(values) / len(values) * counted if values else 0.0
+            if points := [each for each in usage.get(task.id, Series()).points if each.time <= time]:
+                used[task] = points[-1].average
+        if not (used and desired):
+            samples.append(Sample(at, 0.0, complete=False))
+            continue
+        values, counted = _without_start_up(tracking, used, at), min(len(warm), desired)
+        # Tasks without data neither call for more tasks nor hide that the others do.
+        assumed = (len(warm) - len(used)) * min(fmean(values), tracking.target)
+        load = (sum(values) + assumed) / len(warm) * counted
+        is_whole = len(used) == len(warm) and all(usage[task.id].complete for task in warm)
         young = min(len(tasks) - len(warm), desired - counted)
-        samples.append(Sample(at, load, counted, young, is_whole and counted > 0))
+        samples.append(
+            Sample(at, load, counted, young, is_whole, discounted=sum(used.values()) - sum(values))
+        )
     return samples
+
+
+def _without_start_up(tracking: Tracking, used: Mapping[Serving, float], at: float) -> list[float]:
+    """Cap the CPU of starting tasks at the mean of the others, so that they do not call for ever more.
+
+    If all are starting, the oldest stands for the others, and can at most double the count.
+    """
+    if tracking.measure is not Measure.CPU:
+        return list(used.values())
+    latest = at - warm_up_s(tracking) - STARTING_S
+    settled = [value for task, value in used.items() if task.started_at <= latest]
+    oldest = min(used, key=lambda task: task.started_at)
+    most = fmean(settled) if settled else min(used[oldest], 2 * tracking.target)
+    return [value if task.started_at <= latest else min(value, most) for task, value in used.items()]
 
 
 def of_requests(groups: Sequence[Series]) -> list[Sample]:
@@ -96,4 +124,4 @@ def of_average(
     if not counted:  # whatever the value, it starts one task
         return Sample(now, min(value, tracking.target), complete=not desired)
     is_current = time >= (status.scaled_in_at or 0)
-    return Sample(now, value * counted, counted, min(len(tasks), desired) - counted, is_current)
+    return Sample(now, value * counted, counted, min(len(tasks), desired) - counted, is_current=is_current)

@@ -8,7 +8,7 @@ from cluster.records.scaling import Adjustment, Policy, ScheduledAction, Steps
 from cluster.scaling import Scaled
 from schedulers.scaling import causes
 from schedulers.scaling.facts import WAKE, tracked
-from schedulers.scaling.tracking import scale_in_after_s
+from schedulers.scaling.tracking import LONG_WAIT_S, scale_in_after_s
 
 
 def shown(of: Scaled) -> dict[str, Any]:
@@ -23,7 +23,10 @@ def shown(of: Scaled) -> dict[str, Any]:
         "minimum": scaling.minimum,
         "maximum": scaling.maximum,
         "suspended": [name for name, is_suspended in suspended.items() if is_suspended],
-        "policies": [*({"name": it.name, "rule": _rule(it)} for it in scaling.policies), *waking],
+        "policies": [
+            *({"name": it.name, "rule": _rule(it, of.status.was_undone)} for it in scaling.policies),
+            *waking,
+        ],
         "actions": [{"name": it.name, "rule": _timed(it)} for it in scaling.actions],
         "held_by": of.status.not_scaled and str(of.status.not_scaled),
         "activities": [
@@ -39,14 +42,17 @@ def shown(of: Scaled) -> dict[str, Any]:
     }
 
 
-def _rule(policy: Policy) -> str:
+def _rule(policy: Policy, was_undone: bool) -> str:
     if (tracking := policy.tracking) is None:
         assert policy.steps is not None
         return _stepped(policy.steps)
     dimensions = tracking.metric.dimensions.items() if tracking.metric else ()
     subject = " ".join([causes.subject(tracking), *(f"{name}={value}" for name, value in dimensions)])
     down = "never" if tracking.disable_scale_in else f"after {scale_in_after_s(tracking)} s"
-    return f"{subject}: {causes.goal(tracking)}; scale-in {down}"
+    if was_undone and tracking.scale_in_after_s is None and not tracking.disable_scale_in:
+        down = f"after up to {LONG_WAIT_S} s, because one was soon undone"
+    warm_up = "" if tracking.warm_up_s is None else f"; warm-up {tracking.warm_up_s} s"
+    return f"{subject}: {causes.goal(tracking)}; scale-in {down}{warm_up}"
 
 
 def _stepped(steps: Steps) -> str:

@@ -3,20 +3,25 @@
 Every measure is first made a *load*: the total over all tasks, of which one task should carry the target. A
 total does not change when tasks come or go, so a count that is still being reached is never added to twice.
 
-Flapping is ruled out by construction. Tasks are added only for a load that exceeds what the present ones
-should carry, and removed only as far as no load of the whole waiting time would add them again.
+Tasks are added only for a load that exceeds what the present ones should carry, and removed only as far as no
+load of the whole waiting time would add them again. If a load does add them again soon, the wait was too
+short for it, and the next one is longer.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import ceil, inf
 from typing import NamedTuple
 
-from cluster.records.scaling import Measure, Tracking
+from cluster.records.metrics import Metric
+from cluster.records.scaling import Measure, ScalingStatus, Tracking
 
 SCALE_IN_AFTER_S = 300
 SCALE_IN_COOLDOWN_S = 60
 """Defaults. The cooldown is never longer than the wait."""
+LONG_WAIT_S = 1_800
+"""Replaces the default wait when a scale-in is undone within this time, until one has lasted as long."""
 BURST = 1.1
 """Two samples in a row that exceed the target by this factor add tasks..."""
 MEAN_S = 60
@@ -35,6 +40,7 @@ USAGE = (Measure.CPU, Measure.MEMORY)
 _SAMPLED = (*USAGE, Measure.REQUESTS)
 """Seconds apart and noisy. The others are exact counts, or means already."""
 _COUNTED = (Measure.QUEUE, Measure.TOTAL)
+_ARRIVALS = ("RequestCount", "RequestCountPerTarget", "NewFlowCount", "HTTPCode_ELB_5XX_Count")
 
 
 class Sample(NamedTuple):
@@ -46,6 +52,10 @@ class Sample(NamedTuple):
     """Tasks that run, but are too young to be measured. They may carry as much as the others."""
     complete: bool = True
     """False: the load may be higher."""
+    is_current: bool = True
+    """False: a scale-in must wait for a newer value."""
+    discounted: float = 0.0
+    """Not part of ``load``, because it may be the cost of starting. It keeps tasks, but adds none."""
 
     @property
     def value(self) -> float:
@@ -62,7 +72,7 @@ class Trend(NamedTuple):
     known_until: float
     """Complete samples cover this time, without a gap or saturation."""
     peaks: tuple[tuple[float, float], ...]
-    """(time, load) of the highest load of the waiting time, then of the highest after that, and so on."""
+    """(time, load) of the highest load of the longest wait, then of the highest after that, and so on."""
 
     @property
     def newest(self) -> Sample:
@@ -74,6 +84,37 @@ class Trend(NamedTuple):
 
 def scale_in_after_s(tracking: Tracking) -> int:
     return SCALE_IN_AFTER_S if tracking.scale_in_after_s is None else tracking.scale_in_after_s
+
+
+def present_wait_s(tracking: Tracking, status: ScalingStatus, now: float) -> int:
+    return (
+        _longest_wait_s(tracking)
+        if status.was_undone and would_undo(status, now)
+        else scale_in_after_s(tracking)
+    )
+
+
+def would_undo(status: ScalingStatus, now: float) -> bool:
+    """Say whether a scale-out would undo a recent scale-in, or continue one that did."""
+    return status.was_undone if status.scaled_in_at is None else now - status.scaled_in_at < LONG_WAIT_S
+
+
+def _longest_wait_s(tracking: Tracking) -> int:
+    return LONG_WAIT_S if tracking.scale_in_after_s is None else tracking.scale_in_after_s
+
+
+def wakes(tracking: Tracking) -> bool:
+    """Say whether a policy can be relied on to start the first task."""
+    if tracking.measure is Measure.AVERAGE:
+        return any(map(is_demand, (tracking.metric, *(query.metric for query in tracking.queries))))
+    return tracking.measure not in USAGE
+
+
+def is_demand(metric: Metric | None) -> bool:
+    """Say whether a metric is known to show work that arrives while no task runs."""
+    if metric is None:
+        return False
+    return metric.namespace == "AWS/SQS" or (metric.namespace.startswith("AWS/") and metric.name in _ARRIVALS)
 
 
 def scale_in_cooldown_s(tracking: Tracking) -> int:
@@ -97,15 +138,16 @@ def with_sample(tracking: Tracking, trend: Trend | None, sample: Sample) -> Tren
     peak = sample.load
     if tracking.measure in _SAMPLED:
         peak = max(min(each.load for each in recent[-2:]), _mean(recent))
-    peak += sample.unmeasured * sample.value
-    peaks = [(at, load) for at, load in trend.peaks if load > peak and at >= sample.at - wait_s]
+    peak += sample.unmeasured * sample.value + sample.discounted
+    oldest = sample.at - _longest_wait_s(tracking)
+    peaks = [(at, load) for at, load in trend.peaks if load > peak and at >= oldest]
     return Trend(recent, since, until, (*peaks, (sample.at, peak)))
 
 
 def to_add(tracking: Tracking, trend: Trend, desired: int) -> tuple[int, Sample] | None:
     """Return the higher count that the load calls for, if any, with the sample that shows it."""
     sample, capacity = trend.newest, desired * tracking.target
-    if tracking.measure in _SAMPLED and desired:
+    if tracking.measure in _SAMPLED:
         last = trend.recent[-2:]
         if len(last) < 2:
             return None
@@ -120,16 +162,25 @@ def to_add(tracking: Tracking, trend: Trend, desired: int) -> tuple[int, Sample]
     return (wanted, sample) if wanted > desired else None
 
 
-def to_keep(tracking: Tracking, trend: Trend, now: float, can_wake: bool) -> tuple[int, float] | None:
+def to_wake(tracking: Tracking, samples: Iterable[Sample], since: float) -> tuple[int, Sample] | None:
+    """As ``to_add``, for a service without tasks: any load counts, also one that is reported late."""
+    sample = max((it for it in samples if it.at > since), key=lambda it: it.load, default=None)
+    return (_tasks(sample.load, tracking.target), sample) if sample and sample.load > 0 else None
+
+
+def to_keep(
+    tracking: Tracking, trend: Trend, now: float, wait_s: int, can_wake: bool
+) -> tuple[int, float] | None:
     """Return how many tasks the highest load of the waiting time needs, and that load. None: it is not known.
 
     ``can_wake``: whether another policy would start a task again, so that this one may give up the last.
     """
-    if not trend.is_known(now) or trend.known_until - trend.known_since < scale_in_after_s(tracking):
+    if not trend.is_known(now) or trend.known_until - trend.known_since < wait_s:
         return None
-    if is_saturated(tracking, trend.newest):
+    if is_saturated(tracking, trend.newest) or not trend.newest.is_current:
         return None
-    load = max(trend.peaks[0][1], trend.newest.load)
+    peak = next(load for at, load in trend.peaks if at >= trend.newest.at - wait_s)
+    load = max(peak, trend.newest.load)
     if tracking.measure in _COUNTED:
         return _tasks(load, tracking.target), load
     needed = _tasks(load, HEADROOM * tracking.target)

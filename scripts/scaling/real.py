@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from schedulers.scaling.samples import STARTING_S, WARM_UP_S
 from synod.chaos.traffic import Load, Route, expose, wait_served, web_command
 from synod.local import LocalCluster
 from synod.local.api import wait_api
@@ -23,8 +24,8 @@ from synod.local.balancers import balancer_plan
 from synod.local.state import LocalClusterError, free_ports
 
 SERVICE, MOST = "web", 6
-QUIET, BURST = 5, 120
-"""Requests a second."""
+QUIET, EBB, BURST = 5, 30, 120
+"""Requests a second. The first tasks are removed under ``EBB``."""
 WORK_S, RESERVED = 0.002, 64
 """The CPU time of a request, and a task's CPU units: the burst takes about 400 % of one task's."""
 TARGETS = {"cpu": "60", "requests": "20"}
@@ -98,7 +99,7 @@ class Trial:
         self.autoscale(measure, 1)
         quiet = Load([self.route], QUIET)
         try:
-            time.sleep(15)
+            time.sleep(WARM_UP_S + STARTING_S if measure == "cpu" else 15)
             began_at, began, burst = time.time(), time.monotonic(), Load([self.route], BURST - QUIET)
             try:
                 self.until(
@@ -106,6 +107,11 @@ class Trial:
                 )
             finally:
                 outcomes = burst.stop()
+            ebb = Load([self.route], EBB - QUIET)
+            try:
+                self.until("a scale-in", lambda it: len(it["tasks"]) == it["desired"] < MOST)
+            finally:
+                ebb.stop()
             activities = self.settle(1)["scaling"]["activities"][::-1]
         finally:
             quiet.stop()
@@ -114,7 +120,7 @@ class Trial:
             it.answer: it.began - began for it in sorted(outcomes, key=lambda it: -it.began) if it.answer
         }
         reaction_s = next(it["at"] for it in activities if it["after"] > it["before"]) - began_at
-        outcomes = [*outcomes, *quiet.outcomes]
+        outcomes = [*outcomes, *ebb.outcomes, *quiet.outcomes]
         failed = sum(bool(it.failure) for it in outcomes)
         print(f"  reacted after {reaction_s:.1f} s; {MOST} tasks served after {max(firsts.values()):.1f} s")
         print(f"  {failed} of {len(outcomes)} requests failed", flush=True)

@@ -68,7 +68,15 @@ def _target(name: str, metavar: str, text: str) -> Decorator:
     "scale_in_after_s",
     type=click.IntRange(0),
     metavar="SECONDS",
-    help="How long the load must stay low before tasks are removed.  [default: 300]",
+    help="How long the load must stay low before tasks are removed.  "
+    "[default: 300; 1800 after a scale-in that was soon undone]",
+)
+@option(
+    "--warm-up",
+    "warm_up_s",
+    type=click.IntRange(0),
+    metavar="SECONDS",
+    help="How long a new task's CPU and memory are not measured.  [default: 10]",
 )
 @option(
     "--policy-rm", "removed", multiple=True, metavar="NAME", help="Delete a policy, such as cpu; repeatable."

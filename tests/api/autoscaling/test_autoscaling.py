@@ -129,6 +129,9 @@ def test_policies_are_described_as_they_were_put(scaling, target):
     for shown, put, arn in zip(pages.search("ScalingPolicies"), given, arns[:6], strict=True):
         assert shown.items() > {**put, **target, "PolicyARN": arn, "Alarms": []}.items()
 
+    answer = scaling.put_scaling_policy(**target, **given[-2])
+    assert "names no target group" in answer["ResponseMetadata"]["HTTPHeaders"]["x-synod-warnings"]
+
     gap = [UP["StepAdjustments"][0], {"MetricIntervalLowerBound": 11, "ScalingAdjustment": 1}]
     for params, why in (
         ({STEPS: {**UP, "StepAdjustments": gap}}, "gaps"),

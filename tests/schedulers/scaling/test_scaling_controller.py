@@ -21,12 +21,13 @@ from cluster.records.services import SCALED
 from cluster.scaling import scaled
 from cluster.state import At
 from journal.offers import Offer, Put, Rejected
-from schedulers.scaling.controller import ScalingController
-from schedulers.scaling.facts import WAKE, tracked
+from schedulers.scaling.controller import READS_AT_ONCE, ScalingController, Turns
+from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import app, serving
 from tests.support.api.projects import member, spec
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.controllers import run_controllers
 
 NAME = "data-web"
 TARGET = {
@@ -53,6 +54,23 @@ class Site:
     async def publish(self, value):
         data = [{"MetricName": "Work", "Value": value}]
         await self.aws("data", "cloudwatch:PutMetricData", Namespace="data", MetricData=data)
+
+    async def step_on(self, namespace, metric):
+        """Add a step policy and its alarm. Returns the alarm's parameters."""
+        steps = [{"MetricIntervalLowerBound": 0, "ScalingAdjustment": 1}]
+        configuration = {"AdjustmentType": "ChangeInCapacity", "StepAdjustments": steps}
+        self.policy = {**TARGET, "PolicyName": "up", "StepScalingPolicyConfiguration": configuration}
+        arn = (await self.aws("data", "application-autoscaling:PutScalingPolicy", **self.policy))["PolicyARN"]
+        alarm = {"AlarmName": "high", "Namespace": namespace, "MetricName": metric, "AlarmActions": [arn]}
+        alarm |= {"Statistic": "Average", "Period": 60, "EvaluationPeriods": 1, "Threshold": 5}
+        alarm |= {"ComparisonOperator": "GreaterThanThreshold"}
+        await self.aws("admin", "cloudwatch:PutMetricAlarm", **alarm)
+        return alarm
+
+    async def alarm(self):
+        await self.aws(
+            "admin", "cloudwatch:SetAlarmState", AlarmName="high", StateValue="ALARM", StateReason="-"
+        )
 
     async def shown(self):
         return await self.shared.command("data", "DescribeService", name=NAME)
@@ -205,6 +223,7 @@ async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tm
             ({"maximum": 2, "cpu": -1}, "target value must be between"),
             ({"maximum": 2, "requests": 5}, "no load balancer"),
             ({"maximum": 2, "per_task": 5}, "--per-task needs"),
+            ({"maximum": 2, "warm_up_s": 5}, "--warm-up needs"),
             ({"maximum": 2, "metric": "Work"}, "expected NAMESPACE/NAME"),
             ({"maximum": 2, "queue": "a b"}, "is not 1 to 80 letters"),
             ({"maximum": 2, "removed": ["cpu"]}, "no policy cpu"),
@@ -214,12 +233,12 @@ async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tm
         ):
             with pytest.raises(Refused, match=why):
                 await it.autoscale(**params)
-        await it.autoscale(maximum=4, cpu=50, memory=80, scale_in_after_s=30)
+        await it.autoscale(maximum=4, cpu=50, memory=80, scale_in_after_s=30, warm_up_s=45)
         shown = (await it.autoscale(queue="data-q", per_task=7, removed=["memory"]))["scaling"]
         assert any("no queue data-q" in note for note in it.shared.notes)
         assert (shown["minimum"], shown["maximum"]) == (1, 4)
         assert [each["rule"] for each in shown["policies"]] == [
-            "CPU: target 50% per task; scale-in after 30 s",
+            "CPU: target 50% per task; scale-in after 30 s; warm-up 45 s",
             "queue data-q: target 7 messages per task; scale-in after 30 s",
         ]
         await it.shared.command("data", "DeleteAutoscaling", name=NAME)
@@ -231,14 +250,15 @@ async def test_what_the_state_says_of_a_deployment_a_full_cluster_and_a_balancer
         await it.autoscale(minimum=0, maximum=9, metric="data/Work", scale_in_after_s=0)
         await it.shared.define("data-big", "data", {"cpu": 5_000})
         await it.aws("data", "UpdateService", service=NAME, taskDefinition="data-big")
-        await it.publish(1)
-        assert await it.after(10) == 2, "not in a deployment"
+        await trio.sleep(10)
         await it.publish(3)
         assert await it.after(6) == 3
         view = (state := await it.shared.here.now()).service(CLUSTER, NAME)
         events = sorted(view.rollout.events, key=lambda event: SCALED not in event.message)
         just_scaled = replace(view, progress=At(replace(view.rollout, events=tuple(events)), 1))
         assert "unable to place" in service_health(state, just_scaled, 3).reason
+        await it.publish(1)
+        assert await it.after(10) == 1, "a deployment that cannot start a task holds nothing"
         await it.autoscale(cpu=50)
         of = scaled(await it.shared.here.now(), CLUSTER, NAME)
         balanced = At(replace(of.view.service, load_balancers=(LoadBalancer(),)), 1)
@@ -264,7 +284,85 @@ async def test_a_new_version_of_a_marathon_app_leaves_the_count_to_scaling(tmp_p
         target = TARGET | {"ResourceId": f"service/{CLUSTER}/web"}
         await register("RegisterScalableTarget", **target, MinCapacity=3, MaxCapacity=5)
         await trio.sleep(2)
-        await marathon.deployed("PUT", "apps/web", {"cmd": "other", "instances": 1})
+        tight = {"minimumHealthCapacity": 1, "maximumOverCapacity": 0}
+        await marathon.deployed("PUT", "apps/web", {"cmd": "other", "instances": 1, "upgradeStrategy": tight})
+        assert (await marathon.service("web")).maximum_percent == 101
         assert (await marathon.service("web")).desired_count == 3
         await marathon.deployed("PUT", "apps/web", {"instances": 4})
         assert (await marathon.service("web")).desired_count == 4
+
+
+async def test_a_scale_in_frees_a_deployment_at_the_quota(tmp_path, autojump_clock):
+    async with site(tmp_path, count=3, schedulers=1) as it:
+        await it.shared.quota("data", maximum={"tasks": 3})
+        await it.autoscale(maximum=9, metric="data/Work", scale_in_after_s=0)
+        await trio.sleep(5)
+        await it.aws("data", "UpdateService", service=NAME, forceNewDeployment=True)
+        await it.publish(2)
+        held = []
+        for _ in range(40):
+            await trio.sleep(0.5)
+            of = scaled(state := await it.shared.here.now(), CLUSTER, NAME)
+            held.append(facts_of(state, of, Observed()).is_deploying)
+        assert any(held) and (of.view.service.desired_count, len(of.view.service.deployments)) == (2, 1)
+
+
+async def test_the_last_value_of_a_publisher_that_failed_removes_no_task(tmp_path, autojump_clock):
+    async with site(tmp_path, count=2, schedulers=1) as it:
+        await it.autoscale(minimum=0, maximum=9, metric="data/Work", scale_in_after_s=60)
+        await it.publish(0)
+        assert await it.after(90) == 2
+        await it.publish(0)
+        assert await it.after(6) == 0
+
+
+async def test_the_alarm_of_an_earlier_target_drives_no_namesake(tmp_path, autojump_clock):
+    async with site(tmp_path, count=1, schedulers=1) as it:
+        await it.autoscale(maximum=9)
+        alarm = await it.step_on("data", "Work")
+        await it.shared.command("data", "DeleteAutoscaling", name=NAME)
+        await trio.sleep(1)
+        await it.autoscale(maximum=9)
+        assert (await it.aws("data", "application-autoscaling:PutScalingPolicy", **it.policy))["Alarms"] == []
+        await it.alarm()
+        assert await it.after(10) == 1
+        with pytest.raises(Refused, match="with that ARN"):
+            await it.aws("admin", "cloudwatch:PutMetricAlarm", **alarm | {"AlarmName": "other"})
+
+
+async def test_an_activity_stays_finished_when_a_task_is_missing(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=1) as it:
+        await it.autoscale(minimum=2, maximum=3)
+        await trio.sleep(10)
+        await it.shared.quota("data", maximum={"tasks": 1})
+        await it.aws("data", "StopTask", task=(await it.shown())["tasks"][0])
+        await trio.sleep(5)
+        found = await it.aws("data", "application-autoscaling:DescribeScalingActivities", **TARGET)
+        [activity] = found["ScalingActivities"]
+        assert activity["StatusCode"] == "Successful" and activity["EndTime"] > activity["StartTime"]
+
+
+async def test_nothing_is_kept_of_a_service_that_no_longer_scales(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=0) as it, trio.open_nursery() as nursery:
+        nursery.start_soon(run_controllers, it.shared.here.journal, [controller := ScalingController()])
+        await it.autoscale(maximum=3, queue="data-q")
+        await trio.sleep(6)
+        await it.shared.command("data", "DeleteAutoscaling", name=NAME)
+        await trio.sleep(6)
+        assert NAME not in repr(vars(controller))
+        nursery.cancel_scope.cancel()
+
+
+async def test_slow_reads_of_one_team_leave_turns_for_others(autojump_clock):
+    turns = Turns()
+
+    async def read(team, seconds):
+        async with turns.of(team):
+            await trio.sleep(seconds)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(2 * READS_AT_ONCE):
+            nursery.start_soon(read, "slow", 10)
+        await trio.sleep(1)
+        await read("other", 0)
+        assert trio.current_time() == 1

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.measure.model import Point, Series
+from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import (
     Adjustment,
     Measure,
@@ -72,6 +73,8 @@ class Service:
         for name, it in given.items():
             if isinstance(it, Breach):
                 breaches[name] = [it]
+            elif isinstance(it, list):
+                read[name] = it
             elif isinstance(it, Sample):
                 read[name] = [it._replace(at=self.now)]
             else:
@@ -199,13 +202,62 @@ def test_usage_gives_up_the_last_task_only_if_something_would_start_it():
     assert service.run(5, requests=12) == 1
 
 
+@pytest.mark.parametrize(("namespace", "count"), [("AWS/ECS", 1), ("shop", 1), ("AWS/SQS", 0)])
+def test_only_a_metric_that_exists_without_tasks_would_start_one(namespace, count):
+    mean = Tracking(measure=Measure.AVERAGE, target=1, metric=Metric(namespace=namespace, name="m"))
+    assert Service(2, 0, cpu=CPU, mean=mean, steps=PERCENTS).run(400, cpu=0, mean=0) == count
+
+
+def test_a_request_that_is_reported_late_wakes_a_service():
+    service = Service(0, 0, requests=REQUESTS)
+    service.run(20, requests=0)
+    assert service.run(5, requests=[Sample(service.now, 12), Sample(service.now + 5, 0)]) == 1
+
+
+def test_a_scale_in_that_is_soon_undone_lengthens_the_default_wait_until_one_lasts():
+    service = Service(5, queue=QUEUE)
+    assert service.run(600, queue=10) == 1
+    assert service.run(5, queue=50) == service.run(1_795, queue=10) == 5
+    assert service.run(1_900, queue=10) == 1
+    assert "for 1800 s (an earlier scale-in was soon undone)" in service.status.activities[0].cause
+    assert (service.run(5, queue=50), service.run(310, queue=10)) == (5, 1)
+
+
+def test_a_scale_in_waits_for_a_current_value_but_its_wait_goes_on():
+    service = Service(5, queue=QUEUE)
+    assert service.run(400, queue=Sample(0, 10, is_current=False)) == 5 and not service.writes
+    assert service.run(5, queue=10) == 1
+
+
+def test_a_deployment_that_holds_a_scale_in_is_an_activity():
+    service = Service(5, cpu=CPU)
+    service.facts = {"is_deploying": True}
+    service.run(400, cpu=100)
+    assert [it.not_scaled for it in service.status.activities] == [NotScaled.DEPLOYING]
+
+
+def test_copies_that_see_different_things_do_not_take_turns():
+    service, memories = Service(4, maximum=4, queue=QUEUE), [Memory(), Memory()]
+    for copy, given in [(0, {"queue": 90}), (1, {})] * 100:
+        service.memory = memories[copy]
+        service.run(5, **given)
+        memories[copy] = service.memory
+    assert service.writes == 2
+
+
+def test_the_queries_of_a_service_are_limited():
+    math = Tracking(measure=Measure.AVERAGE, target=1, queries=(MetricQuery(id="m"),) * 20)
+    assert Service(1, a=math, b=math).scaling.problem() is None
+    assert "at most 50 metrics" in Service(1, a=math, b=math, c=math).scaling.problem()
+
+
 # -- samples ----------------------------------------------------------------------------
 
 
 def load_of(tasks, desired, used, tracking=CPU, **status):
     usage = {name: Series([Point.of(NOON - 5, percent)]) for name, percent in used.items()}
     [sample] = samples.of_usage(tracking, ScalingStatus(**status), tasks, desired, usage)
-    return sample[1:]
+    return sample[1:5]
 
 
 def test_only_tasks_that_serve_are_measured_and_a_deployment_counts_once():
@@ -213,10 +265,23 @@ def test_only_tasks_that_serve_are_measured_and_a_deployment_counts_once():
     used = {"a": 50, "b": 50, "c": 50, "d": 50, "stopping": 900}
     assert load_of(old + new, 2, used) == (100, 2, 0, True)
     assert load_of([*old, Serving("c", NOON - 9), Serving("d", 0, False)], 4, used) == (100, 2, 2, True)
-    assert load_of([*old, Serving("silent", 0)], 3, used) == (100, 2, 0, False)
+    assert load_of([*old, Serving("silent", 0)], 3, used) == (150, 3, 0, False)
     cooling = replace(CPU, scale_out_cooldown_s=60)
     assert load_of(old + new, 4, used, cooling, scaled_out_at=NOON - 30) == (100, 2, 2, True)
     assert load_of(old + new, 4, used, cooling, scaled_out_at=NOON - 60) == (200, 4, 0, True)
+
+
+def test_tasks_without_data_do_not_hide_that_the_others_are_overloaded():
+    assert load_of([Serving("a", 0), Serving("silent", 0)], 2, {"a": 100}) == (160, 2, 0, False)
+
+
+def test_starting_tasks_count_only_as_far_as_older_ones_confirm_it():
+    young, younger = Serving("b", NOON - 50), Serving("c", NOON - 20)
+    assert load_of([Serving("a", 0), young], 2, {"a": 30, "b": 400})[0] == 60
+    assert load_of([young, younger], 2, {"b": 400, "c": 400})[0] == 4 * CPU.target
+    assert load_of([young, younger], 2, {"b": 5, "c": 400})[0] == 10
+    assert load_of([young], 1, {"b": 400}, replace(CPU, warm_up_s=60))[0] == 0
+    assert Service(4, cpu=CPU).run(400, cpu=Sample(0, 20, 4, discounted=400)) == 4
 
 
 def test_an_old_mean_is_not_multiplied_by_new_tasks():
@@ -224,8 +289,9 @@ def test_an_old_mean_is_not_multiplied_by_new_tasks():
         return samples.of_average(CPU, ScalingStatus(**status), tasks, len(tasks), (NOON - 60, value), NOON)
 
     tasks = [Serving("a", 0), Serving("b", NOON - 30), Serving("c", NOON - 30)]
-    assert sample(tasks, 180)[1:] == (180, 1, 2, True)
-    assert not sample(tasks, 10, scaled_in_at=NOON - 5).complete
+    assert sample(tasks, 180)[1:5] == (180, 1, 2, True)
+    outdated = sample(tasks, 10, scaled_in_at=NOON - 5)
+    assert outdated.complete and not outdated.is_current
     assert sample([], 9_000).load == CPU.target
 
 

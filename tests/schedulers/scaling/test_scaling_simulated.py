@@ -65,3 +65,8 @@ def test_the_comparison_prints_its_table_and_draws_its_picture(tmp_path, capsys,
     assert capsys.readouterr().out.count("| Synod |") == len(PATTERNS)
     assert len(ElementTree.parse(tmp_path / "a.svg").findall("{*}polyline")) == 3 * len(PATTERNS)
     assert comparison.main(["--seeds", "1", "--plot", str(tmp_path)]) == 2
+
+
+def test_spikes_that_recur_are_not_followed_up_and_down():
+    run = simulate(Synod(), ([4.0] * 176 + [12.0] * 4) * 8)
+    assert all(change > 0 for time, change in run.changes if time > 1_800)
