@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from math import inf
 from typing import Any
 
 from api.autoscaling import lookup
@@ -12,6 +13,7 @@ from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
 from cluster.records.scaling import ACTIONS_MAX, Scaling, ScheduledAction
 from cluster.scaling import Scaled
+from schedulers.scaling.timetable import next_at
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
@@ -50,6 +52,8 @@ def _action(call: Call, old: ScheduledAction | None) -> ScheduledAction:
         times(new.schedule, zone_of(new.timezone or "UTC"))
     if new.start_time is not None and new.end_time is not None and new.end_time <= new.start_time:
         raise invalid("EndTime must be after StartTime.")
+    if next_at(new, call.now(), zone_of) == inf:
+        call.warnings["Schedule"] = "is never due again, so the action has no effect"
     return new
 
 

@@ -202,6 +202,9 @@ def _advice(state: ClusterState, of: Scaled) -> Iterator[str]:
             yield "one task will stay: starting from 0 takes a load balancer, --queue or --metric"
         else:
             yield f"without a task there is nothing to measure, so {of.view.name} stays at 0: use --min 1"
+    for name, policy in policies.items():
+        if policy.measure in USAGE and policy.target < 1:
+            yield f"the {name} target is {policy.target:g}%; for {100 * policy.target:g}%, give that number"
     at = state.definition(service.task_definition)
     if at and not at.record.claim().cpu and any(it.measure is Measure.CPU for it in policies.values()):
         yield "its tasks reserve no CPU, so 100% is one core"

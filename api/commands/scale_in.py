@@ -28,7 +28,7 @@ async def stop_and_lower(session: Session, cluster: str, views: Sequence[TaskVie
             raise Misused(f"--scale-in takes tasks of one service, not of {name} and {view.task.service}")
     await session.permissions.require("ecs:UpdateService", f"service/{cluster}/{name}", cluster)
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+    def decide(state: ClusterState) -> tuple[Offer | None, str]:
         service, index = state.service(cluster, name), state.service_index(cluster, name)
         if service is None:
             raise Rejected(f"cluster {cluster} has no service {name}", WITHOUT)
@@ -40,6 +40,11 @@ async def stop_and_lower(session: Session, cluster: str, views: Sequence[TaskVie
         if going and least and service.service.desired_count - going < least:
             why = f"service {name} wants {service.service.desired_count} tasks, and its minimum is {least}"
             raise Rejected(why, f"Lower that first: synod service autoscale {name} --min N")
-        return scale_in(service, tasks, reason, session.wall()), None
+        count = service.service.desired_count
+        outcome = (
+            f"went from {count} to {max(0, count - going)}" if going else f"stays {count}: none was running"
+        )
+        return scale_in(service, tasks, reason, session.wall()), outcome
 
-    await update.change(session.journal, await session.feed(), decide)
+    outcome = await update.change(session.journal, await session.feed(), decide)
+    session.note(f"synod: the count of service {name} {outcome}")

@@ -32,6 +32,8 @@ async def list_services(session: Session, *, cluster: str, include_inactive: boo
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
     view = await permitted_service(session, cluster, name, "DescribeServices")
     state = (await session.feed()).state
+    if scaled(state, cluster, name):
+        await session.warn_no_scheduler()  # or its policies would look live
     return {
         **_described(state, view),
         "tasks": [task.id for task in state.service_tasks(cluster, name)],

@@ -30,7 +30,7 @@ from cluster.records import DeploymentRollout, Rollout, RolloutState
 from cluster.records.events import PUBLISHED, Published, readable
 from cluster.state import ClusterState, ServiceView
 from journal.commits import Commit
-from schedulers.service.rollout import BACK, STARTED
+from schedulers.service.rollout import ALARMED_BACK, BACK, STARTED
 
 SCHEDULED_SOURCE = "aws.events"
 _VERSIONS = {"ecs": "2014-11-13", "batch": "2016-08-10"}
@@ -166,7 +166,9 @@ def _of_service(state: ClusterState, arns: EcsArns, view: ServiceView, before: R
             yield draft(Type.DEPLOYMENT, begun)
         # A rollback to a deployment that never completed changes only its reason.
         is_rollback = (
-            was is not None and now.rollout_state_reason == BACK.format(id=now.id) != was.rollout_state_reason
+            was is not None
+            and now.rollout_state_reason != was.rollout_state_reason
+            and now.rollout_state_reason in (BACK.format(id=now.id), ALARMED_BACK.format(id=now.id))
         )
         if is_rollback or now.rollout_state is not (was.rollout_state if was else RolloutState.IN_PROGRESS):
             yield draft(Type.DEPLOYMENT, _deployment(now, now.rollout_state, now.rollout_state_reason))

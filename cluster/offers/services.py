@@ -10,6 +10,7 @@ from cluster import keys
 from cluster.offers.common import label_of, put_if, together
 from cluster.offers.tasks import place, stopping
 from cluster.records import Rollout, Service, ServiceStatus, StopCode, Task
+from cluster.records.services import SCALED, ServiceEvent, service_events
 from cluster.transitions import ROLLOUT, SERVICE, IllegalTransition, check
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.types import Revision
@@ -62,6 +63,19 @@ def change_service(cluster: str, old: Service, new: Service, revision: Revision)
     return put_if(keys.service(cluster, name), revision, new, f"service {name}: {new.status}")
 
 
+def add_event(view: ServiceView, event: ServiceEvent) -> Offer:
+    """Add an event to a service, if neither of its records has changed."""
+    assert view.desired is not None
+    return put_rollout(
+        view.cluster,
+        view.name,
+        replace(view.rollout, events=service_events((event,), view.rollout.events)),
+        before=view.rollout,
+        revision=view.progress.revision if view.progress else Revision(0),
+        service_revision=view.desired.revision,
+    )
+
+
 def scale_in(view: ServiceView, tasks: Iterable[TaskView], reason: str, now: float) -> Offer | None:
     """Stop tasks of a service and lower its count by as many, so that none is replaced and no other goes.
 
@@ -72,7 +86,12 @@ def scale_in(view: ServiceView, tasks: Iterable[TaskView], reason: str, now: flo
         return None
     fewer = replace(view.service, desired_count=max(0, view.service.desired_count - len(stops)))
     lowered = change_service(view.cluster, view.service, fewer, view.desired.revision)
-    return together(*stops, lowered, label=f"service {view.name}: scale in by {len(stops)}")
+    message = f"(service {view.name}) {SCALED} {view.service.desired_count} to {fewer.desired_count}"
+    message += ": a user stopped chosen tasks."
+    event = ServiceEvent(id=keys.uuid_of(f"{view.cluster} {message} {now}"), created_at=now, message=message)
+    return together(
+        *stops, lowered, add_event(view, event), label=f"service {view.name}: scale in by {len(stops)}"
+    )
 
 
 def close_service(cluster: str, old: Service, new: Service, revision: Revision, *, at: Revision) -> Offer:

@@ -21,11 +21,11 @@ from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed
 from cluster.measure.history import INTERVAL_S
 from cluster.offers.common import put_if
-from cluster.records import ServiceEvent, service_events
+from cluster.offers.services import add_event
+from cluster.records import ServiceEvent
 from cluster.scaling import Scaled, delete_scaling, expecting, policy_in, put_scaling, scaled
 from cluster.state import ClusterState
 from journal.offers import Offer
-from journal.types import Revision
 from schedulers.scaling import causes
 from schedulers.scaling.decide import Decision, Memory, decide
 from schedulers.scaling.facts import Observed, facts_of
@@ -201,16 +201,7 @@ def offer_of(state: ClusterState, of: Scaled, decision: Decision) -> Offer:
     if activity:
         message = shortened(causes.event(name, activity))
         event = ServiceEvent(id=activity.id, created_at=activity.created_at, message=message)
-        parts.append(
-            offers.put_rollout(
-                cluster,
-                name,
-                replace(view.rollout, events=service_events((event,), view.rollout.events)),
-                before=view.rollout,
-                revision=view.progress.revision if view.progress else Revision(0),
-                service_revision=revision,
-            )
-        )
+        parts.append(add_event(view, event))
     return offers.together(*parts, label=label)
 
 

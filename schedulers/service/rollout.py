@@ -36,6 +36,7 @@ STARTED = "ECS deployment {id} in progress."
 DONE = "ECS deployment {id} completed."
 FAILED = "ECS deployment circuit breaker: tasks failed to start."
 ALARMED = "ECS deployment failed: alarm detected."
+ALARMED_BACK = "ECS deployment alarm: rolling back to deploymentId {id}."
 BACK = "ECS deployment circuit breaker: rolling back to deploymentId {id}."
 EXITED = "a task exited with code {code}, and is not restarted"
 RETIRED_MAX = 5
@@ -336,7 +337,8 @@ class Progress:
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED
         self._update(back.id, failed_tasks=0, next_attempt_at=0.0, was_healthy=was_healthy)
-        self._set(back.id, RolloutState.IN_PROGRESS, BACK.format(id=back.id))
+        reason = ALARMED_BACK if tripped is configuration.alarms else BACK
+        self._set(back.id, RolloutState.IN_PROGRESS, reason.format(id=back.id))
         self.tell(events.rolling_back(self.service.service_name, back.id))
 
     def _older(self) -> list[tuple[Deployment, DeploymentRollout]]:

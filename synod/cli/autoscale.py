@@ -13,6 +13,7 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
 from synod.cli.options import Decorator, examples, option
 from synod.cli.output import clock, emit, table
+from synod.cli.service_options import seconds
 
 ACTIVITIES_SHOWN = 10
 
@@ -32,8 +33,14 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, 
     return pairs or None
 
 
+def percent(text: str) -> float:
+    return float(text.removesuffix("%"))
+
+
 def _target(name: str, metavar: str, text: str) -> Decorator:
-    return option(name, type=float, callback=_positive, metavar=metavar, help=text)
+    return option(
+        name, type=percent if metavar == "PERCENT" else float, callback=_positive, metavar=metavar, help=text
+    )
 
 
 @click.command(
@@ -66,17 +73,17 @@ def _target(name: str, metavar: str, text: str) -> Decorator:
 @option(
     "--scale-in-after",
     "scale_in_after_s",
-    type=click.IntRange(0),
-    metavar="SECONDS",
+    type=seconds,
+    metavar="TIME",
     help="How long the load must stay low before tasks are removed.  "
-    "[default: 300; 1800 after a scale-in that was soon undone]",
+    "[default: 5m; 30m after a scale-in that was soon undone]",
 )
 @option(
     "--warm-up",
     "warm_up_s",
-    type=click.IntRange(0),
-    metavar="SECONDS",
-    help="How long a new task's CPU and memory are not measured.  [default: 10]",
+    type=seconds,
+    metavar="TIME",
+    help="How long a new task's CPU and memory are not measured.  [default: 10s]",
 )
 @option(
     "--policy-rm", "removed", multiple=True, metavar="NAME", help="Delete a policy, such as cpu; repeatable."

@@ -96,6 +96,8 @@ def test_a_file_leaves_the_count_to_autoscaling(
     for verb in ("autoscale", "show"):
         assert "a/b/Work k=v: target 5 per task; scale-in after 300 s" in run(service, verb, "web")
     assert run(apply, str(file)).endswith("nothing to change\n")
+    shown = run(service, "autoscale", "web", "--cpu", "60%", "--scale-in-after", "10m", "--warm-up", "0")
+    assert "target 60% per task; scale-in after 600 s; warm-up 0 s" in shown
     refusals, send = (
         ["AccessDeniedException", "ThrottlingException", "UnknownOperationException"],
         BaseClient._make_api_call,

@@ -56,6 +56,7 @@ def test_an_alarm_rolls_a_deployment_back_and_the_rollback_is_not_watched(is_bak
     turn(here, StateValue.ALARM)
     assert here.state_of(second) is RolloutState.FAILED and here.service().primary.id == first
     assert f"(service web) (deployment {second}) deployment failed: alarm detected: busy." in here.events()
+    assert "circuit breaker" not in repr(here.truth.service(CLUSTER, "web").rollout)
     here.run_until(here.steady, SOON_S)
     assert len(here.running(deployment=first)) == 2 and here.state_of(first) is RolloutState.COMPLETED
     assert not any("ignores" in event for event in here.events())

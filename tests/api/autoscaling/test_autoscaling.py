@@ -188,6 +188,8 @@ def test_an_update_of_a_scheduled_action_erases_only_its_start_and_end(scaling, 
         ({"ScheduledActionName": "new"}, "needs a Schedule"),
     ):
         assert why in refusal(scaling.put_scheduled_action, **named | params)
+    answer = scaling.put_scheduled_action(**named, Schedule="at(2020-01-01T00:00:00)")
+    assert "never due" in answer["ResponseMetadata"]["HTTPHeaders"]["x-synod-warnings"]
     scaling.delete_scheduled_action(**named)
     assert refusal(scaling.delete_scheduled_action, **named).startswith("ObjectNotFound")
 

@@ -233,6 +233,8 @@ async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tm
         ):
             with pytest.raises(Refused, match=why):
                 await it.autoscale(**params)
+        await it.autoscale(maximum=4, cpu=0.6)
+        assert any("is 0.6%; for 60%" in note for note in it.shared.notes)
         await it.autoscale(maximum=4, cpu=50, memory=80, scale_in_after_s=30, warm_up_s=45)
         shown = (await it.autoscale(queue="data-q", per_task=7, removed=["memory"]))["scaling"]
         assert any("no queue data-q" in note for note in it.shared.notes)
@@ -366,3 +368,32 @@ async def test_slow_reads_of_one_team_leave_turns_for_others(autojump_clock):
         await trio.sleep(1)
         await read("other", 0)
         assert trio.current_time() == 1
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_an_alarms_rollback_goes_on_when_its_quota_was_taken(tmp_path, autojump_clock, count):
+    async with site(tmp_path, count=count, schedulers=1) as it:
+        await it.autoscale(maximum=count)
+        await it.step_on("data", "Work")
+        await trio.sleep(5)
+        good = it.shared.state.service(CLUSTER, NAME).service.primary.id
+        watched = {"alarms": {"alarmNames": ["high"], "enable": True, "rollback": True}}
+        await it.aws(
+            "admin", "UpdateService", service=NAME, forceNewDeployment=True, deploymentConfiguration=watched
+        )
+        await trio.sleep(10)
+        await it.shared.quota("data", maximum={"tasks": count})
+        await it.alarm()
+        for _ in range(40):
+            await trio.sleep(0.5)
+            assert it.shared.state.counts(CLUSTER).running >= count - 1
+        assert it.shared.state.counts(CLUSTER, started_by=good).running == count
+
+
+async def test_showing_policies_warns_if_no_scheduler_applies_them(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=0) as it:
+        await it.autoscale(maximum=3, cpu=50)
+        await trio.sleep(60)
+        it.shared.notes.clear()
+        await it.shown()
+        assert any("scheduler" in note for note in it.shared.notes)
