@@ -34,10 +34,10 @@ async def scale_in(it, *tasks, caller="data"):
 async def test_the_chosen_task_goes_and_no_other_comes_or_goes(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=2) as it:
         first, *others = await service(it, "data-web", 4)
-        for _ in range(2):  # a repeated call lowers nothing
+        for outcome in ("went from 4 to 3", "stays 3"):  # a repeated call lowers nothing
             await scale_in(it, first, first[:10])
             assert (alive(it, "data-web"), count(it, "data-web")) == (others, 3)
-        assert "data-web went from 4 to 3" in str(it.notes) and "data-web stays 3" in str(it.notes)
+            assert f"data-web {outcome}" in str(it.notes)
         assert str(it.state.service(CLUSTER, "data-web").rollout.events).count("was scaled from 4 to 3") == 1
         async with trio.open_nursery() as nursery:
             for task in (others[0], others[0], others[1]):

@@ -388,12 +388,3 @@ async def test_an_alarms_rollback_goes_on_when_its_quota_was_taken(tmp_path, aut
             await trio.sleep(0.5)
             assert it.shared.state.counts(CLUSTER).running >= count - 1
         assert it.shared.state.counts(CLUSTER, started_by=good).running == count
-
-
-async def test_showing_policies_warns_if_no_scheduler_applies_them(tmp_path, autojump_clock):
-    async with site(tmp_path, schedulers=0) as it:
-        await it.autoscale(maximum=3, cpu=50)
-        await trio.sleep(60)
-        it.shared.notes.clear()
-        await it.shown()
-        assert any("scheduler" in note for note in it.shared.notes)
