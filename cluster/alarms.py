@@ -89,6 +89,13 @@ def set_state(old: AlarmView, new: AlarmState, now: float) -> Offer:
     return Offer(_recorded(new, item), expect=_unchanged(old), label=label_of(f"alarm {name} {new.value}"))
 
 
+def confirm(view: AlarmView, through: float) -> Offer:
+    """Return the offer that records an evaluation which left the state as it is."""
+    name, state = view.alarm.name, replace(view.state, confirmed_through=through)
+    puts = (Put(Kind.ALARM_STATE.key(name), state.pack()),)
+    return Offer(puts, expect=_unchanged(view), label=label_of(f"alarm {name} evaluated"))
+
+
 def delete(name: str) -> tuple[Delete | DeleteRange, ...]:
     """Return what deletes an alarm with its state and history, also if it cannot be decoded."""
     history = DeleteRange(*prefix_range(Kind.ALARM_HISTORY.key(name)))

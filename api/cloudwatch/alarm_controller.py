@@ -1,7 +1,8 @@
 """Evaluates alarms, in every API process. Its keys are their names.
 
 ``reconcile`` asks the shell for the periods that are due, and judges them when they have been read. Only a
-change of state is written, conditional on the alarm and its state, so any number of copies may run.
+change of state is written, conditional on the alarm and its state, so any number of copies may run. So is
+the one evaluation that a baking deployment waits for.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from cluster.measure.namespaces import SQS
 from cluster.measure.queries import QueryInvalid, answer
 from cluster.records.alarms import Alarm
 from journal.errors import JournalError
+from schedulers.service.alarms import awaited
 
 if TYPE_CHECKING:
     from cluster.measure.reader import Reader
@@ -51,6 +53,8 @@ class AlarmController(Shelled):
         """By team and name, what the shell is to read, and up to when. Both in the order of their turns."""
         self._news = trio.Event()
         self._started_at = inf
+        self._awaited: dict[str, list[float]] = {}
+        self._awaited_at = -inf
 
     def keys(self, context: Context) -> Iterable[Key]:
         return [(view.alarm.name,) for view in alarms.every(context.state)]
@@ -73,7 +77,16 @@ class AlarmController(Shelled):
         # A slow reading still counts, or under load none would. One from before a pause does not.
         is_recent = reading is not None and 0 <= end - reading.end <= interval_s + READ_TIMEOUT_S
         new = decide(view.alarm, view.state, reading, now) if reading and is_recent else None
-        return Result([alarms.set_state(view, new, now)] if new else (), wake_at=end + interval_s + SETTLE_S)
+        offers = [alarms.set_state(view, new, now)] if new else []
+        if reading and is_recent and not new and self._is_awaited(context, view, reading):
+            offers = [alarms.confirm(view, reading.end)]
+        return Result(offers, wake_at=end + interval_s + SETTLE_S)
+
+    def _is_awaited(self, context: Context, view: AlarmView, reading: Reading) -> bool:
+        if abs(context.now - self._awaited_at) > 1:  # alarms that are due together share one search
+            self._awaited, self._awaited_at = awaited(context.state), context.now
+        ends = () if reading.failure else self._awaited.get(view.alarm.name, ())
+        return any(view.state.confirmed_through < end <= reading.end for end in ends)
 
     async def shell(self, surroundings: Surroundings) -> None:
         reading: set[str] = set()

@@ -121,7 +121,7 @@ class Datapoint(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlarmState(Record):
-    """Written with a new alarm, and then only with an entry of its history: never for a mere evaluation."""
+    """Written with a new alarm, with an entry of its history, and once for a deployment that bakes."""
 
     value: StateValue = StateValue.INSUFFICIENT_DATA
     reason: str = "Unchecked: Initial alarm creation"
@@ -130,6 +130,8 @@ class AlarmState(Record):
     """The newest of those that decided, the oldest first."""
     evaluated_through: float = 0.0
     """Where the periods ended that decided. Only later ones may decide otherwise."""
+    confirmed_through: float = 0.0
+    """Where the periods of a complete evaluation ended that a deployment waited for."""
     reason_data: str = ""
     """JSON that was given to SetAlarmState."""
     is_by_hand: bool = False

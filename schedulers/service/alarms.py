@@ -2,13 +2,15 @@
 
 If one is in ALARM when the deployment begins, none is watched: that deployment may be the repair. Neither is
 a rollback watched. Otherwise they are until the bake time is over, which begins when all tasks are replaced.
+Unlike in ECS, it goes on until each has been evaluated near its end: a frozen state proves nothing.
 """
 
 from __future__ import annotations
 
 from cluster import alarms
 from cluster.alarms import AlarmView
-from cluster.records import RolloutState
+from cluster.lifecycle import progress_of
+from cluster.records import DeploymentConfiguration, RolloutState
 from cluster.records.alarms import StateValue
 from cluster.state import ClusterState
 from schedulers.service import events
@@ -32,10 +34,36 @@ def watch(state: ClusterState, progress: Progress) -> None:
         progress.ignore_alarms(earlier[0])
     elif firing:
         progress.fail_on_alarms([view.alarm.name for view in firing])
-    elif (minutes := configuration.bake_time_in_minutes) is not None:
-        progress.bake_s = 60.0 * minutes
     else:
-        progress.bake_s = max(map(_reaction_s, views), default=0.0)
+        progress.bake_s = _bake_s(configuration, views)
+        due = _due(configuration, views, current.baking_since)
+        progress.unevaluated = [it.alarm.name for it, end in due if it.state.confirmed_through < end]
+
+
+def awaited(state: ClusterState) -> dict[str, list[float]]:
+    """Return by alarm the times through which baking deployments need it to be evaluated."""
+    ends: dict[str, list[float]] = {}
+    for service in (it for cluster in state.cluster_names() for it in state.services(cluster)):
+        configuration = service.service.deployment_configuration
+        if configuration.watched_alarms and progress_of(service).rollout_state is RolloutState.IN_PROGRESS:
+            views = [view for name in configuration.watched_alarms if (view := alarms.find(state, name))]
+            for view, end in _due(configuration, views, progress_of(service).baking_since):
+                ends.setdefault(view.alarm.name, []).append(end)
+    return ends
+
+
+def _due(
+    configuration: DeploymentConfiguration, views: list[AlarmView], since: float | None
+) -> list[tuple[AlarmView, float]]:
+    """Two intervals before the end, so that an alarm that is evaluated on time delays nothing."""
+    if since is None or not (bake_s := _bake_s(configuration, views)):
+        return []
+    return [(view, since + max(0, bake_s - 2 * view.alarm.interval_s)) for view in views]
+
+
+def _bake_s(configuration: DeploymentConfiguration, views: list[AlarmView]) -> float:
+    minutes = configuration.bake_time_in_minutes
+    return max(map(_reaction_s, views), default=0.0) if minutes is None else 60.0 * minutes
 
 
 def _reaction_s(view: AlarmView) -> float:

@@ -49,6 +49,10 @@ def alarms_ignored(service: str, deployment: str, alarm: str) -> str:
     return f"(service {service}) (deployment {deployment}) ignores its alarms: {alarm} was in ALARM before."
 
 
+def unevaluated(service: str, deployment: str, alarm: str) -> str:
+    return f"(service {service}) (deployment {deployment}) keeps baking until the alarm {alarm} is evaluated."
+
+
 def no_alarm(service: str, alarm: str) -> str:
     return f"(service {service}) cannot watch the alarm {alarm}: it does not exist."
 

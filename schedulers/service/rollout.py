@@ -35,6 +35,8 @@ EVENT_OTHER_S = 10.0
 STARTED = "ECS deployment {id} in progress."
 DONE = "ECS deployment {id} completed."
 FAILED = "ECS deployment circuit breaker: tasks failed to start."
+UNEVALUATED_AGAIN_S = 30.0
+"""How often a deployment that waits for an alarm looks whether that still exists."""
 ALARMED = "ECS deployment failed: alarm detected."
 ALARMED_BACK = "ECS deployment alarm: rolling back to deploymentId {id}."
 BACK = "ECS deployment circuit breaker: rolling back to deploymentId {id}."
@@ -48,6 +50,8 @@ class Progress:
     def __init__(self, service: Service, rollout: Rollout, now: float, rng: random.Random) -> None:
         self.service = service
         self.steady = rollout.steady
+        self.unevaluated: Sequence[str] = ()
+        """The alarms whose evaluation the primary needs before it is complete."""
         self.counted_to = rollout.counted_to
         self.registered = rollout.registered
         self.ran_last = rollout.ran_last
@@ -368,6 +372,10 @@ class Progress:
         current = self.current
         if self.bake_s and (baked_at := self._bake()) > self._now:
             return baked_at
+        if self.unevaluated:
+            message = events.unevaluated(name, current.id, self.unevaluated[0])
+            self.tell_again(message, message)
+            return self._now + UNEVALUATED_AGAIN_S
         if len(self.service.deployments) > 1:
             self.service = replace(self.service, deployments=self.service.deployments[:1])
         if current.rollout_state is RolloutState.IN_PROGRESS:

@@ -87,6 +87,9 @@ def test_it_completes_after_its_bake_time_and_a_later_alarm_does_nothing(minutes
     here, _ = watching(minutes=minutes)
     second = release(here)
     turn(here, StateValue.OK)
+    here.later(
+        max(0, bake_s - 10), lambda: here.must(alarms.confirm(alarms.find(here.truth, "busy"), here.now))
+    )
     here.crash(0)
     assert here.run_until(here.steady, 200) == pytest.approx(bake_s, abs=3)
     turn(here, StateValue.ALARM)

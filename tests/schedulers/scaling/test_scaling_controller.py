@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import json
 import random
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
 import trio
 
+from api.cloudwatch.alarm_controller import AlarmController
 from api.ecs.arns import EcsArns
 from api.stream.derive import fold
 from cluster import keys
 from cluster.controller import Context
 from cluster.health import service_health
 from cluster.kinds import Kind
+from cluster.measure.reader import Reader
 from cluster.records import LoadBalancer
 from cluster.records.services import SCALED
 from cluster.scaling import scaled
@@ -24,6 +26,7 @@ from journal.offers import Offer, Put, Rejected
 from schedulers.scaling.controller import READS_AT_ONCE, ScalingController, Turns
 from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked
 from tests.agent.world import CLUSTER
+from tests.api.cloudwatch.test_alarms import SIMPLE, Gauges
 from tests.support.api.marathon import app, serving
 from tests.support.api.projects import member, spec
 from tests.support.api.tenants import Refused, shared_cluster
@@ -388,3 +391,23 @@ async def test_an_alarms_rollback_goes_on_when_its_quota_was_taken(tmp_path, aut
             await trio.sleep(0.5)
             assert it.shared.state.counts(CLUSTER).running >= count - 1
         assert it.shared.state.counts(CLUSTER, started_by=good).running == count
+
+
+async def test_a_deployment_bakes_until_its_alarm_is_evaluated_completely(tmp_path, autojump_clock):
+    async with site(tmp_path, count=1, schedulers=1) as it, trio.open_nursery() as nursery:
+        await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **SIMPLE)
+        watched = {"alarms": {"alarmNames": ["high"], "enable": True, "rollback": True}}
+        await it.aws(
+            "admin", "UpdateService", service=NAME, forceNewDeployment=True, deploymentConfiguration=watched
+        )
+        await trio.sleep(45)
+        source = Gauges()
+        source.complete = False
+        evaluator = AlarmController(lambda: nullcontext(Reader([source])))
+        nursery.start_soon(run_controllers, it.shared.here.journal, [evaluator])
+        await trio.sleep(20)
+        assert "until the alarm high is evaluated" in (await it.shown())["events"][0]["message"]
+        source.complete = True
+        await trio.sleep(15)
+        assert "steady state" in (await it.shown())["events"][0]["message"]
+        nursery.cancel_scope.cancel()
