@@ -75,6 +75,11 @@ async def put_autoscaling(
             session.note(f"synod: {line}")
     if queue and await session.journal.get(queue_key(queue)) is None:
         session.note(f"synod: there is no queue {queue}; until there is, no task is removed")
+    if metric and (named := added["metric"].metric):
+        from cluster.measure.catalog import why_never
+
+        if why := why_never(named):
+            session.note(f"synod: --metric will never have data: {why}")
     await session.warn_no_scheduler()
     return {"cluster": cluster, "service": name, "scaling": scaling_shown(feed.state, cluster, name)}
 

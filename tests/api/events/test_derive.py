@@ -173,6 +173,7 @@ def test_every_message_of_the_scheduler_has_its_name_or_is_known_to_have_none():
         (said.waits, ["waits for service db to start"], None),
         *((say, [["t"]], None) for say in (said.started, said.stopped)),
         *((say, ["d"], None) for say in (said.completed, said.failed, said.rolling_back)),
+        (said.unevaluated, ["d", "a"], None),
         (said.alarmed, ["d", ["a"]], None),
         (said.alarms_ignored, ["d", "a"], None),
         (said.no_alarm, ["a"], None),

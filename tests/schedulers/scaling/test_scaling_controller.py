@@ -246,6 +246,8 @@ async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tm
             "CPU: target 50% per task; scale-in after 30 s; warm-up 45 s",
             "queue data-q: target 7 messages per task; scale-in after 30 s",
         ]
+        await it.autoscale("admin", metric="AWS/SQS/Typo")
+        assert any("has no metric 'Typo'" in note for note in it.shared.notes)
         await it.shared.command("data", "DeleteAutoscaling", name=NAME)
         assert (await it.shown())["scaling"] is None
 
