@@ -119,13 +119,14 @@ def test_busy_tasks_move_only_once_they_are_idle():
     assert spread(world) == {"a": 1, "b": 1} and busy in {view.id for view in world.tasks()}
 
 
-def test_a_scale_in_during_a_move_is_no_failure_of_the_zone():
-    world = crowded(desired=2)
+@pytest.mark.parametrize("seed", range(4))
+def test_a_scale_in_during_a_move_is_no_failure_of_the_zone(seed):
+    world = crowded(seed)
     world.report = lambda _task, _last: None
     world.add_instance("b1", zone="b")
-    world.run_until(lambda: started(world) == 3, 100)
-    world.least = 1
-    world.update(desired=1)
+    world.run_until(lambda: started(world) == 9, 100)
+    world.least = 5
+    world.update(desired=5)
     world.run(20)
     assert any(step.stops for step in world.steps)
     assert not any("could not move" in it for it in world.events())
