@@ -356,6 +356,12 @@ def test_a_schedule_that_no_scheduler_would_run_says_so(say: Synod) -> None:
     assert done.code == 0 and "No scheduler is running" in done.err, done
 
 
+def test_policies_that_no_scheduler_would_apply_say_so(say: Synod) -> None:
+    assert say("service create elastic --count 0 --image busybox --detach").code == 0
+    assert say("service autoscale elastic --max 2 --cpu 60").code == 0
+    until(lambda: "No scheduler is running" in say("service autoscale elastic").err)
+
+
 def test_a_partial_failure_names_both_parts(say: Synod) -> None:
     assert say("secret put spare --value 1").code == 0
     done = say("secret rm spare spare pasword --json")
