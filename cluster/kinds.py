@@ -296,6 +296,12 @@ class Kind(StrEnum):
     VPC = "vpc", Declaration("network/vpc/<vpc>", "records.vpcs.Vpc", "a VPC", named_by="id")
     SUBNET = "subnet", Declaration(
         "network/subnet/<subnet>", "records.vpcs.Subnet", "a subnet", named_by="id")
+    INTERNET_GATEWAY = "internet gateway", Declaration(
+        "network/gateway/<internet gateway>", "records.vpcs.InternetGateway", "a VPC's name for the way out",
+        named_by="id")
+    ROUTE_TABLE = "route table", Declaration(
+        "network/routes/<route table>", "records.vpcs.RouteTable", "a route table and its subnets",
+        named_by="id")
     SECURITY_GROUP = "security group", Declaration(
         "network/group/<security group>", "records.vpcs.SecurityGroup", "a security group and its rules",
         named_by="id")

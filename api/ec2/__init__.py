@@ -1,28 +1,41 @@
-"""EC2, as far as programs ask it where machines and tasks are."""
+"""EC2, as far as an ECS workload needs it: where machines and tasks are, and the network around them.
+
+``defaults`` derives the zones and the default VPC from the agents, and ``network`` adds the records. Handlers
+read through ``listings`` and write through ``changes``; ``users`` says what cannot be deleted yet.
+"""
 
 from __future__ import annotations
 
-from api.auth.policy.builtin import Permissions
-from api.auth.policy.needs import by_action
 from api.aws import errors
 from api.aws.arns import Arns
+from api.aws.parameters import handlers_in
 from api.core.calls import Service
-from api.ec2.instances import describe_instances
-from api.ec2.interfaces import describe_network_interfaces
+from api.ec2 import (
+    gateways,
+    groups,
+    instances,
+    interfaces,
+    rights,
+    routes,
+    rules,
+    subnets,
+    tagging,
+    vpcs,
+    zones,
+)
 
-_HANDLERS = {
-    "DescribeInstances": describe_instances,
-    "DescribeNetworkInterfaces": describe_network_interfaces,
-}
+_HANDLERS = handlers_in(gateways, groups, instances, interfaces, routes, rules, subnets, tagging, vpcs, zones)
 
 SERVICE = Service(
     name="ec2",
     version="2016-11-15",
     handlers=_HANDLERS,
     arns=Arns,
-    permissions=Permissions(
-        read=[f"ec2:{name}" for name in _HANDLERS], shared=["ec2:DescribeNetworkInterfaces"]
-    ),
-    rights=dict.fromkeys(_HANDLERS, by_action("ec2")),
-    errors={errors.DENIED: "UnauthorizedOperation"},
+    permissions=rights.PERMISSIONS,
+    rights=dict.fromkeys(_HANDLERS, rights.needs),
+    errors={
+        errors.DENIED: "UnauthorizedOperation",
+        errors.TOO_MANY_TAGS: "TagLimitExceeded",
+        errors.UNSUPPORTED: "UnsupportedOperation",
+    },
 )

@@ -5,31 +5,44 @@ An interface whose task the caller may not describe does not exist for it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from api.auth.policy.charging import on_work
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ec2.filters import PAGE_MAX, Filters, refuse_dry_run
+from api.ec2.listings import listing
+from api.ec2.network import GROUP, Network
 from api.ecs.network import attachment_id, interface_id, subnet_of, vpc_of
 from api.ecs.present import ZONE
 from cluster.records import LastStatus, NetworkInterface, NetworkMode
 from cluster.state import ClusterState, TaskView
 from cluster.targets import address_of
 
-_FACTS: Mapping[str, Callable[[Mapping[str, Any]], str | Sequence[str]]] = {
-    "network-interface-id": lambda it: it["NetworkInterfaceId"],
-    "private-ip-address": lambda it: it["PrivateIpAddress"],
-    "addresses.private-ip-address": lambda it: it["PrivateIpAddress"],
-    "mac-address": lambda it: it["MacAddress"] or "",
-    "subnet-id": lambda it: it["SubnetId"] or "",
-    "group-id": lambda it: [group["GroupId"] for group in it["Groups"]],
-    "availability-zone": lambda it: it["AvailabilityZone"] or "",
-    "description": lambda it: it["Description"],
-    "status": lambda it: it["Status"],
+_FILTERS = {
+    "owner-id": "OwnerId",
+    "network-interface-id": "NetworkInterfaceId",
+    "private-ip-address": "PrivateIpAddress",
+    "addresses.private-ip-address": "PrivateIpAddress",
+    "association.public-ip": "Association.PublicIp",
+    "mac-address": "MacAddress",
+    "vpc-id": "VpcId",
+    "subnet-id": "SubnetId",
+    "group-id": "Groups.GroupId",
+    "group-name": "Groups.GroupName",
+    "availability-zone": "AvailabilityZone",
+    "description": "Description",
+    "status": "Status",
+    "interface-type": "InterfaceType",
+    "requester-id": "RequesterId",
+    "requester-managed": "RequesterManaged",
+    "attachment.instance-id": "Attachment.InstanceId",
+    "attachment.instance-owner-id": "Attachment.InstanceOwnerId",
+    "attachment.status": "Attachment.Status",
 }
 
 
@@ -38,8 +51,7 @@ _FACTS: Mapping[str, Callable[[Mapping[str, Any]], str | Sequence[str]]] = {
     ignored={"IncludeManagedResources": "no interface is managed by AWS, so none is hidden"},
 )
 async def describe_network_interfaces(call: Call[Arns]) -> Mapping[str, Any]:
-    filters, named = Filters(call, _FACTS), set(call.get("NetworkInterfaceIds", []))
-    refuse_dry_run(call)
+    named = set(call.get("NetworkInterfaceIds", []))
     tasks = {
         name: view
         for view in _attached(call.state)
@@ -49,13 +61,7 @@ async def describe_network_interfaces(call: Call[Arns]) -> Mapping[str, Any]:
     if unknown := named - tasks.keys():
         what = f"The networkInterface ID {min(unknown)[:60]!r} does not exist"
         raise ApiError("InvalidNetworkInterfaceID.NotFound", what)
-
-    def passes(name: str) -> bool:
-        shown = _shown(call, tasks[name])
-        return filters.keep({fact: of(shown) for fact, of in _FACTS.items()}, {})
-
-    found, more = call.paginate(tasks, keep=passes, most=PAGE_MAX)
-    return {"NetworkInterfaces": [_shown(call, tasks[name]) for name in found], **more}
+    return listing(call, "NetworkInterfaces", tasks, partial(_shown, call, Network(call)), _FILTERS)
 
 
 def _attached(state: ClusterState) -> Iterator[TaskView]:
@@ -66,7 +72,7 @@ def _attached(state: ClusterState) -> Iterator[TaskView]:
                 yield view
 
 
-def _shown(call: Call[Arns], view: TaskView) -> dict[str, Any]:
+def _shown(call: Call[Arns], network: Network, view: TaskView) -> dict[str, Any]:
     """A task whose agent gives it no network of its own is reached at its machine's address."""
     machine, vpc = call.state.instance(view.cluster, view.instance), vpc_of(call.state, view)
     containers = view.status.containers if view.status else ()
@@ -74,6 +80,9 @@ def _shown(call: Call[Arns], view: TaskView) -> dict[str, Any]:
     address = own.private_ipv4_address or address_of(machine)
     # Nothing translates addresses here, so the public one is the same.
     public = {"PublicIp": address} if vpc.get("assignPublicIp") == "ENABLED" else None
+    groups, managed = network.all(GROUP), {"aws:ecs:clusterName": view.cluster}
+    if view.task.service:
+        managed["aws:ecs:serviceName"] = view.task.service
     return {
         "NetworkInterfaceId": interface_id(view.id),
         "Description": call.arns.arn("ecs", f"attachment/{attachment_id(view.id)}"),
@@ -82,11 +91,20 @@ def _shown(call: Call[Arns], view: TaskView) -> dict[str, Any]:
         "OwnerId": call.arns.account,
         "RequesterManaged": True,
         "AvailabilityZone": machine.attributes.get(ZONE) if machine else None,
+        "Attachment": {
+            "InstanceId": machine.record.ec2_instance_id if machine else None,
+            "InstanceOwnerId": call.arns.account,
+            "Status": "attached",
+        },
+        "VpcId": network.vpc_of([subnet_of(call.state, view)]),
         "SubnetId": subnet_of(call.state, view) or None,
-        "Groups": [{"GroupId": group} for group in vpc.get("securityGroups") or ()],
+        "Groups": [
+            {"GroupId": group, "GroupName": groups[group].name if group in groups else None}
+            for group in vpc.get("securityGroups") or ()
+        ],
         "MacAddress": own.mac_address or None,
         "PrivateIpAddress": address,
         "PrivateIpAddresses": [{"PrivateIpAddress": address, "Primary": True, "Association": public}],
         "Association": public,
-        "TagSet": [],
+        "TagSet": tags.as_list(managed),
     }

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from itertools import cycle
 from string import ascii_lowercase
 
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
+from api.ec2.network import SUBNET, Network
 from api.elbv2.lookup import (
     Answer,
     Call,
@@ -22,6 +24,7 @@ from api.elbv2.lookup import (
     not_served,
     paged,
     put,
+    subnets_in,
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
@@ -35,17 +38,20 @@ from journal.offers import Delete
 BALANCERS_MAX = 200
 HOSTED_ZONE_ID = "Z00000000SYNOD"
 """There is no Route 53 here, but Terraform and CloudFormation templates pass the id on."""
-_NO_VPC = "there is no VPC"
-_NETWORK = "Subnets SubnetMappings EnablePrefixForIpv6SourceNat"
+_NO_ADDRESSES = "a load balancer has the addresses of the machines that serve it"
+_ADDRESSES = """EnablePrefixForIpv6SourceNat
+    SubnetMappings(AllocationId PrivateIPv4Address IPv6Address SourceNatIpv6Prefix)"""
+_SUBNETS = "Subnets SubnetMappings.SubnetId"
 _NO_RULES = {
-    "SecurityGroups": "security groups have no rules here; use Scheme=internal, source-ip rules or a firewall"
+    "SecurityGroups": "a load balancer's groups count as a source in tasks' rules, but do not filter its own"
+    " traffic; use Scheme=internal, source-ip rules or a firewall"
 }
 
 
 @acts_on(
-    "Name Type Scheme Tags(Key Value)",
+    f"Name Type Scheme Tags(Key Value) {_SUBNETS}",
     stored="IpAddressType",
-    ignored={f"{_NETWORK} CustomerOwnedIpv4Pool IpamPools": _NO_VPC},
+    ignored={f"{_ADDRESSES} CustomerOwnedIpv4Pool IpamPools": _NO_ADDRESSES},
     unenforced=_NO_RULES,
 )
 @changes
@@ -63,30 +69,29 @@ def create_load_balancer(call: Call) -> Decision:
     puts, balancer = create(
         call, "Load balancer", _with_network(call, new), call.state.balancers, BALANCERS_MAX
     )
-    return puts, {"LoadBalancers": [_shown(call, balancer)]}
+    return puts, {"LoadBalancers": [_shown(call, Network(call), balancer)]}
 
 
 def _with_network(call: Call, balancer: Balancer) -> Balancer:
-    mapped = [mapping.get("SubnetId", "") for mapping in call.get("SubnetMappings", [])]
     return replace(
         balancer,
-        subnets=tuple(call.get("Subnets") or mapped or balancer.subnets),
+        subnets=tuple(subnets_in(call) or balancer.subnets),
         security_groups=tuple(call.get("SecurityGroups", balancer.security_groups)),
         ip_address_type=call.get("IpAddressType", balancer.ip_address_type),
     )
 
 
 @acts_on(
-    "LoadBalancerArn",
+    f"LoadBalancerArn {_SUBNETS}",
     stored="IpAddressType",
-    ignored={f"{_NETWORK} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_VPC},
+    ignored={f"{_ADDRESSES} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_ADDRESSES},
     unenforced=_NO_RULES,
     serves="SetIpAddressType SetSecurityGroups SetSubnets",
 )
 @changes
 def set_network(call: Call) -> Decision:
     new = _with_network(call, balancer_of(call, call.get("LoadBalancerArn")))
-    return [put(new)], {**_shown(call, new), "SecurityGroupIds": list(new.security_groups)}
+    return [put(new)], {**_shown(call, Network(call), new), "SecurityGroupIds": list(new.security_groups)}
 
 
 @acts_on("LoadBalancerArn")
@@ -108,7 +113,9 @@ async def describe_load_balancers(call: Call) -> Answer:
         raise invalid("Load balancer names and ARNs cannot be specified at the same time")
     found = [balancer_of(call, arn) for arn in call.get("LoadBalancerArns", [])]
     found = found or named(call, "Load balancer", call.state.balancers)
-    return paged(call, "LoadBalancers", {one.name: one for one in found}, lambda one: _shown(call, one))
+    return paged(
+        call, "LoadBalancers", {one.name: one for one in found}, partial(_shown, call, Network(call))
+    )
 
 
 @acts_on("LoadBalancerArn")
@@ -122,7 +129,8 @@ def listeners_of(state: ClusterState, balancer: Balancer) -> list[Listener]:
     return [at.record for at in state.listeners.values() if at.record.balancer == balancer.name]
 
 
-def _shown(call: Call, balancer: Balancer) -> Answer:
+def _shown(call: Call, network: Network, balancer: Balancer) -> Answer:
+    subnets = network.all(SUBNET)
     processes = [at.record for at in call.state.balancer_processes.values() if at.record.serves]
     ports = {listener.port for listener in listeners_of(call.state, balancer)}
     state = {"Code": "active"}
@@ -141,8 +149,12 @@ def _shown(call: Call, balancer: Balancer) -> Answer:
         "Scheme": balancer.scheme,
         "State": state,
         "Type": balancer.type,
+        "VpcId": network.vpc_of(balancer.subnets),
         "AvailabilityZones": [
-            {"SubnetId": subnet, "ZoneName": call.arns.region + letter}
+            {
+                "SubnetId": subnet,
+                "ZoneName": subnets[subnet].zone if subnet in subnets else call.arns.region + letter,
+            }
             for subnet, letter in zip(balancer.subnets, cycle(ascii_lowercase))
         ],
         "SecurityGroups": list(balancer.security_groups),

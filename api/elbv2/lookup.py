@@ -148,6 +148,10 @@ def create(call: Call, what: str, new: N, existing: Mapping[str, At[N]], limit: 
     return [put(new)], new
 
 
+def subnets_in(call: Call) -> list[str]:
+    return call.get("Subnets") or [each.get("SubnetId", "") for each in call.get("SubnetMappings", [])]
+
+
 def new_id(call: Call) -> str:
     return call.new_id()[:16]
 

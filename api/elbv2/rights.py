@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from api.auth.policy.builtin import Permissions
 from api.auth.policy.needs import Need
+from api.ec2.rights import to_join
 from api.ecs.rights import to_read
-from api.elbv2.lookup import SERVICE, Call, resource_of
+from api.elbv2.lookup import SERVICE, Call, resource_of, subnets_in
 
 
 def needs(call: Call) -> Iterator[Need]:
@@ -19,6 +20,7 @@ def needs(call: Call) -> Iterator[Need]:
         yield Need(action, call.arns.arn(SERVICE, resource))
     if call.operation == "RegisterTargets":  # a balancer reaches every cluster, and its own loopback
         yield Need("synod:RegisterAddress")
+    yield from to_join(call, call.get("SecurityGroups", []), subnets_in(call))
     for certificate in call.get("Certificates", []):
         yield from to_read(call.arns, certificate.get("CertificateArn", ""))
 

@@ -20,7 +20,7 @@ from cluster.arn import Arn
 VERSIONS = ("2012-10-17", "2008-10-17")
 CONDITIONS = ("ArnEquals", "ArnLike")
 """They mean the same, in IAM too."""
-KEYS = ("ecs:cluster", "synod:namespace")
+KEYS = ("ecs:cluster", "synod:namespace", "synod:owner")
 STATEMENTS_MAX = 100
 ITEMS_MAX = 100
 """Of one list in a statement."""

@@ -6,7 +6,7 @@ A load balancer's groups and subnets are in its own record, and a task's in its 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import IPv4Network, IPv6Network
 
 from cluster.codec import Record, empty_map
@@ -66,6 +66,24 @@ class Subnet(NetworkResource):
 
     def problem(self) -> str | None:
         return _cidr_problem(self.cidr_block, IPv4Network)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InternetGateway(NetworkResource):
+    vpc_id: str = ""
+    """Empty: it is not attached."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RouteTable(NetworkResource):
+    vpc_id: str
+    gateway_id: str = ""
+    """The target of its default route, if one was added."""
+    subnets: Mapping[str, str] = empty_map()
+    """By the id of the association."""
+
+    def without(self, subnet: str) -> RouteTable:
+        return replace(self, subnets={name: it for name, it in self.subnets.items() if it != subnet})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -278,6 +278,8 @@ RECORDS: dict[bytes, Any] = {
         "targets": [{"group": "web", "state": "healthy", "address": "10.0.0.2", "port": 80}]
     },
     keys.balancer_process(BALANCER): {"serves": True, "ports": [80]},
+    Kind.INTERNET_GATEWAY.key("igw-1"): {"id": "igw-1", "vpcId": "vpc-1"},
+    Kind.ROUTE_TABLE.key("rtb-1"): {"id": "rtb-1", "vpcId": "vpc-1", "subnets": {"rtbassoc-1": "subnet-1"}},
     Kind.VPC.key("vpc-1"): {"id": "vpc-1", "cidrBlock": "10.0.0.0/16"},
     Kind.SUBNET.key("subnet-1"): {
         "id": "subnet-1",

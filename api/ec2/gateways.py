@@ -1,0 +1,74 @@
+"""Internet gateways: names for the way out that every task has, through its machine."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from api.aws.errors import ApiError, shortened
+from api.aws.parameters import acts_on
+from api.core.calls import Call
+from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fields, permanent
+from api.ec2.defaults import DEFAULT_GATEWAY
+from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
+from api.ec2.network import GATEWAY, TABLE, VPC, Answer, Network, required
+from cluster.records.vpcs import InternetGateway
+
+_FILTERS = {
+    **OWNED,
+    "internet-gateway-id": "InternetGatewayId",
+    "attachment.vpc-id": "Attachments.VpcId",
+    "attachment.state": "Attachments.State",
+}
+STILL_OPEN = "does not isolate tasks: they go out through their machine; use a security group's egress rules"
+
+
+@acts_on(f"DryRun {TAG_SPECIFICATIONS}")
+@changes
+def create_internet_gateway(call: Call[Any], _network: Network) -> Change:
+    gateway = InternetGateway(**new_fields(call, GATEWAY))
+    return Change([gateway], {"InternetGateway": _shown(call, gateway)})
+
+
+@acts_on("InternetGatewayId VpcId DryRun")
+@changes
+def attach_internet_gateway(call: Call[Any], network: Network) -> Change:
+    gateway, vpc = network.get(GATEWAY, call.get("InternetGatewayId")), network.get(VPC, call.get("VpcId"))
+    for other in network.all(GATEWAY).values():
+        if other.vpc_id == vpc.id or (other.vpc_id and other.id == gateway.id):
+            raise ApiError("Resource.AlreadyAssociated", f"{other.id} is already attached to {other.vpc_id}")
+    return Change([replace(gateway, vpc_id=vpc.id)])
+
+
+@acts_on("InternetGatewayId VpcId DryRun")
+@changes
+def detach_internet_gateway(call: Call[Any], network: Network) -> Change:
+    gateway, vpc_id = network.get(GATEWAY, call.get("InternetGatewayId")), required(call.params, "VpcId")
+    if gateway.vpc_id != vpc_id:
+        raise ApiError("Gateway.NotAttached", f"{gateway.id} is not attached to {shortened(vpc_id)}")
+    if gateway.id == DEFAULT_GATEWAY.id:
+        raise permanent(gateway)
+    call.warnings["Detaching a gateway"] = STILL_OPEN
+    tables = [replace(it, gateway_id="") for it in network.all(TABLE).values() if it.gateway_id == gateway.id]
+    return Change([replace(gateway, vpc_id=""), *tables])
+
+
+@acts_on("InternetGatewayId DryRun")
+@changes
+def delete_internet_gateway(call: Call[Any], network: Network) -> Change:
+    gateway = network.get(GATEWAY, call.get("InternetGatewayId"))
+    if gateway.vpc_id:
+        raise in_use(gateway, gateway.vpc_id)
+    return Change(delete=[gateway])
+
+
+@acts_on(f"InternetGatewayIds {LISTING}")
+async def describe_internet_gateways(call: Call[Any]) -> Answer:
+    gateways = chosen(Network(call).visible(GATEWAY), call.get("InternetGatewayIds", []), GATEWAY.missing)
+    return listing(call, "InternetGateways", gateways, partial(_shown, call), _FILTERS)
+
+
+def _shown(call: Call[Any], gateway: InternetGateway) -> Answer:
+    attachments = [{"VpcId": gateway.vpc_id, "State": "available"}] if gateway.vpc_id else []
+    return {**owned(call, gateway), "InternetGatewayId": gateway.id, "Attachments": attachments}

@@ -1,0 +1,62 @@
+"""What keeps a group or a subnet from being deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from api.auth.policy.charging import on_work
+from api.aws.errors import ApiError
+from api.core.calls import Call
+from api.ec2.changes import in_use
+from api.ecs.network import vpc_of
+from cluster.kinds import Kind
+from cluster.records import InstanceStatus, ServiceStatus
+from cluster.records.vpcs import NetworkResource
+from cluster.state import ClusterState
+
+
+def check_unused(call: Call[Any], record: NetworkResource) -> list[bytes]:
+    """Raise ``DependencyViolation``, or return the prefixes that the deletion must be conditional on.
+
+    Tasks are not among those, or a busy cluster could never delete a group. One that starts during the
+    deletion keeps the group, which then allows nothing.
+    """
+    state = call.state
+    check_readable(state, record, Kind.BALANCER, Kind.SERVICE)
+    for name, at in state.balancers.items():
+        if record.id in (*at.record.security_groups, *at.record.subnets):
+            raise in_use(record, f"load balancer {name}")
+    for cluster in state.cluster_names():
+        for team, user in _work(state, cluster, record.id):
+            is_shown = call.who.may(on_work(call.arns, "ecs:DescribeTasks", cluster, team))
+            raise in_use(record, f"{user} of cluster {cluster}" if is_shown else "a task or a service")
+    return [Kind.BALANCER.key(), *map(Kind.SERVICE.key, state.cluster_names())]
+
+
+def check_readable(state: ClusterState, record: NetworkResource, *kinds: Kind) -> None:
+    if state.has_invalid(*kinds):
+        raise ApiError(
+            "DependencyViolation", f"An invalid record may refer to {record.id}; repair or delete it"
+        )
+
+
+def _work(state: ClusterState, cluster: str, name: str) -> Iterator[tuple[str, str]]:
+    """Yield the team and the name of each user."""
+    for service in (view.service for view in state.services(cluster)):
+        networks = (it.extra.get("networkConfiguration") for it in (service, *service.deployments))
+        if service.status is ServiceStatus.ACTIVE and any(_names(it, name) for it in networks):
+            yield service.team, f"service {service.service_name}"
+    for instance in state.instances(cluster):
+        for view in (
+            state.live_tasks(cluster, instance.id) if instance.status is not InstanceStatus.INACTIVE else ()
+        ):
+            if _names(vpc_of(state, view), name):
+                yield view.task.team, f"task {view.id}"
+
+
+def _names(network: object, name: str) -> bool:
+    """Say whether a ``networkConfiguration`` has an id. It is stored unchecked, so it can have any form."""
+    if isinstance(network, Mapping):
+        return any(_names(each, name) for each in network.values())
+    return isinstance(network, list | tuple) and name in network

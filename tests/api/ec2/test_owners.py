@@ -1,0 +1,84 @@
+"""Teams own the network resources that they create."""
+
+from functools import partial
+
+import pytest
+import trio
+
+from api.ec2 import SERVICE
+from api.ec2.network import VPC
+from cluster.records.vpcs import DEFAULT_VPC
+from tests.api.virtual import Failed
+from tests.support.api.callers import model_of, sample
+from tests.support.api.ec2 import client, code, listed, new_group, new_network
+from tests.support.api.tenants import shared_cluster
+
+
+async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        data, zebra, admin, both = (client(it.app, name) for name in ("data", "zebra", "admin", "both"))
+        own, theirs, operators = [await new_network(each) for each in (data, zebra, admin)]
+        for ids in (own, theirs, operators):
+            [rule] = await listed(admin, "SecurityGroupRules", {"group-id": ids["GroupId"]})
+            ids["Resources"] = rule["SecurityGroupRuleId"]
+        allowed = set()
+        for name in (each for each in SERVICE.handlers if not each.startswith("Describe")):
+            shape = model_of("ec2", SERVICE.version).operation_model(name).input_shape
+            given = own | {"DryRun": True, "Key": "k"}
+            assert await code(data(name, **sample(shape, given))) != "UnauthorizedOperation", name
+            for key in own.keys() & shape.members.keys():
+                for foreign in (theirs[key], operators[key]):
+                    if (
+                        await code(data(name, **sample(shape, given | {key: foreign})))
+                        != "UnauthorizedOperation"
+                    ):
+                        allowed.add((name, foreign))
+        assert allowed == {("CreateSecurityGroup", operators["VpcId"])}
+        assert {vpc["VpcId"] for vpc in await listed(data, "Vpcs")} == {
+            DEFAULT_VPC,
+            own["VpcId"],
+            operators["VpcId"],
+        }
+
+        tag = [{"ResourceType": "security-group", "Tags": [{"Key": "synod:team", "Value": "zebra"}]}]
+        assert await code(new_group(data, "given", TagSpecifications=tag)) == "UnauthorizedOperation"
+        await new_group(admin, "given", TagSpecifications=tag)
+        await new_group(both, "zebra-db")
+        for name in ("given", "zebra-db"):
+            assert await code(data("DeleteSecurityGroup", GroupName=name)) == "UnauthorizedOperation"
+            await zebra("DeleteSecurityGroup", GroupName=name)
+
+        balancer = partial(client(it.app, "data", "elbv2"), "CreateLoadBalancer", Name="data")
+        assert await code(balancer(SecurityGroups=[theirs["GroupId"]])) == "AccessDenied"
+        assert await code(balancer(SubnetMappings=[{"SubnetId": theirs["SubnetId"]}])) == "AccessDenied"
+        await balancer(SecurityGroups=[own["GroupId"]], Subnets=[own["SubnetId"]])
+
+
+async def test_a_team_leaves_room_for_the_others(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
+    async with shared_cluster(tmp_path) as it:
+        codes = [
+            await code(client(it.app, name)("CreateVpc", CidrBlock="10.0.0.0/16"))
+            for name in ("data", "data", "data", "zebra")
+        ]
+        assert codes == ["", "", "VpcLimitExceeded", ""]
+
+
+async def test_a_task_holds_its_subnet_until_it_has_stopped(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        data, admin = client(it.app, "data"), client(it.app, "admin")
+        ids = await new_network(data)
+        await it.define("ops", networkMode="awsvpc")
+        task = await it.run(
+            "admin", "ops", networkConfiguration={"awsvpcConfiguration": {"subnets": [ids["SubnetId"]]}}
+        )
+        await trio.sleep(5)
+        assert await listed(
+            admin, "NetworkInterfaces", {"vpc-id": ids["VpcId"], "tag:aws:ecs:clusterName": "*"}
+        )
+        for ec2, user in ((admin, f"task {task.id}"), (data, "a task or a service")):
+            with pytest.raises(Failed, match=f"DependencyViolation: .* by {user}"):
+                await ec2("DeleteSubnet", SubnetId=ids["SubnetId"])
+        await it.aws("admin", "StopTask", task=task.id)
+        await trio.sleep(5)
+        await data("DeleteSubnet", SubnetId=ids["SubnetId"])

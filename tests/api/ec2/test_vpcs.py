@@ -1,0 +1,124 @@
+"""Zones, VPCs, subnets, gateways and routes."""
+
+from functools import partial
+
+from cluster.kinds import Kind
+from cluster.records import ContainerInstance, InstanceStatus, attributes, resources
+from journal.offers import Offer, Put
+from tests.agent.world import world
+from tests.api.virtual import Client, api_process
+from tests.support.api.ec2 import code, create, listed, new_network
+
+
+async def register(here, name, zone, subnet, **more):
+    record = ContainerInstance(
+        registered_resources=resources(1, 1),
+        attributes=attributes({"ecs.availability-zone": zone}),
+        task_subnet=subnet,
+        **more,
+    )
+    await here.journal.offer(Offer((Put(Kind.INSTANCE.key("c", name), record.pack()),)))
+
+
+async def test_the_first_agent_changes_nothing_that_a_configuration_has_read(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        [vpc], subnets = await listed(ec2, "Vpcs", {"isDefault": "true"}), await listed(ec2, "Subnets")
+        assert vpc["CidrBlock"] == "10.213.0.0/16" and [it["VpcId"] for it in subnets] == [vpc["VpcId"]] * 3
+        await register(here, "a", "local", "")
+        assert await listed(ec2, "Vpcs") == [vpc] and await listed(ec2, "Subnets") == subnets
+        is_empty = {it["ZoneName"]: bool(it["Messages"]) for it in await listed(ec2, "AvailabilityZones")}
+        assert is_empty == {"local": False, "us-east-1a": True, "us-east-1b": True}
+        [unlisted] = await listed(ec2, "Subnets", {"availabilityZone": "us-east-1f", "defaultForAz": "true"})
+        await ec2("CreateTags", Resources=[unlisted["SubnetId"]], Tags=[{"Key": "a", "Value": "b"}])
+        assert await listed(ec2, "Subnets", SubnetIds=[unlisted["SubnetId"]])
+        assert await listed(ec2, "Subnets") == subnets
+        assert await code(ec2("DeleteSubnet", SubnetId=unlisted["SubnetId"])) == "OperationNotPermitted"
+        assert await code(ec2("DeleteVpc", VpcId=vpc["VpcId"])) == "OperationNotPermitted"
+
+
+async def test_default_blocks_hold_the_real_task_subnets_and_never_the_internet(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        await register(here, "a", "x", "10.5.0.0/24")
+        await register(here, "b", "x", "10.5.3.0/24")
+        await register(here, "c", "y", "192.168.1.0/24")
+        await register(here, "d", "z", "10.161.16.0/20")
+        await register(here, "e", "gone", "172.16.0.0/24", status=InstanceStatus.INACTIVE)
+        blocks = {it["AvailabilityZone"]: it["CidrBlock"] for it in await listed(ec2, "Subnets")}
+        assert blocks == {"x": "10.5.0.0/22", "y": "192.168.1.0/24", "z": "10.160.0.0/11"}
+        [vpc] = await listed(ec2, "Vpcs")
+        assert [it["CidrBlock"] for it in vpc["CidrBlockAssociationSet"]] == ["10.0.0.0/8", "192.168.1.0/24"]
+
+
+async def test_what_cannot_be_true_is_refused_and_changes_nothing(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        ids, other = await new_network(ec2), await new_network(ec2)
+        vpc = partial(ec2, "CreateVpc", CidrBlock="10.0.0.0/16")
+        subnet = partial(ec2, "CreateSubnet", VpcId=ids["VpcId"], CidrBlock="10.0.2.0/24")
+        table = partial(ec2, RouteTableId=ids["RouteTableId"])
+        route = partial(table, "CreateRoute", DestinationCidrBlock="0.0.0.0/0")
+        before = await here.journal.revision()
+        assert await code(vpc(DryRun=True)) == "DryRunOperation"
+        assert await code(vpc(CidrBlock="10.0.0.0/8")) == "InvalidVpc.Range"
+        assert await code(vpc(AmazonProvidedIpv6CidrBlock=True)) == "UnsupportedOperation"
+        assert await code(vpc(InstanceTenancy="dedicated")) == "UnsupportedOperation"
+        assert await code(subnet(CidrBlock="10.1.0.0/24")) == "InvalidSubnet.Range"
+        assert await code(subnet(CidrBlock="10.0.0.0/23")) == "InvalidSubnet.Conflict"
+        assert await code(subnet(AvailabilityZone="moon")) == "InvalidParameterValue"
+        assert await code(subnet(VpcId="a/b")) == "InvalidVpcID.NotFound"
+        assert await code(route(NatGatewayId="nat-1")) == "UnsupportedOperation"
+        assert await code(route(DestinationCidrBlock="8.0.0.0/8")) == "UnsupportedOperation"
+        assert await code(route(GatewayId=other["InternetGatewayId"])) == "InvalidParameterValue"
+        assert (
+            await code(table("AssociateRouteTable", SubnetId=other["SubnetId"]))
+            == "Resource.AlreadyAssociated"
+        )
+        assert (
+            await code(table("ReplaceRouteTableAssociation", AssociationId=other["AssociationId"]))
+            == "InvalidParameterValue"
+        )
+        for what in ("Vpc", "InternetGateway", "RouteTable"):
+            assert (
+                await code(ec2(f"Delete{what}", **{f"{what}Id": ids[f"{what}Id"]})) == "DependencyViolation"
+            )
+        assert await here.journal.revision() == before
+
+
+async def test_a_network_is_taken_down_without_a_trace(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        ids = await new_network(ec2)
+        vpc, gateway = ids["VpcId"], ids["InternetGatewayId"]
+        [table] = {await create(ec2, "RouteTable", VpcId=vpc, ClientToken="once") for _ in range(2)}
+        await ec2("CreateRoute", RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway)
+        await ec2("ReplaceRouteTableAssociation", AssociationId=ids["AssociationId"], RouteTableId=table)
+        [shown] = await listed(ec2, "RouteTables", {"association.subnet-id": ids["SubnetId"]})
+        assert [route["GatewayId"] for route in shown["Routes"]] == ["local", gateway]
+        await ec2("DetachInternetGateway", VpcId=vpc, InternetGatewayId=gateway)
+        assert not await listed(ec2, "RouteTables", {"route.gateway-id": gateway})
+        for what in ("Subnet", "InternetGateway", "RouteTable"):
+            await ec2(f"Delete{what}", **{f"{what}Id": ids[f"{what}Id"]})
+            assert (
+                await code(listed(ec2, f"{what}s", **{f"{what}Ids": [ids[f"{what}Id"]]}))
+                == f"Invalid{what}ID.NotFound"
+            )
+        await ec2("DeleteRouteTable", RouteTableId=table)
+        await ec2("DeleteSecurityGroup", GroupId=ids["GroupId"])
+        await ec2("DeleteVpc", VpcId=vpc)
+        assert not (await here.journal.scan(b"network/", b"network0")).items
+
+
+async def test_a_load_balancer_shows_and_holds_its_network(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        ids, elb = await new_network(ec2), Client(app, "elbv2")
+        subnet, group = ids["SubnetId"], ids["GroupId"]
+        [shown] = (await elb("CreateLoadBalancer", Name="a", Subnets=[subnet], SecurityGroups=[group]))[
+            "LoadBalancers"
+        ]
+        assert shown["VpcId"] == ids["VpcId"]
+        assert shown["AvailabilityZones"] == [{"SubnetId": subnet, "ZoneName": "local"}]
+        assert await code(ec2("DeleteSubnet", SubnetId=subnet)) == "DependencyViolation"
+        assert await code(ec2("DeleteSecurityGroup", GroupId=group)) == "DependencyViolation"

@@ -1,0 +1,75 @@
+"""Calls of EC2, for its tests."""
+
+from api.aws.model import load
+from api.services import SERVICES
+from tests.api.virtual import Failed
+from tests.support.api.callers import call_of, model_of
+from tests.support.api.wire import received
+
+
+def client(app, caller, name="ec2"):
+    """As ``virtual.Client``, for a user."""
+    [service] = (each for each in SERVICES if each.name == name)
+
+    async def call(operation, **params):
+        reply = await app.respond(call_of(caller, service, operation, params))
+        answer = received(model_of(name, service.version), load(name).operations[operation], reply)
+        if reply.status >= 300:
+            raise Failed(f"{answer['Error']['Code']}: {answer['Error']['Message']}")
+        return answer
+
+    return call
+
+
+async def code(call):
+    """Return a call's error code; empty if it succeeds."""
+    try:
+        await call
+    except Failed as error:
+        return str(error).partition(":")[0]
+    return ""
+
+
+async def listed(ec2, what, filters=None, **params):
+    given = [{"Name": name, "Values": [value]} for name, value in (filters or {}).items()]
+    return (await ec2(f"Describe{what}", Filters=given, **params))[what]
+
+
+async def create(ec2, what, **params):
+    return (await ec2(f"Create{what}", **params))[what][f"{what}Id"]
+
+
+async def new_group(ec2, name, **params):
+    return (await ec2("CreateSecurityGroup", GroupName=name, Description="d", **params))["GroupId"]
+
+
+async def new_network(ec2):
+    """Return the ids of one resource of each type, by the parameters that take them."""
+    vpc = {"VpcId": await create(ec2, "Vpc", CidrBlock="10.0.0.0/16")}
+    gateway = {"InternetGatewayId": await create(ec2, "InternetGateway")}
+    await ec2("AttachInternetGateway", **vpc, **gateway)
+    pair = {
+        "SubnetId": await create(ec2, "Subnet", CidrBlock="10.0.1.0/24", **vpc),
+        "RouteTableId": await create(ec2, "RouteTable", **vpc),
+    }
+    association = (await ec2("AssociateRouteTable", **pair))["AssociationId"]
+    return {
+        **vpc,
+        **gateway,
+        **pair,
+        "AssociationId": association,
+        "GroupId": await new_group(ec2, "g", **vpc),
+    }
+
+
+def tcp(port, peer="0.0.0.0/0"):
+    peers = (
+        {"UserIdGroupPairs": [{"GroupId": peer}]}
+        if peer.startswith("sg-")
+        else {"IpRanges": [{"CidrIp": peer}]}
+    )
+    return {"IpProtocol": "tcp", "FromPort": port, "ToPort": port, **peers}
+
+
+def allow(ec2, group, *permissions, **params):
+    return ec2("AuthorizeSecurityGroupIngress", GroupId=group, IpPermissions=permissions, **params)
