@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, proves_alarm, window
+from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, is_whole, proves_alarm, window
 from cluster import alarms
 from cluster.alarms import AlarmView
 from cluster.controller import Context, Key, Result
@@ -85,8 +85,9 @@ class AlarmController(Shelled):
     def _is_awaited(self, context: Context, view: AlarmView, reading: Reading) -> bool:
         if abs(context.now - self._awaited_at) > 1:  # alarms that are due together share one search
             self._awaited, self._awaited_at = awaited(context.state), context.now
-        ends = () if reading.failure else self._awaited.get(view.alarm.name, ())
-        return any(view.state.confirmed_through < end <= reading.end for end in ends)
+        ends = self._awaited.get(view.alarm.name, ())
+        is_due = any(view.state.confirmed_through < end <= reading.end for end in ends)
+        return is_due and is_whole(view.alarm, reading)
 
     async def shell(self, surroundings: Surroundings) -> None:
         reading: set[str] = set()

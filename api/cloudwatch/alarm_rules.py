@@ -77,8 +77,7 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
     if reading.end <= state.evaluated_through <= now + 2 * alarm.interval_s:
         return None
     periods, until = alarm.evaluation_periods, window(alarm, reading.end)[1]
-    is_whole = not reading.failure and reading.known_since <= until - periods * alarm.period_s
-    if is_whole or proves_alarm(alarm, reading):
+    if is_whole(alarm, reading) or proves_alarm(alarm, reading):
         points = reading.points[-periods:]
         value, reason = _judge(alarm, points, until)
     elif reading.failure and _gives_up(state, reading):
@@ -89,6 +88,12 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
         return None
     kept = tuple(Datapoint(start_time=time, value=it) for time, it in points[-DATAPOINTS_KEPT_MAX:])
     return AlarmState(value=value, reason=reason, since=now, datapoints=kept, evaluated_through=reading.end)
+
+
+def is_whole(alarm: Alarm, reading: Reading) -> bool:
+    """Say whether a reading has all the data that there is of the evaluation periods."""
+    since = window(alarm, reading.end)[1] - alarm.evaluation_periods * alarm.period_s
+    return not reading.failure and reading.known_since <= since
 
 
 def proves_alarm(alarm: Alarm, reading: Reading) -> bool:

@@ -42,6 +42,8 @@ class Facts:
     """Old and new tasks are live. A deployment that cannot start any may need a scale-in to get room."""
     affordable: int | None = None
     """The highest count that its team's quota allows; None: any."""
+    rollbacks: Sequence[str] = ()
+    """The services whose rollbacks ``affordable`` leaves room for."""
 
 
 class Memory(NamedTuple):
@@ -224,6 +226,7 @@ def _choose(facts: Facts, proposals: Sequence[Proposal]) -> Proposal:
     wanted, needs = scaling.bounded(largest.wanted), f"{largest.cause}; that needs {largest.wanted}, but"
     if facts.affordable is not None and facts.affordable < wanted and desired < wanted:
         cause = f"{needs} the team's quota allows {facts.affordable}"
+        cause += f", with room for a rollback of {', '.join(facts.rollbacks)}" if facts.rollbacks else ""
         return largest._replace(
             wanted=max(desired, facts.affordable), cause=cause, not_scaled=NotScaled.QUOTA
         )

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from cluster import alarms
 from cluster.alarms import AlarmView
-from cluster.feasible import allowance, need_of_service
 from cluster.health import State, tasks_health
 from cluster.lifecycle import progress_of
 from cluster.records import RolloutState
@@ -16,6 +15,7 @@ from cluster.records.alarms import Alarm, Comparison, StateValue
 from cluster.records.scaling import Measure, Steps, Tracking
 from cluster.scaling import Scaled, policy_at
 from cluster.state import ClusterState, Phase
+from schedulers.scaling import quota
 from schedulers.scaling.causes import WAKE_TARGET
 from schedulers.scaling.decide import Facts
 from schedulers.scaling.samples import Serving
@@ -93,9 +93,8 @@ def facts_of(state: ClusterState, of: Scaled, observed: Observed) -> Facts:
     counts = state.counts(cluster, group=service.group)
     newest = state.counts(cluster, started_by=service.primary.id) if service.primary else counts
     is_mixed = counts.running + counts.pending > newest.running + newest.pending > 0
-    definition, affordable = state.definition(service.task_definition), None
-    if service.team and definition:
-        affordable = counts.live + allowance(state, cluster, need_of_service(service, definition.record))
+    is_deploying = is_mixed and progress_of(of.view).rollout_state is RolloutState.IN_PROGRESS
+    affordable = quota.affordable(state, of.view)
     breaches: dict[str, list[Breach]] = {}
     for name, read in sorted(observed.alarms.items()):
         if (view := alarms.find(state, name)) and view.revision == read.revision:
@@ -110,8 +109,9 @@ def facts_of(state: ClusterState, of: Scaled, observed: Observed) -> Facts:
         samples={name: it for name, (policy, it) in observed.samples.items() if policies.get(name) == policy},
         breaches=breaches,
         has_waking_alarm=observed.has_waking_alarm,
-        is_deploying=is_mixed and progress_of(of.view).rollout_state is RolloutState.IN_PROGRESS,
-        affordable=affordable,
+        is_deploying=is_deploying and not quota.blocks_deployment(state, of.view),
+        affordable=affordable.tasks,
+        rollbacks=affordable.rollbacks,
     )
 
 

@@ -418,8 +418,6 @@ def _replicas(making: _Making) -> None:
     held = _waits_for_volumes(making, bool(wanted.count or wanted.short)) or _held(making)
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
-    if short and not making.starts and _is_rollback_at_quota(making):
-        goal = replace(goal, minimum=min(goal.minimum, max(0, goal.desired - 1)))
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
     _stop(making, chosen)
     for member in chosen:
@@ -428,19 +426,6 @@ def _replicas(making: _Making) -> None:
         _stuck(making, goal)
     if _settle(making, goal) and progress.steady:
         _begin_moves(making, goal)
-
-
-def _is_rollback_at_quota(making: _Making) -> bool:
-    """Say whether a release that an alarm has failed would run on for lack of quota. Its tasks only look
-    healthy, so one at a time may stop first."""
-    primary = making.progress.primary
-    failed, definition = making.progress.of(primary.rolls_back), _definition(making, primary)
-    if not (failed and failed.triggered_alarms and definition):
-        return False
-    is_still = all(member.healthy for member in making.tasks.members)
-    return is_still and bool(
-        placing.over_maximum(making.state, making.cluster, making.service, definition, 0)
-    )
 
 
 def _follow_moves(making: _Making) -> None:

@@ -75,6 +75,15 @@ class Site:
             "admin", "cloudwatch:SetAlarmState", AlarmName="high", StateValue="ALARM", StateReason="-"
         )
 
+    async def release(self, **params):
+        """Deploy, and roll back if the alarm says so. Returns the deployment before."""
+        await trio.sleep(5)
+        before = self.shared.state.service(CLUSTER, NAME).service.primary.id
+        watched = {"alarms": {"alarmNames": ["high"], "enable": True, "rollback": True}}
+        params |= {"forceNewDeployment": True, "deploymentConfiguration": watched}
+        await self.aws("admin", "UpdateService", service=NAME, **params)
+        return before
+
     async def shown(self):
         return await self.shared.command("data", "DescribeService", name=NAME)
 
@@ -375,33 +384,88 @@ async def test_slow_reads_of_one_team_leave_turns_for_others(autojump_clock):
         assert trio.current_time() == 1
 
 
-@pytest.mark.parametrize("count", [1, 3])
-async def test_an_alarms_rollback_goes_on_when_its_quota_was_taken(tmp_path, autojump_clock, count):
-    async with site(tmp_path, count=count, schedulers=1) as it:
-        await it.autoscale(maximum=count)
-        await it.step_on("data", "Work")
-        await trio.sleep(5)
-        good = it.shared.state.service(CLUSTER, NAME).service.primary.id
-        watched = {"alarms": {"alarmNames": ["high"], "enable": True, "rollback": True}}
-        await it.aws(
-            "admin", "UpdateService", service=NAME, forceNewDeployment=True, deploymentConfiguration=watched
-        )
+async def test_a_rollback_without_quota_keeps_the_minimum_and_says_what_to_do(tmp_path, autojump_clock):
+    async with site(tmp_path, count=1, schedulers=1) as it:
+        await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **SIMPLE)
+        good = await it.release()
         await trio.sleep(10)
-        await it.shared.quota("data", maximum={"tasks": count})
+        await it.shared.quota("data", maximum={"tasks": 1})
+        tasks = (await it.shown())["tasks"]
         await it.alarm()
-        for _ in range(40):
-            await trio.sleep(0.5)
-            assert it.shared.state.counts(CLUSTER).running >= count - 1
-        assert it.shared.state.counts(CLUSTER, started_by=good).running == count
+        await trio.sleep(15)
+        shown = await it.shown()
+        assert shown["tasks"] == tasks
+        assert "raise it, or lower minimumHealthyPercent" in shown["events"][0]["message"]
+        lower = {"minimumHealthyPercent": 0}
+        await it.aws("admin", "UpdateService", service=NAME, deploymentConfiguration=lower)
+        await trio.sleep(10)
+        assert it.shared.state.counts(CLUSTER, started_by=good).running == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "maximum", "baking", "afterwards"),
+    [
+        (NAME, {"tasks": 5}, 4, 5),
+        (NAME, {"cpu": 80}, 3, 4),
+        ("data-other", {"tasks": 5}, 2, 3),
+        ("data-other", {"cpu": 80}, 3, 4),
+    ],
+)
+async def test_scaling_leaves_the_quota_that_a_rollback_needs(
+    tmp_path, autojump_clock, name, maximum, baking, afterwards
+):
+    async with site(tmp_path, schedulers=1) as it:
+        await it.shared.define("data-big", "data", {"cpu": 20})
+        await it.shared.define("data-small", "data", {"cpu": 10})
+        await it.shared.quota("data", maximum=maximum)
+        await it.aws("data", "UpdateService", service=NAME, taskDefinition="data-big", desiredCount=2)
+        other = {"serviceName": "data-other", "taskDefinition": "data-small", "desiredCount": 0}
+        await it.aws("data", "CreateService", **other)
+        await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **SIMPLE)
+        good = await it.release(taskDefinition="data-small")
+        await it.publish(9)
+        await it.autoscale(name=name, maximum=9, metric="data/Work")
+        assert await it.after(15, name) == baking
+        activity = scaled(it.shared.state, CLUSTER, name).status.activities[0]
+        assert f"room for a rollback of {NAME}" in activity.cause
+        await it.alarm()
+        assert await it.after(30, name) == afterwards
+        assert [each.id for each in it.shared.state.service(CLUSTER, NAME).service.deployments] == [good]
+
+
+async def test_a_scale_in_frees_a_deployment_that_ran_out_of_quota_halfway(tmp_path, autojump_clock):
+    async with site(tmp_path, count=3, schedulers=1) as it:
+        await it.shared.quota("data", maximum={"tasks": 4})
+        await trio.sleep(5)
+        await it.aws("data", "UpdateService", service=NAME, forceNewDeployment=True)
+        await trio.sleep(0.5)
+        await it.shared.quota("data", maximum={"tasks": 3})
+        await trio.sleep(10)
+        await it.autoscale(maximum=9, metric="data/Work", scale_in_after_s=0)
+        await it.publish(2)
+        assert await it.after(20) == 2
+        assert len(it.shared.state.service(CLUSTER, NAME).service.deployments) == 1
+
+
+async def test_a_new_api_process_ends_no_bake_time_before_it_knows_the_queue(tmp_path, autojump_clock):
+    async with site(tmp_path, count=1, schedulers=1) as it, trio.open_nursery() as nursery:
+        alarm = SIMPLE | {"Namespace": "AWS/SQS", "EvaluationPeriods": 3}
+        await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **alarm)
+        await it.release()
+        await trio.sleep(60)
+        evaluator = AlarmController(lambda: nullcontext(Reader([Gauges()])))
+        nursery.start_soon(run_controllers, it.shared.here.journal, [evaluator])
+        await trio.sleep(25)
+        assert "until the alarm high is evaluated" in (await it.shown())["events"][0]["message"]
+        await trio.sleep(30)
+        assert "steady state" in (await it.shown())["events"][0]["message"]
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_deployment_bakes_until_its_alarm_is_evaluated_completely(tmp_path, autojump_clock):
     async with site(tmp_path, count=1, schedulers=1) as it, trio.open_nursery() as nursery:
         await it.aws("admin", "cloudwatch:PutMetricAlarm", AlarmName="high", **SIMPLE)
-        watched = {"alarms": {"alarmNames": ["high"], "enable": True, "rollback": True}}
-        await it.aws(
-            "admin", "UpdateService", service=NAME, forceNewDeployment=True, deploymentConfiguration=watched
-        )
+        await it.release()
         await trio.sleep(45)
         source = Gauges()
         source.complete = False

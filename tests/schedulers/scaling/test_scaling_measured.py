@@ -15,6 +15,7 @@ from cluster.records import LoadBalancer, TargetGroup
 from journal.offers import Offer, Put
 from schedulers.main import controllers
 from schedulers.scaling.controller import ScalingController
+from schedulers.scaling.observe import ALARMS_READ_MAX
 from tests.agent.world import CLUSTER
 from tests.schedulers.scaling.test_scaling_controller import NAME, TARGET, site
 from tests.support.api.callers import arn
@@ -105,3 +106,15 @@ async def test_the_last_task_goes_only_if_an_alarm_sees_work_without_it(
         await it.alarm()
         await trio.sleep(30)
         assert readings.reads[metric] == 1, "an alarm's values are read once an interval"
+
+
+async def test_the_values_of_only_so_many_alarms_are_read_for_a_service(tmp_path, autojump_clock):
+    async with measured(tmp_path) as (it, readings):
+        await it.autoscale(maximum=2)
+        alarm = await it.step_on("data", "Work")
+        for number in range(ALARMS_READ_MAX + 1):
+            named = {"AlarmName": f"a{number:03}"}
+            await it.aws("admin", "cloudwatch:PutMetricAlarm", **alarm | named | {"MetricName": f"m{number}"})
+            await it.aws("admin", "cloudwatch:SetAlarmState", **named, StateValue="ALARM", StateReason="-")
+        await trio.sleep(10)
+        assert len(readings.reads) == ALARMS_READ_MAX
