@@ -26,11 +26,13 @@ from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
 from journal.http import Request
+from journal.offers import DeleteRange, Offer, prefix_range
 from tests.agent.world import CLUSTER
 from tests.api.virtual import Client, Failed
 from tests.api.world import RESOURCES
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import arn, model_of
+from tests.support.api.ec2 import network_for, tcp
 from tests.support.api.served import CONTAINER, served
 from tests.support.api.wire import sent
 
@@ -99,6 +101,12 @@ GOOD: dict[str, dict[str, Any]] = {
         **dict.fromkeys(("ScalableTargetAction", "StepScalingPolicyConfiguration", "StepAdjustments"), ""),
         "AdjustmentType": "ExactCapacity",
         "Schedule": "rate(1 hour)",
+    },
+    "ec2": {
+        "CidrBlock": "10.0.2.0/24",
+        **dict.fromkeys(("DestinationCidrBlock", "CidrIpv4"), "0.0.0.0/0"),
+        "IpPermissions": [tcp(80)],
+        "Key": "web",
     },
     "ecs": {
         "cluster": CLUSTER,
@@ -240,6 +248,9 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
             good["ResourceARN"] = (await make("RegisterScalableTarget"))["ScalableTargetARN"]
             await make("PutScalingPolicy")
             await make("PutScheduledAction")
+        case "ec2":
+            await app.api.journal.offer(Offer((DeleteRange(*prefix_range(b"network/")),)))
+            good |= await network_for(Client(app, "ec2"), called)
         case "cloudwatch":
             await make("PutMetricAlarm")
         case "batch":

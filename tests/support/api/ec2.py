@@ -73,3 +73,28 @@ def tcp(port, peer="0.0.0.0/0"):
 
 def allow(ec2, group, *permissions, **params):
     return ec2("AuthorizeSecurityGroupIngress", GroupId=group, IpPermissions=permissions, **params)
+
+
+async def network_for(ec2, operation):
+    """Return parameters with which an operation succeeds."""
+    good = await new_network(ec2)
+    group, gateway = good["GroupId"], good["InternetGatewayId"]
+    await ec2(
+        "CreateRoute", RouteTableId=good["RouteTableId"], DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway
+    )
+    if not operation.startswith("Authorize"):
+        await ec2("AuthorizeSecurityGroupEgress", GroupId=group, IpPermissions=[tcp(80)])
+        [rule] = (await allow(ec2, group, tcp(80)))["SecurityGroupRules"]
+        good["SecurityGroupRuleId"] = good["Resources"] = rule["SecurityGroupRuleId"]
+    match operation:
+        case "CreateRoute" | "ReplaceRoute":
+            good["GatewayId"] = gateway
+        case "ModifySecurityGroupRules":
+            good |= {"SecurityGroupRule": "", "IpProtocol": "tcp", "FromPort": 1, "ToPort": 1}
+        case "AttachInternetGateway" | "DeleteInternetGateway":
+            await ec2("DetachInternetGateway", InternetGatewayId=gateway, VpcId=good["VpcId"])
+        case "DeleteRouteTable":
+            await ec2("DisassociateRouteTable", AssociationId=good["AssociationId"])
+        case "DeleteVpc":
+            good["VpcId"] = await create(ec2, "Vpc", CidrBlock="10.0.0.0/16")
+    return good
