@@ -23,6 +23,8 @@ TIME_MIN, TIME_MAX = -62_135_596_800, 253_402_300_799
 
 INTEGERS = {"integer": 31, "long": 63}
 """Bits of a number, its sign aside."""
+_ANY_CASE = {"RetryAction"}
+"""Enums that AWS documents as not case-sensitive. Terraform sends them in lower case."""
 
 
 def check(shape: Any, value: object, where: str = "") -> None:
@@ -74,7 +76,7 @@ def _text(shape: Any, value: str, where: str, budget: Budget) -> None:
         raise invalid(f"{where}: not valid Unicode.") from None
     _bounds(shape, len(value), where, "character")
     allowed = shape.metadata.get("enum")
-    if allowed and value not in allowed:
+    if allowed and (value.upper() if shape.name in _ANY_CASE else value) not in allowed:
         raise invalid(f"{where}: {shortened(value)!r} is not one of {', '.join(allowed)}.")
     pattern = shape.metadata.get("pattern")
     try:

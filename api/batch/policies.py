@@ -34,7 +34,8 @@ def _fair_share(call: Call) -> Json:
     refuse(call.params, {"quotaSharePolicy": "use fairsharePolicy"})
     refuse(policy, {"shareDecaySeconds": "turns follow what runs now, and past use does not count"})
     refuse(policy, {"computeReservation": f"{_AS_TEAM} --guaranteed"})
-    if any(share.get("weightFactor") not in (None, 1) for share in policy.get("shareDistribution") or ()):
+    weights = {share.get("weightFactor") for share in policy.get("shareDistribution") or ()}
+    if weights - {None, 0, 1}:  # Terraform sends 0 for none
         raise unsupported("A weightFactor other than 1", f"{_AS_TEAM} --weight")
     return policy
 

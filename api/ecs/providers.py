@@ -69,8 +69,7 @@ async def update_capacity_provider(call: Call) -> Mapping[str, Any]:
         new = _changed(call, at.record)
         return None if new == at.record else changing(at, new), new
 
-    shown = _shown(call, await call.change(decide), with_tags=True)
-    return {"capacityProvider": {**shown, "updateStatus": "UPDATE_COMPLETE"}}
+    return {"capacityProvider": _shown(call, await call.change(decide), with_tags=True)}
 
 
 @acts_on("capacityProvider", refused="cluster")
@@ -138,6 +137,7 @@ def _shown(call: Call, record: CapacityProvider, *, with_tags: bool) -> dict[str
         "capacityProviderArn": call.arns.provider(record.name),
         "name": record.name,
         "status": "ACTIVE",
+        "updateStatus": None if is_built_in else "UPDATE_COMPLETE",  # an update is one offer
         "type": record.name if is_built_in else "EC2_AUTOSCALING",
         _GROUP: None if is_built_in else group,
         "tags": present.tags(record.tags) if with_tags else [],

@@ -380,7 +380,9 @@ def overrides_of(given: Mapping[str, Any] | None, definition: TaskDefinition) ->
     """Return overrides as a record, None where there are none. Raises ``ApiError``."""
     if not given:
         return None
-    fields = with_amounts(given)
+    fields = with_amounts(_without(given, "", "cpu", "memory"))
+    if containers := fields.get("containerOverrides"):
+        fields["containerOverrides"] = [_without(it, 0, "memory", "memoryReservation") for it in containers]
     names = [container.name for container in definition.container_definitions]
     for override in fields.get("containerOverrides", []):
         if override.get("name") not in names:
@@ -395,6 +397,11 @@ def overrides_of(given: Mapping[str, Any] | None, definition: TaskDefinition) ->
             if problem:
                 raise invalid(f"overrides: container {container.name}: {problem}")
     return record
+
+
+def _without(given: Mapping[str, Any], unset: object, *names: str) -> dict[str, Any]:
+    """Terraform sends an override that is not configured as the zero of its type."""
+    return {name: value for name, value in given.items() if name not in names or value != unset}
 
 
 def constraints_of(call: Call) -> tuple[PlacementConstraint, ...]:

@@ -43,6 +43,7 @@ _CONDITIONS = {
 }
 """By field: the member that has its values, and their form."""
 _CONFIGS = {"redirect": "RedirectConfig", "fixed-response": "FixedResponseConfig"}
+_STICKINESS = "TargetGroupStickinessConfig"
 _FORMS = {
     "redirect": {
         "Protocol": r"HTTPS?|#\{protocol\}",
@@ -72,7 +73,9 @@ def actions_of(call: Call, given: Sequence[Answer]) -> tuple[Action, ...]:
         raise invalid("Exactly one action is needed: forward, redirect or fixed-response")
     kind, order = given[0]["Type"], given[0].get("Order")
     if kind == "forward":
-        return (Action(order=order, forward=_forward(call, given[0])),)
+        stickiness = given[0].get("ForwardConfig", {}).get(_STICKINESS, {})
+        kept = {_STICKINESS: {**stickiness, "Enabled": False}} if stickiness.get("DurationSeconds") else {}
+        return (Action(order=order, forward=_forward(call, given[0]), config=kept),)
     config = given[0].get(_CONFIGS[kind])
     if not config:
         raise invalid(f"An action of type {kind} needs {_CONFIGS[kind]}")
@@ -98,7 +101,7 @@ def _forward(call: Call, action: Answer) -> tuple[ForwardTo, ...]:
         raise invalid(f"A forward action needs 1 to {GROUPS_MAX} target groups")
     if only and [each.get("TargetGroupArn") for each in given] != [only]:
         raise invalid("TargetGroupArn and ForwardConfig must name the same single target group")
-    if config.get("TargetGroupStickinessConfig", {}).get("Enabled"):
+    if config.get(_STICKINESS, {}).get("Enabled"):
         raise not_served("Stickiness between target groups")
     if not all(0 <= each.get("Weight", 1) <= WEIGHT_MAX for each in given):
         raise invalid(f"A target group's Weight must be between 0 and {WEIGHT_MAX}")
@@ -120,7 +123,7 @@ def shown_action(call: Call, action: Action) -> Answer:
     return {
         **shown,
         "TargetGroupArn": groups[0]["TargetGroupArn"] if len(groups) == 1 else None,
-        "ForwardConfig": {"TargetGroups": groups, "TargetGroupStickinessConfig": {"Enabled": False}},
+        "ForwardConfig": {"TargetGroups": groups, _STICKINESS: {"Enabled": False}, **action.config},
     }
 
 

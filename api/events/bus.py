@@ -138,4 +138,7 @@ async def describe_api_destination(call: Call) -> Mapping[str, Any]:
     serves="CreateApiDestination CreateConnection",
 )
 async def for_operators(call: Call) -> Mapping[str, Any]:
-    raise unsupported("Only an operator can add an API destination: `synod webhook add NAME URL`.")
+    raise unsupported(
+        f"{call.operation} is not supported here. Only an operator can add an API destination:"
+        " `synod webhook add NAME URL`."
+    )

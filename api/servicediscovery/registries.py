@@ -41,10 +41,12 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
     given = call.get("NamespaceId") or dns.get("NamespaceId")
     if not given:
         raise invalid("NamespaceId is required.")
+    ttls = _ttls(call.params)
     wanted = Registry(
         **creation(call),
         namespace=id_of(given),
-        ttls=_ttls(call.params),
+        ttls=ttls,
+        is_srv_first=list(ttls) == ["SRV", "A"],
         routing_policy=dns.get("RoutingPolicy") or "MULTIVALUE",
         has_custom_health=call.get("HealthCheckCustomConfig") is not None,
     )
@@ -132,10 +134,11 @@ def _check(record: Registry, namespace: Namespace) -> None:
 
 
 def _shown(call: Call[Arns], record: Registry) -> dict[str, Any]:
+    ttls = sorted(record.ttls.items(), reverse=record.is_srv_first)
     dns = {
         "NamespaceId": record.namespace,
         "RoutingPolicy": record.routing_policy,
-        "DnsRecords": [{"Type": kind, "TTL": ttl} for kind, ttl in record.ttls.items()],
+        "DnsRecords": [{"Type": kind, "TTL": ttl} for kind, ttl in ttls],
     }
     return {
         **shown_named(call, record),

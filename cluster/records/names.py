@@ -57,6 +57,8 @@ class Registry(Named):
     """Seconds, by type of DNS record. Empty: it is not in DNS."""
     routing_policy: str = "MULTIVALUE"
     has_custom_health: bool = False
+    is_srv_first: bool = False
+    """The order in which its records were given. Terraform replaces a service whose order changes."""
 
     @property
     def id(self) -> str:
