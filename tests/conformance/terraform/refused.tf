@@ -1,0 +1,157 @@
+# The types that no ECS workload needs. Each must be refused as not supported, and create nothing.
+
+locals {
+  role = "arn:aws:iam::123456789012:role/any"
+  bus  = "arn:aws:events:us-east-1:123456789012:event-bus/default"
+}
+
+resource "aws_batch_compute_environment" "it" {
+  name = "refused"
+  type = "UNMANAGED"
+}
+
+resource "aws_cloudwatch_alarm_mute_rule" "it" {
+  name = "refused"
+  rule {
+    schedule {
+      duration   = "PT1H"
+      expression = "cron(0 2 * * *)"
+    }
+  }
+}
+
+resource "aws_cloudwatch_composite_alarm" "it" {
+  alarm_name = "refused"
+  alarm_rule = "TRUE"
+}
+
+resource "aws_cloudwatch_contributor_insight_rule" "it" {
+  rule_name       = "refused"
+  rule_definition = "{}"
+}
+
+resource "aws_cloudwatch_contributor_managed_insight_rule" "it" {
+  resource_arn  = local.bus
+  template_name = "refused"
+}
+
+resource "aws_cloudwatch_dashboard" "it" {
+  dashboard_name = "refused"
+  dashboard_body = "{}"
+}
+
+resource "aws_cloudwatch_metric_stream" "it" {
+  firehose_arn  = "arn:aws:firehose:us-east-1:123456789012:deliverystream/any"
+  output_format = "json"
+  role_arn      = local.role
+}
+
+resource "aws_cloudwatch_otel_enrichment" "it" {}
+
+resource "aws_cloudwatch_event_api_destination" "it" {
+  name                = "refused"
+  connection_arn      = "arn:aws:events:us-east-1:123456789012:connection/any/1"
+  http_method         = "POST"
+  invocation_endpoint = "https://hook.invalid"
+}
+
+resource "aws_cloudwatch_event_archive" "it" {
+  name             = "refused"
+  event_source_arn = local.bus
+}
+
+resource "aws_cloudwatch_event_bus" "it" {
+  name = "refused"
+}
+
+resource "aws_cloudwatch_event_bus_policy" "it" {
+  policy = "{}"
+}
+
+resource "aws_cloudwatch_event_connection" "it" {
+  name               = "refused"
+  authorization_type = "API_KEY"
+  auth_parameters {
+    api_key {
+      key   = "any"
+      value = "any"
+    }
+  }
+}
+
+resource "aws_cloudwatch_event_endpoint" "it" {
+  name = "refused"
+  event_bus { event_bus_arn = local.bus }
+  event_bus { event_bus_arn = local.bus }
+  routing_config {
+    failover_config {
+      primary { health_check = "arn:aws:route53:::healthcheck/any" }
+      secondary { route = "us-east-2" }
+    }
+  }
+}
+
+resource "aws_cloudwatch_event_permission" "it" {
+  principal    = "*"
+  statement_id = "refused"
+}
+
+resource "aws_ecs_express_gateway_service" "it" {
+  execution_role_arn      = local.role
+  infrastructure_role_arn = local.role
+  primary_container { image = "any" }
+}
+
+resource "aws_ecs_task_set" "it" {
+  cluster         = "default"
+  service         = "any"
+  task_definition = "any"
+}
+
+resource "aws_lb_cookie_stickiness_policy" "it" {
+  name          = "refused"
+  load_balancer = "classic"
+  lb_port       = 80
+}
+
+resource "aws_lb_ssl_negotiation_policy" "it" {
+  name          = "refused"
+  load_balancer = "classic"
+  lb_port       = 443
+}
+
+resource "aws_lb_trust_store" "it" {
+  ca_certificates_bundle_s3_bucket = "any"
+  ca_certificates_bundle_s3_key    = "any"
+}
+
+resource "aws_lb_trust_store_revocation" "it" {
+  trust_store_arn       = "arn:aws:elasticloadbalancing:us-east-1:123456789012:truststore/any/1"
+  revocations_s3_bucket = "any"
+  revocations_s3_key    = "any"
+}
+
+resource "aws_service_discovery_public_dns_namespace" "it" {
+  name = "refused.example"
+}
+
+# Its output is unknown in the plan, so the data sources fail in the apply, together with the resources.
+resource "terraform_data" "later" {
+  input = "refused"
+}
+
+data "aws_cloudwatch_contributor_managed_insight_rules" "it" {
+  resource_arn = "${local.bus}-${terraform_data.later.output}"
+}
+
+data "aws_cloudwatch_event_connection" "it" {
+  name = terraform_data.later.output
+}
+
+data "aws_cloudwatch_event_source" "it" {
+  name_prefix = terraform_data.later.output
+}
+
+data "aws_lb_trust_store" "it" {
+  name = terraform_data.later.output
+}

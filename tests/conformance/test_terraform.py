@@ -1,0 +1,172 @@
+"""OpenTofu and the AWS provider, unmodified, with an access key over TLS.
+
+Every directory of ``terraform`` is a module with the variable ``v``. All go through the stages together, so
+that the provider's waits overlap. ``TERRAFORM="ecs queues"`` in the environment selects some.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from cluster.kinds import Kind
+from synod.local import LocalCluster
+from synod.local.state import free_ports
+from tests.balancer.world import certificate
+from tests.conformance.tofu import SOURCES, Json, Tofu, options, resources
+from tests.conformance.tofu_imports import NOT_IMPORTABLE, differences, import_id
+from tests.dockerd import dockerd
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.client("opentofu"), pytest.mark.timeout(1800)]
+
+MANUAL = Path(__file__).parents[2] / "docs" / "from-aws.md"
+MODULES = os.environ.get("TERRAFORM", "").split() or sorted(
+    it.name for it in SOURCES.iterdir() if it.is_dir()
+)
+SERVICES = (
+    "appautoscaling|batch|caller|cloudwatch(?!_log|_query)|ecs|lbs?|scheduler|service_discovery|sqs|sts"
+)
+"""Those of which every type is tried. ``aws_alb…`` are other names of ``aws_lb…``."""
+KEPT = {
+    *(Kind.SIGNATURE, Kind.TOKEN, Kind.TASK, Kind.ROLLOUT, Kind.LOG_GROUP_DELETION),  # until they expire
+    *(Kind.ACCOUNT, Kind.ROUTED, Kind.INVENTORY),  # of the cluster itself
+}
+"""Kinds that outlive a destroy. Whether a task has stopped shows in its status."""
+KEPT_KEYS = (
+    Kind.SCHEDULE_GROUP.key("default").decode(),
+    "sqs/size/all",
+    "identity/issued/.*",
+    "events/dispatcher/.*",
+)
+ADOPTED = {"aws_default_vpc": "id", "aws_default_subnet": "id", "aws_ec2_tag": "resource_id"}
+"""These name parts of the default network, which stay. A part gets its record when it is first changed."""
+ENDED = re.compile(r'"(status|lastStatus)": "(INACTIVE|STOPPED)"|"deregisteredAt"')
+
+
+def synod(cluster: Path, *words: object, given: str = "") -> str:
+    command = [sys.executable, "-m", "synod", *map(str, words), "--dir", cluster]
+    return subprocess.run(command, input=given, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("cluster")
+    LocalCluster.create(directory, nodes=1, tls="require", agent_args=("--pull", "prefer-cached"))
+    up = "up --detach --agents 1 --schedulers 1 --balancer --healthy-after 1 --timeout 120 --runtime docker"
+    with dockerd() as engine:
+        try:
+            synod(directory, *up.split(), "--docker-socket", engine.socket, "--api-port", *free_ports(1))
+            for number in range(2):
+                synod(
+                    directory,
+                    "secret",
+                    "put",
+                    f"certificate-{number}",
+                    "-",
+                    given=certificate(f"{number}.example"),
+                )
+            yield directory
+        finally:
+            synod(directory, "down")
+
+
+@pytest.fixture(scope="module")
+def key(cluster: Path) -> dict[str, str]:
+    """The variables that a CI system is given."""
+    printed = synod(cluster, "user", "create", "ci", "--admin", "--no-profile")
+    variables = dict(word.split("=", 1) for word in shlex.split(printed, comments=True) if word != "export")
+    assert variables["AWS_ENDPOINT_URL"].startswith("https://")
+    return variables
+
+
+@pytest.fixture
+def new(key, tmp_path_factory):
+    return lambda *modules: Tofu(tmp_path_factory.mktemp("tofu"), key).configure(modules)
+
+
+def test_apply_update_import_and_destroy(cluster, new):
+    """A run takes minutes, so it goes on after a fault where it can, and reports them all."""
+    before, tofu, faults = records(cluster), new(*MODULES), []
+    try:
+        for release in (1, 2):
+            tofu.apply(release)
+            if "fargate" in MODULES:
+                assert_answers(tofu, release)
+            faults += tofu.pending(release)
+        faults += changes_after_import(new(*MODULES), tofu.state())
+        adopted = tuple(it[ADOPTED[kind]] for _, kind, it in resources(tofu.state()) if kind in ADOPTED)
+        tofu.apply(2, "-destroy")
+        assert not tofu.state()["resources"]
+        after = records(cluster)
+        faults += (f"left: {it} {after[it]}" for it in after if it not in before and not it.endswith(adopted))
+    finally:
+        print(*faults, sep="\n")
+    assert not faults
+
+
+def assert_answers(tofu: Tofu, release: int) -> None:
+    applied = {address: attributes for address, _, attributes in resources(tofu.state())}
+    url = f"http://127.0.0.1:{applied['module.fargate.aws_lb_listener.shop']['port']}"
+    expected = f"release {release} of the shop\n"
+    until(lambda: httpx.get(url, trust_env=False).text == expected, expected, ignoring=(httpx.HTTPError,))
+
+
+def changes_after_import(tofu: Tofu, state: Json) -> list[str]:
+    kept = [resource for resource in state["resources"] if resource["type"] in NOT_IMPORTABLE]
+    tofu.write("terraform.tfstate", json.dumps({**state, "resources": kept, "check_results": None}))
+    blocks = [
+        f"import {{\nto = {address}\nid = {json.dumps(import_id(kind, attributes))}\n}}\n"
+        for address, kind, attributes in resources(state)
+        if kind not in NOT_IMPORTABLE
+    ]
+    tofu.write("imports.tf", "".join(blocks))
+    plan = tofu.plan(2)
+    assert sum("importing" in planned["change"] for planned in plan) == len(blocks)
+    applied = {address: attributes for address, _, attributes in resources(state)}
+    return [line for planned in plan for line in differences(planned, applied[planned["address"]])]
+
+
+def records(cluster: Path) -> dict[str, str]:
+    """Return the journal's records of live resources, by key."""
+    kept = "|".join([*KEPT_KEYS, *(re.sub("<.*?>", "[^/]+", kind.declared.pattern) for kind in KEPT)])
+    scanned = json.loads(synod(cluster, "scan", "--json"))["records"]
+    values = {it["key"]: json.dumps(it["value"]) for it in scanned if not re.fullmatch(kept, it["key"])}
+    return {key: value for key, value in values.items() if not ENDED.search(value)}
+
+
+def types_in(*files: Path) -> set[str]:
+    blocks = re.findall(r'^(resource|data) "(aws_\w+)"', "".join(map(Path.read_text, files)), re.MULTILINE)
+    return {f"data.{kind}" if mode == "data" else kind for mode, kind in blocks}
+
+
+def test_other_types_are_refused_and_create_nothing(cluster, new):
+    tofu, before = new(), records(cluster)
+    refused = Path(shutil.copy(SOURCES / "refused.tf", tofu.directory))
+    lines = tofu.attempt("apply", "-auto-approve", "-json", *options(1)).stdout.splitlines()
+    errors = [it["diagnostic"] for it in map(json.loads, lines) if it["@level"] == "error"]
+    assert not [it for it in errors if "not supported" not in it["summary"] + it["detail"]]
+    assert {it["address"].removesuffix(".it") for it in errors} == types_in(refused)
+    assert [kind for _, kind, _ in resources(tofu.state())] == ["terraform_data"]
+    assert records(cluster).keys() <= before.keys()
+
+
+def test_every_type_is_tried_and_in_the_manual(tmp_path):
+    [schema] = json.loads(Tofu(tmp_path, {}).configure().run("providers", "schema", "-json"))[
+        "provider_schemas"
+    ].values()
+    known = {*schema["resource_schemas"], *(f"data.{kind}" for kind in schema["data_source_schemas"])}
+    working, refused = types_in(*SOURCES.glob("*/*.tf")), types_in(SOURCES / "refused.tf")
+    assert not {it for it in known if re.match(rf"(data\.)?aws_({SERVICES})(_|$)", it)} - working - refused
+    left_out = MANUAL.read_text().partition("## What to leave out")[2].partition("\n## ")[0]
+    assert not refused - set(re.findall(r"`([\w.]+)`", left_out))
