@@ -389,7 +389,11 @@ class Kind(StrEnum):
         "events/dispatcher/line/<lease>", "", "the election of the API process that delivers events",
         reset=False)
 
-    # Written by operators only
+    # IAM
+    MANAGED_POLICY = "managed policy", _on_demand(
+        "iam/policy/<digest>", "records.policies.ManagedPolicy", "a policy and its versions", reset=False)
+
+    # Written by operators only; task roles also by the API (``cluster.roles``)
     WEBHOOK = "webhook", _on_demand(
         "webhook/<webhook>", "records.events.Webhook", "an address that events may be sent to", api=False,
         reset=False)

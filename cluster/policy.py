@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from cluster import keys
 from cluster.admission import is_providers
-from cluster.codec import RecordInvalid
+from cluster.codec import Record, RecordInvalid
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import Cluster, ContainerInstance, DefinitionStatus, ServiceTask, Task, TaskDefinition
 from cluster.records.pools import MACHINE_ATTRIBUTE
@@ -222,12 +222,20 @@ def _is_status_of_machine(_name: str, mutation: Any, read: Read) -> bool:
     )
 
 
+def _is_of_task_role(_name: str, mutation: Any, read: Read) -> bool:
+    """Whether a record is a role without access keys, before and after: users are the operators' to manage."""
+    values = (read(mutation[1]), mutation[2] if mutation[0] == PUT else None)
+    records = (Record.unpack(value).extra for value in values if value is not None)
+    return all(fields.get("isRole") is True and not fields.get("keys") for fields in records)
+
+
 CONDITIONS: Final[Mapping[str, Callable[[str, Any, Read], bool]]] = {
     "of its own tasks": _is_of_own_task,
     "as a bare name": _is_bare,
     "as INACTIVE": _is_ended,
     "as taken in": _is_taken_in,
     "of a pool machine's status": _is_status_of_machine,
+    "of a task role": _is_of_task_role,
     "as a provider": is_providers,
 }
 

@@ -52,10 +52,15 @@ _PROVIDING: Final = (
     Write("identity/revoked/agent/*", "put", "as a provider"),
 )
 
+_TASK_ROLES: Final = (
+    Write("identity/user/*", "put delete", "of a task role"),
+    Write("identity/user/*/role", "put delete"),
+)
+
 WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
     Role.NODE: EVERYTHING,
     Role.OPERATOR: EVERYTHING,
-    Role.API: tuple(Write(f"{area}**", "put change delete") for area in _API_AREAS),
+    Role.API: (*(Write(f"{area}**", "put change delete") for area in _API_AREAS), *_TASK_ROLES),
     Role.SCHEDULER: (*_writes(Role.SCHEDULER, cluster="{cluster}"), *_COLLECTING, *_PROVIDING),
     Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
     Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),

@@ -18,7 +18,7 @@ from api.auth.policy.principals import Principal, User, secret_key
 from api.auth.policy.teams import Teams
 from api.aws.errors import server
 from cluster.codec import RecordInvalid
-from cluster.iam.documents import DocumentInvalid
+from cluster.iam.documents import DocumentInvalid, Statement
 from cluster.state import ClusterState
 from cluster.task_keys import USERS, Session, role_secret_key, task_role
 from journal.client import Journal
@@ -64,6 +64,7 @@ class Users:
         """Names, by access key."""
         self._roles: dict[str, Held] = {}
         """By name."""
+        self._to_pass: dict[str, tuple[Statement, ...]] = {}
         self._secrets: dict[bytes, tuple[int, bytes]] = {}
         """(revision of the sealed secret, the secret), by its place."""
         for key, record in replica.scan():
@@ -80,6 +81,7 @@ class Users:
                 self._secrets.pop(key, None)
             return
         self._roles.pop(name, None)
+        self._to_pass.pop(name, None)
         self.teams.set_user(name, ())
         for access_key in self._held.pop(name, {}):
             self._owners.pop(access_key, None)
@@ -87,12 +89,13 @@ class Users:
             return
         try:
             user = User.unpack(record.value or b"")
-            principal = Principal(name, user.statements(self.builtin), teams=user.teams)
+            principal = Principal(name, user.statements(self.builtin), teams=user.teams, roles=self._to_pass)
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))
             return
         self.teams.set_user(name, user.teams)
-        if user.is_role:
+        if user.admits_tasks:
+            self._to_pass[name] = user.needed_to_pass(self.builtin)
             self._roles[name] = Held(principal, role_secret_key(name))
         self._held[name] = {
             key.id: Held(principal._replace(key=key.id), secret_key(name, key.id)) for key in user.keys

@@ -24,6 +24,7 @@ import trio
 from api.auth import basic
 from api.auth.audit import ApiAudit
 from api.auth.gate import OPEN, Gate
+from api.auth.policy.builtin import Builtin
 from api.auth.policy.needs import Need, by_action
 from api.auth.policy.principals import ANONYMOUS, NEEDS_MAX, ROOT, Principal
 from api.aws import requests
@@ -83,9 +84,11 @@ class App:
     _by_name: dict[str, Service[Any]] = field(init=False)
     _warned: deque[str] = field(init=False, default_factory=lambda: deque(maxlen=WARNED_DEFINITIONS_MAX))
     _models: list[Model] = field(init=False)
+    _builtin: Builtin = field(init=False)
 
     def __post_init__(self) -> None:
         self._by_name = {service.name: service for service in self.services}
+        self._builtin = Builtin(service.permissions for service in self.services)
         self._models = [load(service.name, service.version) for service in self.services]
 
     async def respond(self, request: Request) -> Reply:
@@ -295,6 +298,7 @@ class App:
             scheme="https" if request.caller.is_secret else "http",
             who=who,
             service=service.name,
+            builtin=self._builtin,
             warnings=warnings,
         )
         rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)

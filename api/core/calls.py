@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
-from api.auth.policy.builtin import Permissions
+from api.auth.policy.builtin import Builtin, Permissions
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
@@ -101,6 +101,8 @@ class Call(Generic[A]):
     who: Principal = ROOT
     service: str = ""
     """botocore's name of the service, whose paginators name the parameters of pages."""
+    builtin: Builtin = field(default_factory=lambda: Builtin(()))
+    """The built-in policies, for the services that this process serves."""
     warnings: dict[str, str] = field(default_factory=dict)
     """By parameter, the rest of a sentence. If the call succeeds, they are logged and sent to the caller."""
 

@@ -357,6 +357,5 @@ PERMISSIONS = Permissions(
         *("ecs:ListClusters", "ecs:ListAccountSettings", "ecs:DescribeTaskDefinition"),
         *("ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies", "ecs:DescribeCapacityProviders"),
     ),
-    named={"iam:PassRole": ["role/"]},
     team=_team,
 )

@@ -1,5 +1,10 @@
 """The IAM policy language. PURE.
 
-``documents`` has the evaluator, and reads users' policies; ``resource_policies`` reads those of queues.
-Both are here, and not in ``api.auth``, because schedulers send to queues too.
+=====================  ==========================================================================
+``documents``          the evaluator, and the part of the language that it reads
+``reduction``          rewrites any of IAM's documents into that part, failing closed
+``containment``        whether some statements allow no more than others
+``trust``              whether a role's trust policy admits tasks
+``resource_policies``  those of queues. Schedulers send to queues, so all this is not in ``api``
+=====================  ==========================================================================
 """

@@ -88,9 +88,12 @@ class Statement(NamedTuple):
 
     def _covers(self, pattern: str, arn: str) -> bool:
         """A Deny holds in every partition, region and account: here all of them name the same things."""
-        if not self.allows and (parts := Arn.parse(pattern)):
-            pattern = str(parts._replace(partition="*", region="*", account="*"))
-        return _arn_fits(pattern, arn)
+        return _arn_fits(pattern if self.allows else everywhere(pattern), arn)
+
+
+def everywhere(pattern: str) -> str:
+    parts = Arn.parse(pattern)
+    return str(parts._replace(partition="*", region="*", account="*")) if parts else pattern
 
 
 def judge(statements: Iterable[Statement], need: Need) -> Verdict:
@@ -130,6 +133,11 @@ def _matcher(pattern: str) -> re.Pattern[str]:
 
 def read(document: Any) -> tuple[Statement, ...]:
     """Return the statements of a user's policy. Raises ``DocumentInvalid``, as do the functions below."""
+    return tuple(_statement(given, where) for where, given in statements_in(document))
+
+
+def statements_in(document: Any) -> list[tuple[str, Any]]:
+    """Return the place and the value of each statement."""
     check_object(document, WHOLE, ("Version", "Id", "Statement"))
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
         raise DocumentInvalid(f"Version: expected {VERSIONS[0]}")
@@ -137,22 +145,27 @@ def read(document: Any) -> tuple[Statement, ...]:
     statements = [given] if isinstance(given, Mapping) else given
     if not isinstance(statements, list) or not 1 <= len(statements) <= STATEMENTS_MAX:
         raise DocumentInvalid(f"Statement: expected a list of 1 to {STATEMENTS_MAX} statements")
-    return tuple(_statement(one, f"Statement[{number}]") for number, one in enumerate(statements))
+    return [(f"Statement[{number}]", statement) for number, statement in enumerate(statements)]
 
 
 def _statement(given: Any, where: str) -> Statement:
     check_object(given, where, ("Sid", "Effect", "Action", "Resource", "Condition"))
-    if given.get("Effect") not in ("Allow", "Deny"):
-        raise DocumentInvalid(f"{where}.Effect: expected Allow or Deny")
     return Statement(
-        given["Effect"] == "Allow",
+        read_effect(given, where),
         read_actions(given.get("Action"), f"{where}.Action"),
         read_arns(given.get("Resource"), f"{where}.Resource"),
-        tuple(_conditions(given.get("Condition", {}), f"{where}.Condition")),
+        tuple(read_conditions(given.get("Condition", {}), f"{where}.Condition")),
     )
 
 
-def _conditions(given: Any, where: str) -> Iterator[Condition]:
+def read_effect(statement: Mapping[str, Any], where: str) -> bool:
+    """Return whether a statement allows."""
+    if statement.get("Effect") not in ("Allow", "Deny"):
+        raise DocumentInvalid(f"{where}.Effect: expected Allow or Deny")
+    return bool(statement["Effect"] == "Allow")
+
+
+def read_conditions(given: Any, where: str) -> Iterator[Condition]:
     check_object(given, where, CONDITIONS)
     for operator, key, patterns in tests_in(given, where):
         if key.lower() not in KEYS:
@@ -186,7 +199,7 @@ def read_arns(given: object, where: str) -> tuple[str, ...]:
 
 def read_strings(given: object, where: str) -> Sequence[tuple[str, str]]:
     """Return the place and the value of a string, or of each in a list."""
-    items: list[Any] = given if isinstance(given, list) else [given]
+    items = listed(given)
     if given is None or not 1 <= len(items) <= ITEMS_MAX:
         raise DocumentInvalid(f"{where}: expected a string, or a list of 1 to {ITEMS_MAX}")
     places = [f"{where}[{number}]" for number in range(len(items))] if isinstance(given, list) else [where]
@@ -206,6 +219,10 @@ def check_object(given: object, where: str, known: Sequence[str] = ()) -> None:
         if known and name not in known:
             place = f"{where}.{shown(name)}".removeprefix(f"{WHOLE}.")
             raise DocumentInvalid(f"{place}: not supported; expected one of {', '.join(known)}")
+
+
+def listed(given: Any) -> list[Any]:
+    return given if isinstance(given, list) else [given]
 
 
 def shown(name: object) -> str:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from cluster.arn import Arn
 from cluster.iam import documents
-from cluster.iam.documents import Condition, DocumentInvalid, Need, Statement
+from cluster.iam.documents import Condition, DocumentInvalid, Need, Statement, listed
 
 _ANY = ("*",)
 _ELEMENTS = ("Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource")
@@ -82,7 +82,7 @@ def read(policy: str) -> tuple[Denial, ...]:
         return (Denial(Statement(False, _ANY, _ANY), (why,)),)
     return tuple(
         _denial(statement, f"Statement[{number}]")
-        for number, statement in enumerate(_listed(document.get("Statement", [])))
+        for number, statement in enumerate(listed(document.get("Statement", [])))
         if not (isinstance(statement, Mapping) and statement.get("Effect") == "Allow")
     )
 
@@ -138,7 +138,7 @@ def _condition(operator: str, key: str, given: Any, where: str) -> Condition:
     if name not in keys or not (form or operator == "Null"):
         raise DocumentInvalid(f"{where}: not supported")
     if form is None or name in _FLAG_KEYS:
-        patterns = tuple(str(value).lower() for value in _listed(given))
+        patterns = tuple(str(value).lower() for value in listed(given))
         if patterns not in (("true",), ("false",)):
             raise DocumentInvalid(f"{where}: expected true or false")
     elif name in _ARN_KEYS:
@@ -146,7 +146,7 @@ def _condition(operator: str, key: str, given: Any, where: str) -> Condition:
         if any(":sts:" in arn for arn in patterns):
             raise DocumentInvalid(f"{where}: expected the ARN of a role, not of a session")
     elif name in _ACCOUNT_KEYS:  # as in ARNs, any account means this cluster
-        if given == [] or not all(_ACCOUNT.fullmatch(str(value)) for value in _listed(given)):
+        if given == [] or not all(_ACCOUNT.fullmatch(str(value)) for value in listed(given)):
             raise DocumentInvalid(f"{where}: expected an account of 12 digits")
         patterns = _ANY
     else:
@@ -174,7 +174,3 @@ def _without_path(arn: str, where: str) -> str:
     if parts and not {"*", "?"}.isdisjoint(arn.removeprefix(parts[1])):
         raise DocumentInvalid(f"{where}: a path with a wildcard is not supported")
     return parts[1] + parts[2] if parts else arn
-
-
-def _listed(given: Any) -> list[Any]:
-    return given if isinstance(given, list) else [given]

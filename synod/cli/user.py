@@ -21,6 +21,7 @@ from api.files.json_text import unique_names
 from cluster.iam import documents
 from cluster.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
+from journal.text import printable
 from synod.admin import users
 from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
 from synod.cli.api_client import check_url, url_of
@@ -263,6 +264,9 @@ def list_(target: Target) -> None:
         rows.append((name, "role" if one.is_role else "user", _summary(one.policies), ", ".join(keys)))
     document = {"users": [{"name": name, **one.to_map()} for name, one in found.items()]}
     emit_table(target.as_json, document, ("name", "kind", "policies", "keys, oldest first"), rows)
+    for name, one in () if target.as_json else found.items():
+        for note in one.notes:
+            click.echo(printable(f"{name}: {note}"))
 
 
 @user.command(epilog=examples("synod user rm ci", "synod user rm ci --key AKIASYNOD…"))

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from api.auth.policy.principals import AccessKey, User, user_key
 from cluster import keys, offers, policy, roles
 from cluster.offers.succession import TAKEN_IN
 from cluster.policy import CONDITIONS, Roles
@@ -278,6 +279,16 @@ def test_a_scheduler_changes_only_the_status_of_a_pools_machine():
     assert may(who, Put(key, drained.pack()))
 
 
+def test_the_api_writes_roles_and_no_users():
+    api, key, role = caller("api"), user_key("ci"), User(is_role=True)
+    for mutation in (Put(key, role.pack()), Delete(key)):
+        assert not may(api, mutation) and not may(api, mutation, space={key: role.pack()})
+        assert may(api, mutation, space={key: User().pack()})
+    for value in (User().pack(), replace(role, keys=(AccessKey(id="A"),)).pack(), b"no record"):
+        assert may(api, Put(key, value))
+    assert may(api, Put(key + b"/AKIA", b"secret"))
+
+
 def test_an_agent_creates_only_bare_clusters():
     key = keys.cluster("prod")
     configured = Cluster(cluster_name="prod", service_connect_defaults={"namespace": "mine"})
@@ -385,6 +396,7 @@ def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
     with pytest.raises(AssertionError):
         test_an_agent_ends_only_lines_of_its_own_tasks()
         test_an_agent_creates_only_bare_clusters()
+        test_the_api_writes_roles_and_no_users()
         test_a_scheduler_changes_only_the_status_of_a_pools_machine()
         test_a_scheduler_is_no_provider_by_itself()
         test_an_agent_enters_no_definition_that_something_could_be_started_of()

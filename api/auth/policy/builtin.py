@@ -41,6 +41,8 @@ class Builtin:
         self._services = tuple(services)
         self.secret_reads = tuple(action for service in self._services for action in service.secret_reads)
         self.sessions = tuple(action for service in self._services for action in service.sessions)
+        self.services = {"synod", *(action.partition(":")[0] for it in self._services for action in it.read)}
+        """The prefixes of the actions that mean something here."""
 
     def ready(self, name: str) -> Json:
         """Return ``admin`` or ``read-only``."""

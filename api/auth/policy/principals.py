@@ -18,13 +18,15 @@ from fnmatch import fnmatchcase
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from api.auth.policy import tenants
+from api.auth.policy import tenants, transfer
 from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, NO_SHARE, ApiError, invalid
 from cluster.codec import Record, empty_map
 from cluster.iam import documents
+from cluster.iam.containment import EVERYTHING, excess
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
+from cluster.iam.reduction import NOTHING
 from cluster.state import ClusterState
 from cluster.task_keys import USERS, role_secret_key
 
@@ -47,17 +49,29 @@ class Attached(Record):
     clusters: tuple[str, ...] = ()
     """Of ``team``."""
     document: Mapping[str, Any] = empty_map()
-    """Of those that are not ready."""
+    """Of those that are not ready: what is enforced."""
+    text: str = ""
+    """Of an inline policy from IAM: the document as it was written."""
+    managed: str = ""
+    """Of a managed policy: its ``reference``."""
+    notes: tuple[str, ...] = ()
+    """How what is enforced differs from what was written."""
+
+    @property
+    def is_from_iam(self) -> bool:
+        return bool(self.text or self.managed)
 
     def statements(self, builtin: Builtin) -> tuple[Statement, ...]:
         """Raises ``DocumentInvalid``."""
+        return tuple(it for document in self.documents(builtin) for it in documents.read(document))
+
+    def documents(self, builtin: Builtin) -> list[Mapping[str, Any]]:
         if self.document:
-            return documents.read(self.document)
+            return [] if self.document == NOTHING else [self.document]
         if self.name == TEAM:
-            of_each = (documents.read(builtin.team(cluster, self.clusters)) for cluster in self.clusters)
-            return tuple(statement for statements in of_each for statement in statements)
+            return [builtin.team(cluster, self.clusters) for cluster in self.clusters]
         if self.name in READY:
-            return documents.read(builtin.ready(self.name))
+            return [builtin.ready(self.name)]
         raise DocumentInvalid(f"{self.name}: the policy has no document")
 
 
@@ -73,7 +87,26 @@ class User(Record):
     keys: tuple[AccessKey, ...] = ()
     created_at: float = 0.0
     is_role: bool = False
-    """Tasks have it by their ``taskRoleArn``, and nobody else."""
+    """Tasks have it by their ``taskRoleArn``, and nobody else. The other fields are a role's, from IAM."""
+    trust: str = ""
+    """Its trust policy; empty: one that admits tasks."""
+    excludes_tasks: bool | None = None
+    """What that policy comes to."""
+    path: str = ""
+    description: str = ""
+    session_s: int | None = None
+    tags: Mapping[str, str] = empty_map()
+
+    @property
+    def admits_tasks(self) -> bool:
+        return self.is_role and not self.excludes_tasks
+
+    @property
+    def notes(self) -> list[str]:
+        """Where it does not have the permissions that its policies seem to give."""
+        if self.excludes_tasks:
+            return ["its trust policy does not admit tasks, so it grants nothing"]
+        return [f"policy {policy.name}: {note}" for policy in self.policies for note in policy.notes]
 
     @property
     def teams(self) -> tuple[str, ...]:
@@ -81,7 +114,13 @@ class User(Record):
 
     def statements(self, builtin: Builtin) -> tuple[Statement, ...]:
         """Return all that it is allowed and denied. Raises ``DocumentInvalid``."""
-        return tuple(statement for policy in self.policies for statement in policy.statements(builtin))
+        policies = () if self.excludes_tasks else self.policies
+        return tuple(statement for policy in policies for statement in policy.statements(builtin))
+
+    def needed_to_pass(self, builtin: Builtin) -> tuple[Statement, ...]:
+        """Return a role's statements, without what an operator has delegated with ``synod user``."""
+        each = ((policy, it) for policy in self.policies for it in policy.statements(builtin))
+        return tuple(statement for policy, statement in each if policy.is_from_iam or not statement.allows)
 
 
 class HasState(Protocol):
@@ -107,6 +146,8 @@ class Principal(NamedTuple):
     """Where its teams' shares of other clusters are looked up, each time."""
     admitted: dict[str, tuple[str, ...]] | None = None
     """By cluster, the teams whose shares this request has relied on."""
+    roles: Mapping[str, tuple[Statement, ...]] | None = None
+    """By name, the permissions that it must have to pass a role."""
 
     @property
     def label(self) -> str:
@@ -120,7 +161,20 @@ class Principal(NamedTuple):
             if self.admitted is not None:
                 self.admitted[cluster] = own
             return tenants.allows(self.live.state, own, need)
-        return verdict is Verdict.ALLOWED
+        return verdict is Verdict.ALLOWED and not self._lacks_to_pass(need)
+
+    def transferable(self) -> tuple[Statement, ...]:
+        """Return the permissions that it can give to a role."""
+        if self is ROOT:
+            return (EVERYTHING,)
+        shared = filter(self._with_share, self.live.state.cluster_names() if self.live else ())
+        return tuple(transfer.transferable(self.statements, self.teams, shared))
+
+    def _lacks_to_pass(self, need: Need) -> str:
+        if need.action != "iam:PassRole" or not self.roles:
+            return ""
+        role = need.resource.rpartition("/")[2]
+        return "" if role == self.name else excess(self.roles.get(role, ()), self.transferable())
 
     def is_member(self, team: str) -> bool:
         return any(fnmatchcase(team, pattern) for pattern in self.teams)
@@ -152,6 +206,8 @@ class Principal(NamedTuple):
             why = f"because no identity-based policy allows the {need.action} action"
             if self.is_denied(need):
                 why = "with an explicit deny in an identity-based policy"
+            elif judge(self.statements, need) is Verdict.ALLOWED:
+                why = f"because the role has permissions that the caller lacks: {self._lacks_to_pass(need)}"
             elif own := self._with_share(tenants.cluster_of(need)):
                 why += f". In this shared cluster, team {own[0]} may use only its own work"
                 why += f", and families, services and schedules named {own[0]} or {own[0]}-*"

@@ -33,7 +33,7 @@ READS = r".*:(Describe|List|Get|Filter|Test|DiscoverInstances).*"
 VALUES = r"secretsmanager:Get.*|ssm:Get.*"
 SHARED = r"""
     ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
-    | ecs:DescribeCapacityProviders
+    | ecs:DescribeCapacityProviders | iam:(GetRole|ListRoles|ListPolicies)
     | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
     | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)

@@ -73,6 +73,7 @@ GIVEN: dict[str, dict[str, Any]] = {
         "CertificateArn": "web",
     },
     "events": {"ResourceARN": arn("events", "rule/web")},
+    "iam": {"PolicyArn": "arn:aws:iam::123456789012:policy/web"},
     "servicediscovery": {
         **dict.fromkeys(("Id", "ServiceId", "NamespaceId", "ResourceARN"), SPACE.id),
         **dict.fromkeys(("Name", "NamespaceName"), SPACE.name),

@@ -1,0 +1,54 @@
+"""Which of a caller's permissions it can give to a role. PURE.
+
+Mostly those of its statements. But some restrictions follow from who the caller is, and a role belongs to
+no team and has none of its author's Denies. So what is allowed only with such a restriction is left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from api.auth.policy.tenants import CLUSTER
+from cluster.iam.containment import Statements, may_overlap
+from cluster.iam.documents import Condition, Statement
+
+FILTERED = (
+    *("ecs:describetaskdefinition", "ecs:listtaskdefinitions", "ecs:listtaskdefinitionfamilies"),
+    "batch:describejobdefinitions",
+)
+"""Every team has these, but its members are not shown the definitions of other tenants."""
+CONFINED = ("ecs:runtask", "ecs:starttask", "ecs:createservice", "ecs:updateservice")
+"""What a tenant starts is charged to it and confined, whichever policy allows it."""
+
+
+def transferable(statements: Statements, teams: Sequence[str], shared: Iterable[str]) -> Iterator[Statement]:
+    """``shared``: the clusters in which the caller is a tenant."""
+    for statement in statements:
+        if teams and statement.allows and statement.resources == ("*",):
+            yield statement._replace(actions=tuple(it for it in statement.actions if it not in FILTERED))
+        else:
+            yield statement
+        if _hides_parameters(statement):
+            yield Statement(False, ("ssm:getparametersbypath",), ("*",))
+    for cluster in shared:
+        yield Statement(False, CONFINED, _startable(cluster), (Condition(CLUSTER, _inside(cluster)[:1]),))
+    for team in (team for team in teams if "*" not in team):  # these ARNs imply the team's condition
+        yield Statement(True, ("ecs:*",), _inside(team))
+
+
+def _hides_parameters(statement: Statement) -> bool:
+    """A Deny of one parameter also removes it from the listing of a path above it."""
+    return (
+        not statement.allows
+        and any(may_overlap(action, "ssm:getparameter*") for action in statement.actions)
+        and any(may_overlap(resource, "arn:*:ssm:*:*:*") for resource in statement.resources)
+    )
+
+
+def _inside(cluster: str) -> tuple[str, ...]:
+    within = (f"{kind}/{cluster}/*" for kind in ("service", "task", "container-instance"))
+    return tuple(f"arn:aws:ecs:*:*:{resource}" for resource in (f"cluster/{cluster}", *within))
+
+
+def _startable(cluster: str) -> tuple[str, ...]:
+    return (*_inside(cluster), "arn:aws:ecs:*:*:task-definition/*")

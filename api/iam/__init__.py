@@ -1,0 +1,64 @@
+"""AWS IAM, as far as an ECS workload needs it. Its roles are the task roles of ``synod user``.
+
+=================  ===================================================================
+``roles``          roles, their trust policies and tags
+``role_policies``  inline policies, and attachments
+``policies``       managed policies and their versions; ``aws_policies``: AWS's own
+``granting``       what a document gives to a role, and whether the caller may give it
+``store``          the records; every change of a role goes through ``save_role``
+``wire``           ARNs, documents, pages and errors, as IAM writes them
+=================  ===================================================================
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from api.auth.policy.builtin import Permissions, allow
+from api.auth.policy.needs import Need
+from api.aws import errors
+from api.aws.arns import Arns
+from api.aws.parameters import handlers_in
+from api.core.calls import Service
+from api.iam import policies, role_policies, roles
+from api.iam.wire import AWS, Call, read_policy_arn
+
+HANDLERS = handlers_in(roles, role_policies, policies)
+
+
+def _needs(call: Call) -> Iterator[Need]:
+    """Resources are named without their paths: anybody can choose a path, and tasks ignore it."""
+    action, policy, is_of_aws = f"iam:{call.operation}", "*", False
+    if call.get("PolicyArn"):
+        is_of_aws, _, name = read_policy_arn(call.get("PolicyArn"))
+        policy = f"arn:aws:iam::{AWS if is_of_aws else call.arns.account}:policy/{name}"
+    elif call.get("PolicyName"):
+        policy = call.arns.principal(f"policy/{call.get('PolicyName')}")
+    yield Need(
+        action, call.arns.principal(f"role/{call.get('RoleName')}") if call.get("RoleName") else policy
+    )
+    if call.operation == "AttachRolePolicy" and not is_of_aws:  # else anybody could block its deletion
+        yield Need("iam:GetPolicy", policy)
+
+
+PERMISSIONS = Permissions(
+    read=("iam:Get*", "iam:List*"),
+    shared=("iam:GetRole", "iam:ListRoles", "iam:ListPolicies"),
+    named={"iam:*": ["role/", "policy/"]},
+    team=lambda _cluster, _others: [allow(["iam:GetPolicy*", "iam:ListPolicy*"], f"arn:aws:iam::{AWS}:*")],
+)
+
+SERVICE = Service(
+    name="iam",
+    version="2010-05-08",
+    handlers=HANDLERS,
+    arns=Arns,
+    rights=dict.fromkeys(HANDLERS, _needs),
+    permissions=PERMISSIONS,
+    errors={
+        errors.SERVER: "ServiceFailure",
+        errors.TOO_MANY_TAGS: "LimitExceeded",
+        **dict.fromkeys((errors.BAD_TAG, errors.DUPLICATE_TAG), "InvalidInput"),
+    },
+    reads_state=False,
+)
