@@ -223,7 +223,7 @@ def _is_status_of_machine(_name: str, mutation: Any, read: Read) -> bool:
 
 
 def _is_of_task_role(_name: str, mutation: Any, read: Read) -> bool:
-    """Whether a record is a role without access keys, before and after: users are the operators' to manage."""
+    """Whether a record is a role without access keys, before and after: only operators manage users."""
     values = (read(mutation[1]), mutation[2] if mutation[0] == PUT else None)
     records = (Record.unpack(value).extra for value in values if value is not None)
     return all(fields.get("isRole") is True and not fields.get("keys") for fields in records)

@@ -60,5 +60,4 @@ SERVICE = Service(
         errors.TOO_MANY_TAGS: "LimitExceeded",
         **dict.fromkeys((errors.BAD_TAG, errors.DUPLICATE_TAG), "InvalidInput"),
     },
-    reads_state=False,
 )

@@ -20,6 +20,8 @@ from botocore.exceptions import ClientError
 from botocore.httpsession import URLLib3Session
 
 from agent.docker.api import DockerApi
+from api.auth.policy.builtin import allow
+from cluster.iam.trust import OF_TASKS
 from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
@@ -298,6 +300,37 @@ def test_boto3_in_a_task_has_the_rights_of_its_role(secured: Secured, runtime: s
     secured.ecs.stop_task(task=task)
     secured.reaches(task, "STOPPED")
     assert "UnrecognizedClient" in outcome(as_task.list_tasks)
+
+
+def test_a_task_has_the_current_permissions_of_a_role_from_iam(secured: Secured) -> None:
+    iam, logs = secured.client("iam", secured.team), secured.client("logs", secured.team)
+    name, trust = "default-iam", json.dumps(OF_TASKS)
+    role = iam.create_role(RoleName=name, Path="/apps/", AssumeRolePolicyDocument=trust)["Role"]["Arn"]
+    unknown = {**allow(["*"]), "Condition": {"Bool": {"aws:MultiFactorAuthPresent": "true"}}}
+    first, second = (
+        json.dumps({"Statement": [allow([action]), unknown]})
+        for action in ("ecs:ListClusters", "ecs:ListAccountSettings")
+    )
+    policy = iam.create_policy(PolicyName=name, PolicyDocument=first)["Policy"]["Arn"]
+    iam.attach_role_policy(RoleName=name, PolicyArn=policy)
+    assert f"{name}: policy {name}: Statement[1].Condition.Bool" in secured.synod("user", "list")
+    container = {
+        "command": [sys.executable, "-c", IN_TASK],
+        "memory": 256,
+        "environment": [{"name": "AWS_EC2_METADATA_DISABLED", "value": "true"}],
+        "logConfiguration": {"logDriver": "awslogs", "options": {"awslogs-group": name}},
+    }
+    secured.reaches(task := secured.start("process", container, taskRoleArn=role), "RUNNING")
+    until(lambda: bool(logs.filter_log_events(logGroupName=name)["events"]))
+    printed = json.loads(logs.filter_log_events(logGroupName=name)["events"][0]["message"])
+    as_task = secured.client("ecs", printed["key"])
+    assert not outcome(as_task.list_clusters) and "AccessDenied" in outcome(as_task.list_account_settings)
+    iam.create_policy_version(PolicyArn=policy, PolicyDocument=second, SetAsDefault=True)
+    until(lambda: "AccessDenied" in outcome(as_task.list_clusters))
+    assert not outcome(as_task.list_account_settings)
+    iam.update_assume_role_policy(RoleName=name, PolicyDocument=trust.replace("ecs-tasks", "ec2"))
+    until(lambda: "UnrecognizedClient" in outcome(as_task.list_account_settings))
+    secured.ecs.stop_task(task=task)
 
 
 def test_keys_are_there_at_the_first_moment_in_a_tasks_own_network(secured: Secured) -> None:

@@ -1,0 +1,303 @@
+"""IAM's calls on virtual time, by users who are in the journal."""
+
+from __future__ import annotations
+
+import json
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from urllib.parse import unquote
+
+import pytest
+import trio
+
+from api.auth.gate import Auth, Gate
+from api.auth.limits import Shares
+from api.auth.policy.builtin import allow
+from api.auth.policy.principals import AccessKey, Attached, Principal, User, secret_key, user_key
+from api.auth.users import follow_users
+from api.aws.model import load
+from api.iam.aws_policies import AWS_POLICIES
+from api.services import BUILTIN, SERVICES
+from cluster.iam import trust
+from cluster.iam.documents import Need
+from cluster.kinds import Kind
+from cluster.records.shares import Share
+from cluster.task_keys import role_secret_key
+from journal.offers import Offer, Put
+from synod.admin import users as operator
+from tests.support.api.callers import arn, call_of, model_of
+from tests.support.api.served import CONTAINER, served
+from tests.support.api.signed import NOW
+from tests.support.api.wire import received
+
+TEAM = Attached(name="team", clusters=("web",))
+TASKS = json.dumps(trust.OF_TASKS)
+EVENTS = TASKS.replace("ecs-tasks", "events")
+EXECUTION = "arn:aws:iam::aws:policy/service-role/AmazonECSTaskExecutionRolePolicy"
+OWN, FOREIGN = (allow(["sqs:SendMessage"], arn("sqs", name)) for name in ("web-jobs", "db-jobs"))
+LACKS = "permissions that the caller lacks"
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
+def document(*statements):
+    return json.dumps({"Version": "2012-10-17", "Statement": statements})
+
+
+def deny(statement):
+    return {**statement, "Effect": "Deny"}
+
+
+class Caller:
+    def __init__(self, app, name):
+        self.app, self.name, self.journal = app, name, app.api.journal
+
+    async def __call__(self, operation, fails="", service="iam", **params):
+        """``fails``: a part of the expected error; None: any outcome."""
+        [api] = [it for it in SERVICES if it.name == service]
+        reply = await self.app.respond(call_of(self.name, api, operation, params))
+        if fails is not None:
+            assert (reply.status == 200) is (not fails) and fails in reply.body.decode(), reply.body
+        return received(model_of(service, api.version), load(service).operations[operation], reply)
+
+    async def role(self, name="web", trusting=TASKS, **more):
+        return await self("CreateRole", RoleName=name, AssumeRolePolicyDocument=trusting, **more)
+
+    async def put(self, *statements, name="p", fails=""):
+        await self(
+            "PutRolePolicy", fails, RoleName="web", PolicyName=name, PolicyDocument=document(*statements)
+        )
+
+    async def policy(self, *statements, name="web", **more):
+        created = await self("CreatePolicy", PolicyName=name, PolicyDocument=document(*statements), **more)
+        return created["Policy"]["Arn"]
+
+    async def passes(self, fails=""):
+        await trio.sleep(1)  # until the gate's replica has the role
+        definition = {"family": "web", "containerDefinitions": [CONTAINER], "taskRoleArn": "role/a/web"}
+        await self("RegisterTaskDefinition", fails, "ecs", **definition)
+
+    async def role_may(self, action, resource):
+        role = await operator.TABLE.get(self.journal, "web")
+        return Principal("web", role.statements(BUILTIN)).may(
+            Need(action, arn(action.split(":")[0], resource))
+        )
+
+
+@pytest.fixture
+def callers(tmp_path, monkeypatch):
+    @asynccontextmanager
+    async def start(*statements):
+        """Yield an administrator, and a member of the team web who also has ``statements``."""
+        more = [Attached(name="more", document={"Statement": [it]}) for it in statements]
+        async with served(tmp_path, monkeypatch) as (app, _):
+            journal = app.api.journal
+            for name, policies in {"boss": (Attached(name="admin"),), "ci": (TEAM, *more)}.items():
+                user, place = User(policies=policies, keys=(AccessKey(id=name),)), secret_key(name, name)
+                sealed = await journal.seal(place, b"secret")
+                await journal.offer(Offer((Put(user_key(name), user.pack()), Put(place, sealed))))
+            async with follow_users(journal, journal.open_sealed, BUILTIN, app.api.log) as users:
+                gate = Gate(Auth.REQUIRE, users, Shares(1, 10_000, 64), lambda: NOW)
+                app = replace(app, gate=gate, api=replace(app.api, teams=users.teams))
+                yield Caller(app, "boss"), Caller(app, "ci")
+
+    return start
+
+
+def test_every_service_that_checks_permissions_can_be_granted():
+    assert BUILTIN.services == {load(it.name).signing_name for it in SERVICES} ^ {
+        *("sts", "synod", "monitoring", "cloudwatch")
+    }
+
+
+async def test_the_life_of_a_role(callers):
+    async with callers() as (boss, team):
+        created = await team.role(Path="/a/", Description="d", Tags=[{"Key": "k", "Value": ""}])
+        on_role = partial(team, RoleName="web")
+        assert created["Role"]["Arn"].endswith(":role/a/web")
+        assert (await on_role("GetRole"))["Role"] == created["Role"]
+        await team.role(fails="EntityAlreadyExists")
+        await team.role("db", Path="/web/", fails="AccessDenied")
+        await team.role("web-2", PermissionsBoundary=EXECUTION, fails="PermissionsBoundary is not supported")
+        await team.role("web-2", Path="no", fails="Path")
+        await boss.role("ci", fails="A user with name ci")
+        await boss("DeleteRole", "NoSuchEntity", RoleName="ci")
+        await boss.role("db")
+        assert (await team("ListRoles", MaxItems=1))["IsTruncated"]
+        assert [it["RoleName"] for it in (await team("ListRoles", PathPrefix="/a"))["Roles"]] == ["web"]
+        await on_role("UntagRole", TagKeys=["k"])
+        assert not {"Tags", "Description"} & {
+            *(await on_role("UpdateRoleDescription", Description=""))["Role"]
+        }
+        await team.put(OWN)
+        shown = (await on_role("GetRolePolicy", PolicyName="p"))["PolicyDocument"]
+        assert json.loads(unquote(shown)) == json.loads(document(OWN))
+        twice = document(deny(OWN)).replace('"Deny"', '"Deny", "Effect": "Allow"')
+        await on_role("PutRolePolicy", "MalformedPolicyDocument", PolicyName="p", PolicyDocument=twice)
+        await on_role("DeleteRole", "DeleteConflict")
+        await on_role("DeleteRolePolicy", PolicyName="p")
+        await on_role("DeleteRole")
+        assert await team.journal.get(role_secret_key("web")) is None
+
+
+async def test_the_default_version_of_a_policy_is_in_effect(callers):
+    async with callers() as (_, team):
+        await team.role()
+        on_policy = partial(team, PolicyArn=await team.policy(OWN, Path="/a/"))
+        for _ in range(2):
+            await on_policy("AttachRolePolicy", RoleName="web")
+        [listed] = (await team("ListPolicies", OnlyAttached=True))["Policies"]
+        assert (
+            listed["AttachmentCount"] == len((await on_policy("ListEntitiesForPolicy"))["PolicyRoles"]) == 1
+        )
+        for fails in ("", "", "", "", "LimitExceeded"):
+            await on_policy("CreatePolicyVersion", fails, PolicyDocument=document(deny(OWN)))
+        assert await team.role_may("sqs:SendMessage", "web-jobs")
+        await on_policy("SetDefaultPolicyVersion", VersionId="v2")
+        assert not await team.role_may("sqs:SendMessage", "web-jobs")
+        await on_policy("DeletePolicyVersion", "DeleteConflict", VersionId="v2")
+        await on_policy("DeletePolicyVersion", VersionId="v5")
+        await on_policy("CreatePolicyVersion", PolicyDocument=document(OWN), SetAsDefault=True)
+        assert await team.role_may("sqs:SendMessage", "web-jobs")
+        newest, *others = (await on_policy("ListPolicyVersions"))["Versions"]
+        assert (newest["VersionId"], newest["IsDefaultVersion"]) == ("v6", True)
+        await on_policy("DeletePolicy", "is attached")
+        await on_policy("DetachRolePolicy", RoleName="web")
+        assert not await team.role_may("sqs:SendMessage", "web-jobs")
+        await on_policy("DeletePolicy", "has versions")
+        for version in others:
+            await on_policy("DeletePolicyVersion", VersionId=version["VersionId"])
+        await on_policy("DeletePolicy")
+        await on_policy("GetPolicy", "NoSuchEntity")
+
+
+async def test_the_policies_of_aws_apply_as_written_and_cannot_be_changed(callers):
+    async with callers() as (boss, _):
+        listed = (await boss("ListPolicies", Scope="AWS"))["Policies"]
+        assert len(listed) == len(AWS_POLICIES)
+        for number, policy in enumerate(listed):
+            await boss.role(f"r{number}")
+            await boss("AttachRolePolicy", RoleName=f"r{number}", PolicyArn=policy["Arn"])
+        assert not any(role.notes for role in (await operator.TABLE.list(boss.journal)).values())
+        await boss("CreatePolicyVersion", "AccessDenied", PolicyArn=EXECUTION, PolicyDocument=document(OWN))
+
+
+async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
+    async with callers() as (boss, team):
+        await team.role()
+        on_role = partial(team, RoleName="web")
+        await team.put(FOREIGN, fails=f"{LACKS}: sqs:sendmessage on {arn('sqs', 'db-jobs')}")
+        await on_role("AttachRolePolicy", LACKS, PolicyArn="arn:aws:iam::aws:policy/AdministratorAccess")
+        await on_role("AttachRolePolicy", "iam:GetPolicy", PolicyArn=await boss.policy(OWN, name="db"))
+        on_policy = partial(team, PolicyArn=await team.policy(deny(FOREIGN)))
+        await on_policy("AttachRolePolicy", RoleName="web")
+        await on_policy("CreatePolicyVersion", LACKS, PolicyDocument=document(FOREIGN), SetAsDefault=True)
+        await team.put(FOREIGN)  # the Deny cancels it
+        await on_policy("CreatePolicyVersion", PolicyDocument=document(OWN))
+        await on_policy("SetDefaultPolicyVersion", LACKS, VersionId="v2")
+        await on_policy("DetachRolePolicy", LACKS, RoleName="web")
+        await team.put(deny(FOREIGN), name="guard")
+        await on_policy("DetachRolePolicy", RoleName="web")
+        await team.put(OWN, name="guard", fails=LACKS)
+        await on_role("DeleteRolePolicy", LACKS, PolicyName="guard")
+        assert not await team.role_may("sqs:SendMessage", "db-jobs")
+
+
+async def test_a_role_that_tasks_cannot_assume_has_no_keys_and_no_permissions(callers):
+    async with callers() as (boss, team):
+        await team.role()
+        assert await team.journal.get(role_secret_key("web"))
+        await team("UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=EVENTS)
+        await team.put(FOREIGN)
+        await team("UpdateAssumeRolePolicy", LACKS, RoleName="web", PolicyDocument=TASKS)
+        assert not await team.journal.get(role_secret_key("web"))
+        await boss("UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=TASKS)
+        assert await team.journal.get(role_secret_key("web"))
+
+
+async def test_a_role_is_passed_only_by_those_who_have_its_permissions(callers):
+    async with callers() as (boss, team):
+        await boss.role()
+        await boss.put(FOREIGN)
+        await boss.passes()
+        await team.passes(LACKS)
+        await team.put(OWN, name="own")  # what the role already has does not block a change
+        await team("DeleteRolePolicy", RoleName="web", PolicyName="p")
+        await team.passes()
+
+
+async def test_an_operators_role_is_shown_and_delegated_and_only_administrators_change_it(callers):
+    async with callers() as (boss, team):
+        files = [Attached(name="a b.json", document={"Statement": [it]}) for it in (FOREIGN, deny(OWN))]
+        await operator.create(boss.journal, "web", [TEAM, *files], is_role=True)
+        names = (await team("ListRolePolicies", RoleName="web"))["PolicyNames"]
+        assert names == ["a_b.json", "a_b.json_", "team"]
+        await team.passes()
+        for name in names:
+            assert "sqs" in (await team("GetRolePolicy", RoleName="web", PolicyName=name))["PolicyDocument"]
+            await team("DeleteRolePolicy", "an operator gave", RoleName="web", PolicyName=name)
+            await boss("DeleteRolePolicy", RoleName="web", PolicyName=name)
+
+
+async def test_a_team_applies_ordinary_policies(callers):
+    async with callers() as (_, team):
+        await team.role()
+        await team("AttachRolePolicy", RoleName="web", PolicyArn=EXECUTION)
+        secrets = (
+            arn("ssm", "parameter/web/*"),
+            arn("secretsmanager", "secret:web/db-??????"),
+            arn("kms", "key/1"),
+        )
+        await team.put(
+            allow(["ssm:GetParameters", "secretsmanager:GetSecretValue", "kms:Decrypt"], *secrets),
+            allow(["ssmmessages:*", "s3:*", "logs:CreateLogGroup", "logs:DescribeLogGroups"]),
+            allow(["ecs:UpdateTaskProtection"], arn("ecs", "task/web/*")),
+        )
+        await team.passes()
+        assert await team.role_may("logs:PutLogEvents", "log-group:/ecs/web:log-stream:")
+        assert not await team.role_may("logs:PutLogEvents", "log-group:/ecs/db:log-stream:")
+        await team.put(allow(["logs:PutLogEvents"], arn("logs", "log-group:db:*")), fails=LACKS)
+        await team.put(allow(["logs:PutLogEvents", "logs:GetLogEvents"]), fails=LACKS)
+
+
+async def test_a_role_does_not_shed_its_authors_restrictions(callers):
+    hidden, run = deny(allow(["ssm:GetParameter"], arn("ssm", "parameter/web/a"))), allow(["ecs:RunTask"])
+    async with callers(deny(OWN), hidden, run) as (_, team):
+        await team.role()
+        await team.put(queues := allow(["sqs:*"], arn("sqs", "web-*")), fails=LACKS)
+        await team.put(run)
+        await team.put(queues, deny(OWN))
+        await team.put(allow(["ssm:GetParametersByPath"], arn("ssm", "parameter/web")), fails=LACKS)
+        await team.put(allow(["ecs:DescribeTaskDefinition"]), fails=LACKS)
+        await team.journal.offer(Offer((Put(Kind.SHARE.key("default", "web"), Share().pack()),)))
+        await team.put(run, fails=LACKS)
+
+
+async def test_racing_changes_that_are_each_allowed_do_not_add_up(callers):
+    async with callers() as (_, team):
+        await team.role()
+        on_policy = partial(team, fails=None, PolicyArn=await team.policy(OWN))
+        version = {"PolicyDocument": document(FOREIGN), "SetAsDefault": True}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(on_policy, "AttachRolePolicy", RoleName="web"))
+            nursery.start_soon(partial(on_policy, "CreatePolicyVersion", **version))
+            for number in range(20):
+                nursery.start_soon(team.role, f"web-{number}")
+        policy = (await on_policy("GetPolicy"))["Policy"]
+        assert (policy["AttachmentCount"], policy["DefaultVersionId"]) in ((1, "v1"), (0, "v2"))
+
+
+async def test_limits(callers, monkeypatch):
+    for name in ("roles.ROLES_MAX", "policies.POLICIES_MAX"):
+        monkeypatch.setattr(f"api.iam.{name}", 2)
+    monkeypatch.setattr("api.iam.role_policies.ATTACHED_MAX", 1)
+    async with callers() as (_, team):
+        await team.role()
+        await team.role("web-2", fails="its share")
+        await team("AttachRolePolicy", RoleName="web", PolicyArn=await team.policy(OWN))
+        await team("AttachRolePolicy", "LimitExceeded", RoleName="web", PolicyArn=EXECUTION)
+        await team("CreatePolicy", "its share", PolicyName="web-2", PolicyDocument=document(OWN))
+        await team.put(large := {**OWN, "Sid": "a" * 6_200})
+        await team.put(large, name="second", fails="LimitExceeded")
+        await team("CreatePolicy", "6144 characters", PolicyName="web-2", PolicyDocument=document(large))
