@@ -39,7 +39,9 @@ def _find_inline(call: Call, role: User) -> Attached:
 
 
 def _without(role: User, policy: Attached | None) -> tuple[Attached, ...]:
-    return tuple(it for it in role.policies if it is not policy)
+    """Return the other policies, with the names that they were listed by, which must not shift."""
+    names = {id(it): name for name, it in _inline(role).items() if it.document}
+    return tuple(replace(it, name=names.get(id(it), it.name)) for it in role.policies if it is not policy)
 
 
 def _warn(call: Call, parameter: str, policy: Attached) -> None:

@@ -25,6 +25,7 @@ from api.services import SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
+from cluster.iam.trust import OF_TASKS
 from journal.http import Request
 from journal.offers import DeleteRange, Offer, prefix_range
 from tests.agent.world import CLUSTER
@@ -132,6 +133,11 @@ GOOD: dict[str, dict[str, Any]] = {
         "ResourceARN": arn("events", "rule/web"),
     },
     "logs": {"logGroupName": "web"},
+    "iam": {
+        "AssumeRolePolicyDocument": json.dumps(OF_TASKS),
+        "PolicyDocument": '{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}',
+        "VersionId": "v2",
+    },
     "scheduler": {
         "ScheduleExpression": "rate(1 hour)",
         "Arn": arn("sqs", "web"),
@@ -153,6 +159,7 @@ KEYS = {
 }
 """Of maps, those that mean something."""
 NAMES = {"Name", "QueueName", "serviceName", "clusterName", "logGroupName", "jobQueueName"}
+NAMES |= {"RoleName", "PolicyName"}
 ATTRIBUTES = {
     "ModifyListenerAttributes": "routing.http.response.server.enabled",
     "ModifyLoadBalancerAttributes": "deletion_protection.enabled",
@@ -304,6 +311,15 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
         case "logs":
             await make("CreateLogGroup")
             await make("PutLogGroupDeletionProtection", deletionProtectionEnabled=False)
+        case "iam":
+            good |= dict.fromkeys(("RoleName", "PolicyName"), fresh)
+            await make("CreateRole")
+            good["PolicyArn"] = (await make("CreatePolicy"))["Policy"]["Arn"]
+            if called not in ("DeleteRole", "DeletePolicy"):
+                for operation in ("PutRolePolicy", "AttachRolePolicy", "CreatePolicyVersion"):
+                    await make(operation)
+            if called == "UpdateAssumeRolePolicy":
+                good["PolicyDocument"] = good["AssumeRolePolicyDocument"]
         case "scheduler":
             await make("CreateScheduleGroup")
             await make("CreateSchedule")

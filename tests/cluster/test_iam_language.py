@@ -27,7 +27,7 @@ def test_patterns_are_compared_soundly():
 CLUSTERS = [f"arn:aws:ecs:r:1:{name}" for name in ("a", "b", "*")]
 ACTIONS = ["*", "sqs:*", "sqs:a", "*:a", "sqs:b", "cloudwatch:?"]
 RESOURCES = ["*"] * 6 + [
-    "arn:aws:{}:{}:1:{}".format(*parts) for parts in product(("sqs", "*"), "r*", ("*", "a*", "*b", "a", "?"))
+    "arn:aws:{}:{}:1:{}".format(*parts) for parts in product(("sqs", "*"), "rs*", ("*", "a*", "*b", "a", "?"))
 ]
 NEEDS = [
     Need(action, resource, context)

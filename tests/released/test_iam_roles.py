@@ -14,9 +14,10 @@ from api.services import BUILTIN
 JUDGE = """
 import sys
 from api.iam.documents import Need, judge
-from api.iam.principals import User
+from api.iam.users import User
 statements = User.unpack(sys.stdin.buffer.read()).statements()
-print(*(judge(statements, Need(action)).value for action in ("sqs:ListQueues", "sqs:PurgeQueue", "ecs:RunTask")))
+for action in ("sqs:ListQueues", "sqs:PurgeQueue", "ecs:RunTask"):
+    print(judge(statements, Need(action)).value)
 """
 
 

@@ -50,7 +50,8 @@ def test_services_share_the_address(client: Any) -> None:
     [
         ("sts", "get_session_token", {}, "UnsupportedOperationException"),
         ("ecs", "describe_task_sets", {"cluster": "a", "service": "a"}, "UnsupportedFeatureException"),
-        ("iam", "list_users", {}, "InvalidAction"),
+        ("iam", "list_users", {}, "UnsupportedOperationException"),
+        ("rds", "describe_db_instances", {}, "InvalidAction"),
         ("ec2", "describe_volumes", {}, "UnsupportedOperationException"),
         ("dynamodb", "list_tables", {}, "UnknownOperationException"),
         ("lambda", "list_functions", {}, "UnknownOperationException"),
