@@ -42,7 +42,7 @@ def _needs(call: Call) -> Iterator[Need]:
 
 
 PERMISSIONS = Permissions(
-    read=("iam:Get*", "iam:List*"),
+    read=[f"iam:{name}" for name in HANDLERS if name.startswith(("Get", "List"))],
     shared=("iam:GetRole", "iam:ListRoles", "iam:ListPolicies"),
     named={"iam:*": ["role/", "policy/"]},
     team=lambda _cluster, _others: [allow(["iam:GetPolicy*", "iam:ListPolicy*"], f"arn:aws:iam::{AWS}:*")],
