@@ -47,6 +47,9 @@ def _work(state: ClusterState, cluster: str, name: str) -> Iterator[tuple[str, s
         networks = (it.extra.get("networkConfiguration") for it in (service, *service.deployments))
         if service.status is ServiceStatus.ACTIVE and any(_names(it, name) for it in networks):
             yield service.team, f"service {service.service_name}"
+    for run in (at.record for at in state.queue(cluster).values()):
+        if run.task and _names(run.task.network_configuration, name):
+            yield run.team, "a waiting task"
     for instance in state.instances(cluster):
         for view in (
             state.live_tasks(cluster, instance.id) if instance.status is not InstanceStatus.INACTIVE else ()

@@ -5,7 +5,9 @@ from functools import partial
 import pytest
 
 from api.ec2.rules import RULES_MAX
+from cluster import keys, offers
 from cluster.kinds import Kind
+from cluster.records import QueuedRun, Task
 from cluster.records.vpcs import DEFAULT_GROUP
 from journal.offers import Offer, Put
 from tests.agent.world import world
@@ -103,6 +105,22 @@ async def test_an_invalid_record_is_neither_replaced_nor_assumed_to_refer_to_not
         with pytest.raises(Failed, match="is invalid"):
             await allow(ec2, DEFAULT_GROUP.id, tcp(1))
         assert await code(ec2("DeleteSecurityGroup", GroupId=group)) == "DependencyViolation"
+
+
+async def test_a_task_that_waits_for_a_machine_holds_its_group(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        group = await new_group(ec2, "web")
+        task = Task(
+            task_definition="f:1",
+            cpu=1,
+            memory=1,
+            network_configuration={"awsvpcConfiguration": {"securityGroups": [group]}},
+        )
+        run = QueuedRun(task_definition="f:1", count=1, task=task)
+        await here.journal.offer(offers.enqueue("c", keys.run_name(0, 0, "a"), run))
+        with pytest.raises(Failed, match="in use by a waiting task"):
+            await ec2("DeleteSecurityGroup", GroupId=group)
 
 
 async def test_a_call_that_another_process_overtakes_is_decided_again(tmp_path, autojump_clock, monkeypatch):
