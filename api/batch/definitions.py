@@ -60,7 +60,7 @@ def log_group_for(call: Call, name: str) -> str:
     f"jobDefinitionName type containerProperties({_CONTAINER}) {SETTINGS} schedulingPriority tags",
     stored="platformCapabilities containerProperties(fargatePlatformConfiguration ephemeralStorage)",
     ignored={
-        "containerProperties.networkConfiguration": "there is no VPC",
+        "containerProperties.networkConfiguration": "jobs have no public addresses",
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
     },
     unenforced={
