@@ -36,6 +36,5 @@ SERVICE = Service(
     errors={
         errors.DENIED: "UnauthorizedOperation",
         errors.TOO_MANY_TAGS: "TagLimitExceeded",
-        errors.UNSUPPORTED: "UnsupportedOperation",
     },
 )

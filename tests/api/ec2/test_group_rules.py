@@ -72,7 +72,7 @@ async def test_a_rule_that_cannot_be_enforced_fails_the_whole_call(tmp_path, aut
                 tcp(1) | {"IpProtocol": "tcp accept"},
                 tcp(256) | {"IpProtocol": "icmp"},
             ),
-            "UnsupportedOperation": (
+            "UnsupportedOperationException": (
                 tcp(1) | {"PrefixListIds": [{"PrefixListId": "pl-1"}]},
                 tcp(1) | {"UserIdGroupPairs": [{"GroupId": group, "UserId": "9"}]},
             ),

@@ -62,14 +62,14 @@ async def test_what_cannot_be_true_is_refused_and_changes_nothing(tmp_path, auto
         before = await here.journal.revision()
         assert await code(vpc(DryRun=True)) == "DryRunOperation"
         assert await code(vpc(CidrBlock="10.0.0.0/8")) == "InvalidVpc.Range"
-        assert await code(vpc(AmazonProvidedIpv6CidrBlock=True)) == "UnsupportedOperation"
-        assert await code(vpc(InstanceTenancy="dedicated")) == "UnsupportedOperation"
+        assert await code(vpc(AmazonProvidedIpv6CidrBlock=True)) == "UnsupportedOperationException"
+        assert await code(vpc(InstanceTenancy="dedicated")) == "UnsupportedOperationException"
         assert await code(subnet(CidrBlock="10.1.0.0/24")) == "InvalidSubnet.Range"
         assert await code(subnet(CidrBlock="10.0.0.0/23")) == "InvalidSubnet.Conflict"
         assert await code(subnet(AvailabilityZone="moon")) == "InvalidParameterValue"
         assert await code(subnet(VpcId="a/b")) == "InvalidVpcID.NotFound"
-        assert await code(route(NatGatewayId="nat-1")) == "UnsupportedOperation"
-        assert await code(route(DestinationCidrBlock="8.0.0.0/8")) == "UnsupportedOperation"
+        assert await code(route(NatGatewayId="nat-1")) == "UnsupportedOperationException"
+        assert await code(route(DestinationCidrBlock="8.0.0.0/8")) == "UnsupportedOperationException"
         assert await code(route(GatewayId=other["InternetGatewayId"])) == "InvalidParameterValue"
         assert (
             await code(table("AssociateRouteTable", SubnetId=other["SubnetId"]))
