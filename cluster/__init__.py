@@ -16,6 +16,7 @@ Reading and writing:
 * ``update``: the two ways to read, modify and write a record.
 * ``controller``: the runtime of everything that follows the state, decides and offers.
 * ``ops``: look something up, stop a task, drain an instance. ``rollback``: find a service's earlier release.
+  ``outcomes``: what became of its deployments.
 * ``scaling``: finds and writes how a service scales.
 * ``sql``: the state as a read-only database. ``metrics``: the state as metrics.
 * ``measure``: what tasks use, what balancers serve, and every other metric that has a history.

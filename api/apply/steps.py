@@ -176,6 +176,8 @@ def _differing(name: str, now: Any, wanted: Any) -> Iterator[Change]:
     elif name == "networkConfiguration" and wanted.get("awsvpcConfiguration"):
         vpc = {"assignPublicIp": "DISABLED", **wanted["awsvpcConfiguration"]}
         wanted = {**wanted, "awsvpcConfiguration": vpc}
+    elif name == "serviceConnectConfiguration" and not wanted.get("enabled"):
+        wanted = wanted if now else None
     elif name == "role" and now is not None and name_of(now) == name_of(wanted):
         return
     yield from changes(now, wanted, name)

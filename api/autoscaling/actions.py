@@ -14,7 +14,7 @@ from api.aws.parameters import acts_on
 from cluster.records.scaling import ACTIONS_MAX, Scaling, ScheduledAction
 from cluster.scaling import Scaled
 from schedulers.scaling.timetable import next_at
-from schedulers.schedule.expression import times
+from schedulers.schedule.expression import normalized, times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
 
@@ -49,7 +49,7 @@ def _action(call: Call, old: ScheduledAction | None) -> ScheduledAction:
         changed_at=call.now(),
     )
     with translate(ExpressionInvalid, invalid, "Invalid schedule: {}."):
-        times(new.schedule, zone_of(new.timezone or "UTC"))
+        times(normalized(new.schedule), zone_of(new.timezone or "UTC"))
     if new.start_time is not None and new.end_time is not None and new.end_time <= new.start_time:
         raise invalid("EndTime must be after StartTime.")
     if next_at(new, call.now(), zone_of) == inf:

@@ -1,7 +1,7 @@
 """Service deployments and service revisions: another view of the deployments that a service has.
 
-What is known is what the service's record has: the PRIMARY deployment, and older ones while they have
-tasks. A deployment and the revision that it brings share a number.
+They are those of the service's record, and the last few before them (``cluster.outcomes``).
+A deployment and the revision that it brings share a number.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import SERVICES, cluster_of, found_and_missing
-from api.ecs.present_services import counts, desired
-from cluster.records import Deployment, DeploymentRollout, RolloutState
+from api.ecs.present import maps
+from api.ecs.present_services import brought_by, counts, desired
+from cluster.outcomes import outcomes
+from cluster.records.services import DeploymentOutcome, DeploymentStatus
 from cluster.state import ServiceView
 
 DESCRIBED_MAX = 20
@@ -26,11 +28,7 @@ class Found(NamedTuple):
     """A deployment of a service."""
 
     view: ServiceView
-    record: Deployment
-
-    @property
-    def number(self) -> str:
-        return self.record.id.rpartition("/")[2]
+    outcome: DeploymentOutcome
 
 
 @acts_on("cluster service status createdAt(before after) maxResults nextToken")
@@ -42,8 +40,8 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     before, after = when.get("before"), when.get("after")
     page, fitting = call.page(usual=LISTED), []
     is_past_cursor = not page.after  # the cursor is an ARN, as in the tokens of release 0.2.0
-    for record in view.service.deployments:
-        created, shown = record.created_at, _deployment(call, Found(view, record))
+    for outcome in _outcomes(view):
+        created, shown = outcome.deployment.created_at, _deployment(call, Found(view, outcome))
         in_time = (before is None or created < before) and (after is None or created > after)
         if is_past_cursor and in_time and (not statuses or shown["status"] in statuses):
             fitting.append({**shown, "targetServiceRevisionArn": shown["targetServiceRevision"]["arn"]})
@@ -72,93 +70,82 @@ def _find(call: Call, arn: str, kind: str) -> Found | None:
     if len(parts) != 4 or parts[0] != kind:
         raise invalid(f"Invalid identifier: expected the ARN of a {kind}.")
     view = call.state.service(parts[1], parts[2])
-    every = [Found(view, record) for record in view.service.deployments] if view else []
-    return next((one for one in every if one.number == parts[3]), None)
+    every = [Found(view, outcome) for outcome in _outcomes(view)] if view else []
+    return next((one for one in every if _number(one.outcome.deployment.id) == parts[3]), None)
 
 
-def _arn(call: Call, kind: str, one: Found) -> str:
-    return call.arns.of(f"{kind}/{one.view.cluster}/{one.view.name}/{one.number}")
+def _outcomes(view: ServiceView) -> list[DeploymentOutcome]:
+    return outcomes(view.service.deployments, view.rollout.deployment, view.rollout.outcomes)
+
+
+def _number(deployment: str) -> str:
+    return deployment.rpartition("/")[2]
+
+
+def _arn(call: Call, kind: str, view: ServiceView, deployment: str) -> str:
+    return call.arns.of(f"{kind}/{view.cluster}/{view.name}/{_number(deployment)}")
 
 
 def _deployment(call: Call, one: Found) -> dict[str, Any]:
     """Return a ``ServiceDeployment``."""
-    view, record = one
-    progress = view.rollout.deployment(record.id)
-    state = progress.rollout_state if progress else RolloutState.IN_PROGRESS
-    rollback = next((each for each in view.service.deployments if each.rolls_back == record.id), None)
-    status = _STATUS[state]
-    if state is RolloutState.FAILED and rollback is not None:
-        back = view.rollout.deployment(rollback.id)
-        is_back = back is not None and back.rollout_state is RolloutState.COMPLETED
-        status = "ROLLBACK_SUCCESSFUL" if is_back else "ROLLBACK_IN_PROGRESS"
+    view, outcome = one
+    record, back = outcome.deployment, outcome.rolled_back_to
     running, pending = counts(call, view).get(record.id, (0, 0))
-    updated = max(record.updated_at, progress.updated_at if progress else 0.0)
+    rollback = {"reason": outcome.reason, "serviceRevisionArn": _arn(call, REVISION, view, back)}
     return {
-        "serviceDeploymentArn": _arn(call, DEPLOYMENT, one),
+        "serviceDeploymentArn": _arn(call, DEPLOYMENT, view, record.id),
         "serviceArn": call.arns.service(view.cluster, view.name),
         "clusterArn": call.arns.cluster(view.cluster),
         "createdAt": record.created_at,
         "startedAt": record.created_at,
-        "finishedAt": updated if state is not RolloutState.IN_PROGRESS else None,
-        "updatedAt": updated,
+        "finishedAt": outcome.updated_at if outcome.is_final else None,
+        "stoppedAt": outcome.updated_at if outcome.status is DeploymentStatus.STOPPED else None,
+        "updatedAt": max(record.updated_at, outcome.updated_at),
         "targetServiceRevision": {
-            "arn": _arn(call, REVISION, one),
-            "requestedTaskCount": desired(call, view) if record == view.service.primary else 0,
+            "arn": _arn(call, REVISION, view, record.id),
+            "requestedTaskCount": desired(call, view) if record.id == view.service.deployments[0].id else 0,
             "runningTaskCount": running,
             "pendingTaskCount": pending,
         },
-        "status": status,
-        "statusReason": (progress.rollout_state_reason if progress else "") or None,
+        "status": outcome.status,
+        "statusReason": outcome.reason or None,
+        "rollback": rollback if back else None,
         "deploymentConfiguration": view.service.deployment_configuration.to_map(),
-        "alarms": _alarms(view, record, progress),
+        "alarms": _alarms(view, outcome),
     }
 
 
-def _alarms(
-    view: ServiceView, record: Deployment, progress: DeploymentRollout | None
-) -> dict[str, Any] | None:
-    """Return ``ServiceDeploymentAlarms``; None if the service watches none."""
-    if not (names := view.service.deployment_configuration.watched_alarms):
+def _alarms(view: ServiceView, outcome: DeploymentOutcome) -> dict[str, Any] | None:
+    """Return ``ServiceDeploymentAlarms``; None if the service watches none, and none made it fail."""
+    if not (names := view.service.deployment_configuration.watched_alarms or outcome.triggered_alarms):
         return None
-    progress = progress or DeploymentRollout(id=record.id)
-    if progress.triggered_alarms:
+    if outcome.triggered_alarms:
         status = "TRIGGERED"
-    elif progress.ignores_alarms or record.rolls_back:
+    elif outcome.ignores_alarms or outcome.deployment.rolls_back:
         status = "DISABLED"
     else:
-        is_open = progress.rollout_state is RolloutState.IN_PROGRESS and record == view.service.primary
-        status = "MONITORING" if is_open else "MONITORING_COMPLETE"
-    return {
-        "status": status,
-        "alarmNames": list(names),
-        "triggeredAlarmNames": list(progress.triggered_alarms),
-    }
+        status = "MONITORING" if outcome.status is DeploymentStatus.IN_PROGRESS else "MONITORING_COMPLETE"
+    return {"status": status, "alarmNames": names, "triggeredAlarmNames": outcome.triggered_alarms}
 
 
 def _revision(call: Call, one: Found) -> dict[str, Any]:
     """Return a ``ServiceRevision``."""
-    view, record = one
+    view, recorded = one.view, one.outcome.deployment
+    record = next((it for it in view.service.deployments if it.id == recorded.id), recorded)
+    balancers = (view.service if record == view.service.primary else record).load_balancers
     at = call.state.definition(record.task_definition)
     containers = at.record.container_definitions if at else ()
-    service = view.service.to_map()
     return {
-        "serviceRevisionArn": _arn(call, REVISION, one),
+        "serviceRevisionArn": _arn(call, REVISION, view, record.id),
         "serviceArn": call.arns.service(view.cluster, view.name),
         "clusterArn": call.arns.cluster(view.cluster),
         "taskDefinition": call.arns.definition(record.task_definition),
         "launchType": record.launch_type or view.service.launch_type or "EC2",
-        "loadBalancers": service.get("loadBalancers"),
-        "networkConfiguration": service.get("networkConfiguration"),
+        "loadBalancers": maps(balancers) or None,
+        **brought_by(view, record),
         "containerImages": [
             {"containerName": c.name, "image": c.image, "imageDigest": record.image_digests.get(c.name)}
             for c in containers
         ],
         "createdAt": record.created_at,
     }
-
-
-_STATUS = {
-    RolloutState.IN_PROGRESS: "IN_PROGRESS",
-    RolloutState.COMPLETED: "SUCCESSFUL",
-    RolloutState.FAILED: "STOPPED",
-}

@@ -90,7 +90,6 @@ def _deployment(
     progress = view.rollout.deployment(record.id)
     state = progress.rollout_state if progress else RolloutState.IN_PROGRESS
     reason = progress.rollout_state_reason if progress else ""
-    brought: Mapping[str, Any] = record.extra or (view.service.to_map() if primary else {})
     strategy = maps(record.capacity_provider_strategy) or None
     return {
         "id": record.id,
@@ -102,13 +101,23 @@ def _deployment(
         "failedTasks": progress.failed_tasks if progress else 0,
         "createdAt": record.created_at,
         "updatedAt": max(record.updated_at, progress.updated_at if progress else 0.0),
-        "networkConfiguration": network(brought.get("networkConfiguration")),
-        "serviceConnectConfiguration": brought.get("serviceConnectConfiguration"),
-        "platformVersion": brought.get("platformVersion"),
+        **brought_by(view, record),
         "capacityProviderStrategy": strategy,
         "launchType": None if strategy else record.launch_type or view.service.launch_type or "EC2",
         "rolloutState": state,
         "rolloutStateReason": reason or f"ECS deployment {record.id} {_WORDS[state]}.",
+    }
+
+
+def brought_by(view: ServiceView, record: Deployment) -> dict[str, Any]:
+    """Return the settings that a deployment had. ECS omits Service Connect if it is off."""
+    brought = record.extra or (view.service.to_map() if record == view.service.primary else {})
+    connect = brought.get("serviceConnectConfiguration")
+    is_connected = isinstance(connect, Mapping) and connect.get("enabled")
+    return {
+        "networkConfiguration": network(brought.get("networkConfiguration")),
+        "serviceConnectConfiguration": connect if is_connected else None,
+        "platformVersion": brought.get("platformVersion"),
     }
 
 

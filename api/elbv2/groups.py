@@ -58,11 +58,11 @@ def _matcher_member(group: TargetGroup) -> str:
 
 
 def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
-    given = {field: call.get(name) for name, field in _CHECK.items() if call.get(name) is not None}
+    given = {field: call.get(name) for name, field in _CHECK.items() if call.get(name, "") != ""}
     member, matcher = _matcher_member(old), call.get("Matcher", {})
     if any(codes for name, codes in matcher.items() if name != member):
         raise invalid(f"Matcher: a target group with ProtocolVersion {old.protocol_version} takes {member}")
-    new = replace(old, matcher=matcher.get(member, old.matcher), **given)
+    new = replace(old, matcher=matcher.get(member) or old.matcher, **given)
     check_form(new.health_check_protocol, "HTTP|HTTPS|TCP", "HealthCheckProtocol")
     if new.uses_http2 and new.health_check_protocol not in (new.protocol, "TCP"):
         raise not_served(
@@ -100,7 +100,7 @@ def create_target_group(call: Call) -> Decision:
         "TargetControlPort": (),
     }
     for name, values in served.items():
-        if call.get(name) not in (None, *values):
+        if call.get(name) not in (None, "", *values):
             raise not_served(f"{name} {str(call.get(name))[:60]}")
     if not call.get("Protocol") or not call.get("Port"):
         raise invalid("A target group needs a Protocol and a Port")
@@ -109,7 +109,7 @@ def create_target_group(call: Call) -> Decision:
         id=new_id(call),
         protocol=call.get("Protocol"),
         port=call.get("Port"),
-        protocol_version=call.get("ProtocolVersion", "HTTP1"),
+        protocol_version=call.get("ProtocolVersion") or "HTTP1",  # Terraform sends "" for what is not set
         target_type=TargetType(call.get("TargetType", "instance")),
         vpc_id=call.get("VpcId", ""),
         ip_address_type=call.get("IpAddressType", "ipv4"),

@@ -228,6 +228,6 @@ def _id(delivery: Delivery) -> str:
 
 
 def _fitting(message: Message, queue: Queue) -> Message:
-    if message.size > queue.maximum_message_size:
+    if message.size > queue.message_bytes_max:
         raise Undelivered(f"{message.size} bytes exceed the limit of queue {queue.name}", is_final=True)
     return message

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -22,12 +21,13 @@ from cluster.state import ClusterState, ScheduleView
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.schedule.decide import check_due
+from schedulers.schedule.expression import normalized
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
 
 INPUT_CHARACTERS_MAX = 8_192
 """As ECS limits overrides."""
-_RATE = re.compile(r"\s*rate\( *([0-9]+) +(minute|hour|day)s? *\)\s*")
+
 
 _writes_schedule = acts_on(
     f"""Name GroupName ClientToken ScheduleExpression ScheduleExpressionTimezone StartDate EndDate Description
@@ -170,7 +170,7 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     asked = call.given("Target", "FlexibleTimeWindow", "ScheduleExpression", *dates)
     token = before.origin.token if before and before.origin else call.get("ClientToken", "")
     schedule = Schedule(
-        expression=_normalized(expression),
+        expression=normalized(expression),
         timezone=call.get("ScheduleExpressionTimezone", "UTC"),
         run=run,
         message=message,
@@ -189,12 +189,6 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     with translate(ExpressionInvalid, invalid, "Invalid schedule: {}."):
         check_due(schedule, zone_of)
     return cluster, schedule
-
-
-def _normalized(expression: str) -> str:
-    """Unlike a rule, a schedule may have ``rate(1 hours)`` or ``rate(5 minute)``."""
-    rate = _RATE.fullmatch(expression)
-    return f"rate({rate[1]} {rate[2]}{'' if rate[1] == '1' else 's'})" if rate else expression
 
 
 def _refuse_unsupported(call: Call[Arns]) -> None:
@@ -221,7 +215,7 @@ def _shown(call: Call[Arns], origin: Origin, view: ScheduleView) -> Mapping[str,
         "Arn": arn_of(call, origin.group, origin.name),
         "GroupName": origin.group,
         "Name": origin.name,
-        "ScheduleExpression": sent if _normalized(sent) == schedule.expression else schedule.expression,
+        "ScheduleExpression": sent if normalized(sent) == schedule.expression else schedule.expression,
         "ScheduleExpressionTimezone": schedule.timezone,
         "Description": schedule.description or None,
         "State": _state(view),

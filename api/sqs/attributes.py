@@ -21,6 +21,7 @@ POLICY_CHARACTERS_MAX = 8_192
 MESSAGE_SIZE_ATTRIBUTE_MAX = 1024 * 1024
 """SQS's limit. A message must also fit into the journal: ``MESSAGE_BYTES_MAX``."""
 SOURCE_QUEUES_MAX = 10
+ENCRYPTED = "SqsManagedSseEnabled"
 
 _NUMBERS = {
     "DelaySeconds": ("delay_seconds", 0, DELAY_S_MAX),
@@ -29,11 +30,7 @@ _NUMBERS = {
     "ReceiveMessageWaitTimeSeconds": ("receive_message_wait_time_seconds", 0, WAIT_S_MAX),
     "VisibilityTimeout": ("visibility_timeout", 0, VISIBILITY_S_MAX),
 }
-_FIXED = {
-    "SqsManagedSseEnabled": "false",
-    "KmsMasterKeyId": "",
-    "KmsDataKeyReusePeriodSeconds": "",
-}
+_FIXED = {"KmsMasterKeyId": "", "KmsDataKeyReusePeriodSeconds": ""}
 _FIXED_OF_FIFO = {"DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"}
 
 
@@ -49,9 +46,11 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
             fields["dead_letter_queue"], fields["max_receive_count"] = read_redrive_policy(text)
         elif name == "RedriveAllowPolicy":
             allowed_sources(text)
-            fields["redrive_allow_policy"] = json.dumps(json.loads(text), sort_keys=True) if text else ""
+            fields["redrive_allow_policy"] = _compact(json.loads(text)) if text else ""
         elif name == "ContentBasedDeduplication" and queue.is_fifo:
             fields["content_based_deduplication"] = _flag(name, text)
+        elif name == ENCRYPTED:
+            fields["sqs_managed_sse_enabled"] = _flag(name, text or "false")
         elif name == "FifoQueue":
             if _flag(name, text) is not queue.is_fifo:
                 raise bad_value(
@@ -83,8 +82,9 @@ def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
         "ApproximateNumberOfMessagesDelayed": str(counts.delayed),
         "CreatedTimestamp": str(int(queue.created_at)),
         "LastModifiedTimestamp": str(int(queue.changed_at)),
+        ENCRYPTED: json.dumps(queue.sqs_managed_sse_enabled),
         "Policy": queue.policy,
-        "RedrivePolicy": json.dumps(redrive) if queue.dead_letter_queue else "",
+        "RedrivePolicy": _compact(redrive) if queue.dead_letter_queue else "",
         "RedriveAllowPolicy": queue.redrive_allow_policy,
         **{name: str(getattr(queue, field)) for name, (field, _, _) in _NUMBERS.items()},
         **_FIXED,
@@ -117,6 +117,11 @@ def allowed_sources(text: str) -> set[str | None] | None:
                     return names
     expected = f"allowAll, denyAll, or byQueue with 1 to {SOURCE_QUEUES_MAX} sourceQueueArns"
     raise bad_value("RedriveAllowPolicy", f"expected a JSON object whose redrivePermission is {expected}")
+
+
+def _compact(policy: object) -> str:
+    """Terraform compares the text with what its ``jsonencode`` wrote."""
+    return json.dumps(policy, sort_keys=True, separators=(",", ":"))
 
 
 def _queue_in(arn: object) -> str | None:

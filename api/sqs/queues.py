@@ -18,7 +18,7 @@ from api.sqs.replica import Queues, queues_of
 from cluster.iam import resource_policies
 from cluster.keys import NameInvalid
 from cluster.messages import offers
-from cluster.messages.records import TOTAL, Queue, queue_key
+from cluster.messages.records import QUEUES, TOTAL, Queue, queue_key
 from cluster.offers import together
 from journal.offers import Offer
 
@@ -33,6 +33,7 @@ async def create_queue(call: Call[Arns]) -> Mapping[str, Any]:
         queue_key(name)
     new = Queue(name=name, store=call.new_id(), created_at=call.now(), changed_at=call.now())
     new = _tagged(call, _configured(call, new, given))
+    await _check_encryption(call)
 
     async def decide(queues: Queues) -> tuple[Offer | None, None]:
         if name in queues.by_name:
@@ -84,6 +85,7 @@ async def get_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("QueueUrl Attributes")
 async def set_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
+    await _check_encryption(call)
     return await _update(
         call, lambda it: _configured(call, replace(it, changed_at=call.now()), call.get("Attributes"))
     )
@@ -117,8 +119,16 @@ async def _update(call: Call[Arns], changed: Callable[[Queue], Queue]) -> Mappin
     return await change(call, decide)
 
 
+async def _check_encryption(call: Call[Arns]) -> None:
+    """Raise ``VaultClosed`` now if the cluster has no key, rather than for every message."""
+    if call.get("Attributes", {}).get(attributes.ENCRYPTED, "").lower() == "true":
+        await call.api.journal.seal(QUEUES, b"")
+
+
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
     queue = attributes.changed(queue, given)
+    if "MaximumMessageSize" in given and queue.maximum_message_size > (limit := queue.message_bytes_max):
+        call.warnings["MaximumMessageSize"] = f"is stored, but a message over {limit} bytes is refused"
     for denial in resource_policies.read(given.get("Policy", "")):
         for doubt in denial.doubts:
             call.warnings.setdefault("Policy", f"may deny more than intended: {doubt}")

@@ -24,6 +24,7 @@ from api.core.quotas import NOTHING, ONE, SHARE_RULE, Usage
 from api.sqs.attributes import WAIT_S_MAX
 from api.sqs.calls import BATCH_MAX, FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import md5, md5_of_attributes, sequence_number, shown_attribute
+from api.sqs.encryption import encrypted, is_encrypted, read_message
 from api.sqs.replica import Queues, Store, queues_of
 from cluster.keys import uuid_of
 from cluster.messages import offers
@@ -126,8 +127,8 @@ async def _taking(call: Call[Arns], count: int, hidden_s: int, *, dead_letters: 
     for stored, record in zip(ready, read.records, strict=True):
         if record is None:  # deleted meanwhile; or by hand, and then its envelope must follow
             return offers.remove(queue, [stored]), []
-        message = Message.unpack(record.value)
-        if dead_letters and (move := _dead_letter(call, queue, stored, message)):
+        message = await read_message(call.api.journal, body_key(queue.store, stored.id), record.value)
+        if dead_letters and (move := await _dead_letter(call, queue, stored, message, record.value)):
             return move, []
         envelope = replace(
             stored.envelope,
@@ -169,11 +170,15 @@ async def _retried(call: Call[Arns], hidden_s: int) -> Taking:
         body = stored and await call.api.journal.get(body_key(queue.store, stored.id))
         if not stored or not body or not _holds(call, queue, stored, handle):
             return None, []
-        taken.append((stored, Message.unpack(body.value)))
+        taken.append(
+            (stored, await read_message(call.api.journal, body_key(queue.store, stored.id), body.value))
+        )
     return _hiding(call, queue, taken, hidden_s)
 
 
-def _dead_letter(call: Call[Arns], queue: Queue, stored: Stored, message: Message) -> Offer | None:
+async def _dead_letter(
+    call: Call[Arns], queue: Queue, stored: Stored, message: Message, value: bytes
+) -> Offer | None:
     """Return the offer that moves a message to the dead-letter queue, if it was received too often."""
     dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
     if dead is None or stored.envelope.receives < queue.max_receive_count:
@@ -182,6 +187,8 @@ def _dead_letter(call: Call[Arns], queue: Queue, stored: Stored, message: Messag
         message = replace(message, id=uuid_of(call.new_id()))
     system = {**message.system, "DeadLetterQueueSourceArn": call.arns.arn("sqs", queue.name)}
     sending = offers.send(dead, [replace(message, system=system)], call.now())
+    if is_encrypted(value) or dead.sqs_managed_sse_enabled:
+        sending = await encrypted(call.api.journal, dead, sending)
     return together(offers.remove(queue, [stored]), sending)
 
 

@@ -14,6 +14,7 @@ from api.core.calls import Call
 from api.sqs.attributes import DELAY_S_MAX
 from api.sqs.calls import FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import checked_text, md5, md5_of_attributes, read_attributes, sequence_number
+from api.sqs.encryption import encrypted
 from api.sqs.replica import Queues, queues_of
 from cluster.keys import uuid_of
 from cluster.messages import offers
@@ -42,7 +43,7 @@ async def send(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
             return None, (queue, read)
         if queue.is_fifo:
             return await _deduplicated(call, queue, drafts), (queue, read)
-        return _sending(call, queue, drafts), (queue, read)
+        return await _sending(call, queue, drafts), (queue, read)
 
     queue, read = await change(call, decide)
     drafts = [it for it in read if isinstance(it, Draft)]
@@ -69,7 +70,9 @@ async def _deduplicated(call: Call[Arns], queue: Queue, drafts: Sequence[Draft])
         for position, (key, it) in enumerate(new.items())
     )
     expect = {key: record.mod if record else 0 for key, record in zip(keys, records, strict=True)}
-    return together(_sending(call, queue, [*new.values()]), Offer(tuple(puts), expect=tuple(expect.items())))
+    return together(
+        await _sending(call, queue, [*new.values()]), Offer(tuple(puts), expect=tuple(expect.items()))
+    )
 
 
 async def _fifo_ids(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> list[Entry]:
@@ -87,12 +90,13 @@ async def _fifo_ids(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> 
     return ids
 
 
-def _sending(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer:
+async def _sending(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer:
     """Return the offer that sends messages. Raises ``ApiError`` if the queue's team has no room for them."""
     messages = [it.message for it in drafts]
     if refusal := queues_of(call.api).refusal(queue, messages):
         raise ApiError(FULL, f"The queue is full: {refusal}.", status=403)
-    return offers.send(queue, messages, call.now(), () if queue.is_fifo else [it.delay_s for it in drafts])
+    offer = offers.send(queue, messages, call.now(), () if queue.is_fifo else [it.delay_s for it in drafts])
+    return await encrypted(call.api.journal, queue, offer) if queue.sqs_managed_sse_enabled else offer
 
 
 def _draft(call: Call[Arns], queue: Queue, entry: Entry) -> Draft:
@@ -112,7 +116,7 @@ def _draft(call: Call[Arns], queue: Queue, entry: Entry) -> Draft:
             **{name: it.value.decode() for name, it in trace.items()},
         },
     )
-    if message.size > (limit := min(queue.maximum_message_size, MESSAGE_BYTES_MAX)):
+    if message.size > (limit := queue.message_bytes_max):
         raise invalid(f"The message has {message.size} bytes; the limit is {limit}.")
     checksums = {
         "MD5OfMessageBody": md5(body.encode()),

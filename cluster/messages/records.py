@@ -24,6 +24,7 @@ SENT = b"sqs/sent/"
 TOTAL = b"sqs/size/all"
 
 MESSAGE_BYTES_MAX = 256 * 1024
+"""SQS allows 1 MiB, which fits neither a value of the journal nor an offer."""
 QUEUE_MESSAGES_MAX = 100_000
 QUEUE_BYTES_MAX = 256 * 1024 * 1024
 TOTAL_MESSAGES_MAX = 4 * QUEUE_MESSAGES_MAX
@@ -46,6 +47,7 @@ class Queue(Record):
     message_retention_period: int = 4 * 86_400
     maximum_message_size: int = MESSAGE_BYTES_MAX
     content_based_deduplication: bool = False
+    sqs_managed_sse_enabled: bool = False
     dead_letter_queue: str = ""
     max_receive_count: int = 0
     redrive_allow_policy: str = ""
@@ -60,6 +62,10 @@ class Queue(Record):
     @property
     def is_fifo(self) -> bool:
         return self.name.endswith(".fifo")
+
+    @property
+    def message_bytes_max(self) -> int:
+        return min(self.maximum_message_size, MESSAGE_BYTES_MAX)
 
     def denial(self, action: str, context: Mapping[str, str]) -> str:
         """Return why its policy denies an action to the caller that ``context`` describes; "" if not."""

@@ -43,6 +43,17 @@ class RolloutState(StrEnum):
     FAILED = "FAILED"
 
 
+class DeploymentStatus(StrEnum):
+    """STOPPED: it failed and was not rolled back, or a newer one replaced it or its rollback."""
+
+    IN_PROGRESS = "IN_PROGRESS"
+    SUCCESSFUL = "SUCCESSFUL"
+    STOPPED = "STOPPED"
+    ROLLBACK_IN_PROGRESS = "ROLLBACK_IN_PROGRESS"
+    ROLLBACK_SUCCESSFUL = "ROLLBACK_SUCCESSFUL"
+    ROLLBACK_FAILED = "ROLLBACK_FAILED"
+
+
 class ThresholdType(StrEnum):
     """How ``value`` of a threshold is meant: so many tasks, or percent of ``desiredCount``; BOUNDED is at
     least 3 and at most 200 tasks."""
@@ -278,6 +289,25 @@ class DeploymentRollout(Record):
     """True if one was in ALARM when it began."""
     triggered_alarms: tuple[str, ...] = ()
     """Those that made it fail."""
+    last_failure: str = ""
+    """Why the last of ``failed_tasks`` stopped."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeploymentOutcome(Record):
+    """What became of a deployment: see ``cluster.outcomes``."""
+
+    deployment: Deployment
+    status: DeploymentStatus = DeploymentStatus.IN_PROGRESS
+    reason: str = ""
+    updated_at: float = 0.0
+    rolled_back_to: str = ""
+    ignores_alarms: bool | None = None
+    triggered_alarms: tuple[str, ...] = ()
+
+    @property
+    def is_final(self) -> bool:
+        return self.status not in (DeploymentStatus.IN_PROGRESS, DeploymentStatus.ROLLBACK_IN_PROGRESS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -297,6 +327,8 @@ class Rollout(Record):
     retired: tuple[Deployment, ...] = ()
     """The last few good deployments that have left the service's record, the newest first: a rollback must
     not depend on history, which is compacted."""
+    outcomes: tuple[DeploymentOutcome, ...] = ()
+    """Of the last few deployments that ceased to be PRIMARY, the newest first."""
     ran_last: str = ""
     """Under a restart rule, the deployment of the newest task that has run. It outlasts the task."""
     moves: Mapping[str, str] = empty_map()

@@ -9,7 +9,7 @@ from functools import lru_cache
 from math import inf
 
 from cluster.records.scaling import Scaling, ScheduledAction
-from schedulers.schedule.expression import times
+from schedulers.schedule.expression import normalized, times
 from schedulers.schedule.fields import ExpressionInvalid
 
 Zones = Callable[[str], tzinfo]
@@ -22,7 +22,7 @@ def next_at(action: ScheduledAction, after: float, zones: Zones) -> float:
     try:
         since = datetime.fromtimestamp(action.changed_at if start == -inf else start, UTC)
         moment = datetime.fromtimestamp(max(after, action.changed_at, start - 0.001), UTC)
-        due = times(action.schedule, zones(action.timezone or "UTC"), since).after(moment)
+        due = times(normalized(action.schedule), zones(action.timezone or "UTC"), since).after(moment)
     except (ExpressionInvalid, OverflowError, ValueError):
         return inf
     is_over = due is None or (action.end_time is not None and due.timestamp() > action.end_time)

@@ -46,7 +46,14 @@ GRAMMAR = "rate(5 minutes), cron(0 3 * * ? *), at(2030-01-31T03:00:00), or 0 3 *
 
 _CALL = re.compile(r"(rate|cron|at)\((.*)\)")
 _RATE = re.compile(r"([1-9][0-9]{0,6}) +(minute|hour|day)(s?)")
+_LOOSE_RATE = re.compile(r"\s*rate\( *([0-9]+) +(minute|hour|day)s? *\)\s*")
 _AT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d(:\d\d)?")
+
+
+def normalized(text: str) -> str:
+    """Correct ``rate(1 hours)`` and ``rate(5 minute)``: schedules and scaling take them, rules do not."""
+    rate = _LOOSE_RATE.fullmatch(text)
+    return f"rate({rate[1]} {rate[2]}{'' if rate[1] == '1' else 's'})" if rate else text
 
 
 def times(text: str, zone: tzinfo = UTC, since: datetime | None = None) -> Times:

@@ -13,6 +13,7 @@ from typing import Any
 
 from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.lifecycle import left_to_run
+from cluster.outcomes import to_record
 from cluster.records import (
     Deployment,
     DeploymentRollout,
@@ -113,6 +114,8 @@ class Progress:
         """Return the record as this step leaves it."""
         kept = tuple(self._deployments[d.id] for d in self.service.deployments)
         added = tuple(reversed(self._events))
+        listed = self.service.deployments
+        dropped = [one for one in self._listed if all(one.id != it.id for it in listed)]
         return replace(
             self._before,
             deployments=kept,
@@ -120,17 +123,17 @@ class Progress:
             steady=self.steady,
             counted_to=self.counted_to,
             registered=self.registered,
-            retired=self._retired(),
+            retired=self._retired(dropped),
+            outcomes=to_record((*listed, *dropped), self.of, self._before.outcomes) if listed else (),
             ran_last=self.ran_last,
             moves=self.moves,
             unmoved_until=self.unmoved_until,
         )
 
-    def _retired(self) -> tuple[Deployment, ...]:
+    def _retired(self, dropped: Sequence[Deployment]) -> tuple[Deployment, ...]:
         if not self.service.deployments:
             return ()
-        kept, desired = {one.id for one in self.service.deployments}, self.service.desired_count
-        dropped = (one for one in self._listed if one.id not in kept)
+        desired = self.service.desired_count
         good = (one for one in dropped if trust_in(self._deployments[one.id], desired) is Trust.GOOD)
         by_release: dict[object, Deployment] = {}  # restarts of one release must not push the others out
         for one in (*good, *self._before.retired):
@@ -271,7 +274,11 @@ class Progress:
         failures = known.failed_tasks + count
         wait_s = backoff_s(failures, self.service.desired_count)
         self._update(
-            deployment, failed_tasks=failures, next_attempt_at=self._now + wait_s, updated_at=self._now
+            deployment,
+            failed_tasks=failures,
+            next_attempt_at=self._now + wait_s,
+            updated_at=self._now,
+            last_failure=events.shortened(reason),
         )
         if deployment == self.primary.id:
             self.tell_again(events.inconsistent(self.service.service_name, reason), "unable to consistently")

@@ -131,3 +131,16 @@ def test_a_protection_that_is_not_enforced_is_a_warning(
     apply.main(["--endpoint-url", f"http://{served.endpoints[0]}", str(file)], standalone_mode=False)
     parameter = "volumes[0].efsVolumeConfiguration.transitEncryption"
     assert f"warning: task definition encrypted: {parameter} is not enforced" in capsys.readouterr().err
+
+
+def test_service_connect_that_is_off_is_no_change(served, ecs, tmp_path, capsys):
+    ecs.create_cluster(clusterName="unconnected")
+    wanted = {"serviceName": "off", "taskDefinition": define(ecs, "unconnected"), "desiredCount": 0}
+    file = tmp_path / "service.json"
+    file.write_text(
+        json.dumps(wanted | {"serviceConnectConfiguration": {"enabled": False, "namespace": "n"}})
+    )
+    options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--cluster-name", "unconnected"]
+    for _ in range(2):
+        apply.main([*options, str(file)], standalone_mode=False)
+    assert capsys.readouterr().out.endswith("nothing to change\n")

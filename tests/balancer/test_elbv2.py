@@ -260,3 +260,10 @@ def test_a_balancer_joins_by_a_token_and_retires(world, tmp_path):
 def test_a_redirect_leads_to_a_port_that_exists(world):
     beyond = [{"Type": "redirect", "RedirectConfig": {"StatusCode": "HTTP_301", "Port": "65536"}}]
     assert "RedirectConfig.Port" in fails("ValidationError", world.listener, actions=beyond)
+
+
+def test_an_empty_setting_of_a_target_group_means_its_default(world):
+    arn = world.group(ProtocolVersion="", HealthCheckPort="", Matcher={"HttpCode": ""})
+    [group] = world.elb.describe_target_groups(TargetGroupArns=[arn])["TargetGroups"]
+    assert (group["ProtocolVersion"], group["HealthCheckPort"]) == ("HTTP1", "traffic-port")
+    assert group["Matcher"] == {"HttpCode": "200"}

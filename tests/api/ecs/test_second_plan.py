@@ -188,7 +188,7 @@ def test_what_ecs_fills_in_for_a_service(ecs: Ecs, planned: str) -> None:
     other = {"enabled": False}
     updated = ecs.update_service(cluster=planned, service="filled", serviceConnectConfiguration=other)
     latest = updated["service"]["deployments"][0]
-    assert latest["id"] != deployment["id"] and latest["serviceConnectConfiguration"] == other
+    assert latest["id"] != deployment["id"] and "serviceConnectConfiguration" not in latest
 
 
 @pytest.mark.parametrize(

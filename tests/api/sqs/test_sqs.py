@@ -21,6 +21,7 @@ from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
 from tests.support.api.queue import Queue
+from tests.support.api.served import served
 
 
 @pytest.fixture
@@ -361,3 +362,48 @@ def _holds_up(hidden, message):
     return hidden is message or (
         is_same_group and (hidden.envelope.receives or hidden.created < message.created)
     )
+
+
+async def test_policies_come_back_as_terraform_writes_them(queues, autojump_clock):
+    arn = "arn:aws:sqs:us-east-1:123456789012:q"
+    policies = {
+        "RedrivePolicy": f'{{"deadLetterTargetArn":"{arn}","maxReceiveCount":4}}',
+        "RedriveAllowPolicy": f'{{"redrivePermission":"byQueue","sourceQueueArns":["{arn}"]}}',
+    }
+    async with queues() as (one, _):
+        await one.sqs("CreateQueue", QueueName="work", Attributes=policies)
+        shown = await Queue(one.app, "work")("GetQueueAttributes", AttributeNames=[*policies])
+        assert shown["Attributes"] == policies
+
+
+async def test_a_cluster_without_a_key_has_no_encrypted_queue(queues, autojump_clock):
+    async with queues() as (one, _):
+        with pytest.raises(Failed, match="cannot encrypt"):
+            await one("SetQueueAttributes", Attributes={"SqsManagedSseEnabled": "true"})
+        with pytest.raises(Failed, match="cannot encrypt"):
+            await one.sqs("CreateQueue", QueueName="new", Attributes={"SqsManagedSseEnabled": "true"})
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+async def test_an_encrypted_message_is_never_stored_in_plaintext(
+    tmp_path, autojump_clock, monkeypatch, suffix
+):
+    async with served(tmp_path, monkeypatch) as (app, _):
+        work, dead = Queue(app, f"work{suffix}"), Queue(app, f"dead{suffix}")
+        kind = {"FifoQueue": "true", "ContentBasedDeduplication": "true"} if suffix else {}
+        redrive = {"deadLetterTargetArn": f"arn:aws:sqs:us-east-1:1:{dead.name}", "maxReceiveCount": 1}
+        options = {"SqsManagedSseEnabled": "true", "RedrivePolicy": json.dumps(redrive)}
+        await dead.sqs("CreateQueue", QueueName=dead.name, Attributes=kind)
+        await work.sqs("CreateQueue", QueueName=work.name, Attributes=kind | options)
+
+        async def stored():
+            return b"".join(at.value for _, at in (await app.api.journal.scan(*prefix_range(SQS))).items)
+
+        await work.send("hunter2", MessageGroupId="g")
+        assert b"hunter2" not in await stored()
+        await work("SetQueueAttributes", Attributes={"SqsManagedSseEnabled": "false"})
+        for _ in range(2 if suffix else 1):
+            assert await work.bodies(ReceiveRequestAttemptId="a") == ["hunter2"]
+        await trio.sleep(31)
+        assert await work.bodies() == [] and b"hunter2" not in await stored()
+        assert await dead.bodies() == ["hunter2"]

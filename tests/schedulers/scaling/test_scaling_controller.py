@@ -176,7 +176,7 @@ async def test_an_alarm_applies_its_step_once_a_period_and_an_action_sets_the_bo
         await it.aws(
             "data", "cloudwatch:SetAlarmState", AlarmName="data-high", StateValue="OK", StateReason="-"
         )
-        action = {"Schedule": "rate(1 minute)", "ScalableTargetAction": {"MaxCapacity": 2}}
+        action = {"Schedule": "rate(1 minutes)", "ScalableTargetAction": {"MaxCapacity": 2}}
         await it.aws(
             "data", "application-autoscaling:PutScheduledAction", **TARGET, ScheduledActionName="a", **action
         )
