@@ -212,7 +212,9 @@ async def _serve(process: Process) -> None:
         from api.metrics import metrics_of
 
         watched.metrics.append(partial(metrics_of, app, stream))
-    server = HttpServer(app.respond, log, limits_of(options.settings), refusal, door, lambda: stream.readers)
+    server = HttpServer(
+        app.respond, log, limits_of(options.settings), refusal, door, lambda: stream.readers, app.oversized
+    )
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:

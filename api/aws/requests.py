@@ -15,7 +15,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from urllib.parse import parse_qsl
 
-from api.aws.errors import ApiError, malformed, shortened, unknown_operation
+from api.aws.errors import UNKNOWN, ApiError, malformed, shortened, unknown_operation
+from api.aws.foreign import is_from_sdk, not_supported, rest_call
 from api.aws.model import Model, Operation
 from api.aws.protocols import CBOR, EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol, cbor
 from api.aws.protocols.rest import find
@@ -27,12 +28,10 @@ FORM = "application/x-www-form-urlencoded"
 PARAMETERS_MAX = 10_000
 SIGNATURE = "X-Amz-"
 """What the parameters of a presigned request begin with, that are none of the operation's."""
-XML_SERVICES = {"s3", "s3express", "route53", "cloudfront"}
-"""Of AWS's services that nobody serves here, those whose clients read errors as XML."""
 
 _CREDENTIAL = re.compile(
     r"(?P<key>[^/, ]{1,128})/(?P<date>\d{8})/(?P<region>[a-z0-9-]{1,32})/"
-    r"(?P<service>[a-z0-9-]{1,32})/aws4_request"
+    r"(?P<service>[A-Za-z0-9._-]{1,64})/aws4_request"
 )
 _RPC_PATH = re.compile(r".*/service/(?:[^/]*\.)?([^/.]+)/operation/([^/]+)")
 _SIGNED = re.compile(r"[ ,]Credential=([^, ]{1,300})")
@@ -58,6 +57,8 @@ class Asked:
     form: Mapping[str, str] = field(default_factory=dict)
     """The parameters of a query request."""
     problem: ApiError | None = None
+    is_unsupported: bool = False
+    """Whether ``problem`` is that the service or the operation is not served, to anybody."""
 
 
 def credential(request: Request) -> Credential | None:
@@ -80,21 +81,25 @@ def is_call(request: Request) -> bool:
     """Say whether a request is one to a service, and no look at a page of the process."""
     if request.method not in ("GET", "HEAD"):
         return True
-    return "authorization" in request.headers or "Action=" in request.query_string
+    return "authorization" in request.headers or "Action=" in request.query_string or is_from_sdk(request)
 
 
 def read(request: Request, models: Collection[Model], signed: Credential | None) -> Asked:
     """Return what a request asks for. It raises nothing: what is wrong is in ``problem``."""
     scope = signed.service if signed else ""
     if cbor.HEADER in request.headers:
-        return _by_rpc_path(request, models)
+        return _by_rpc_path(request, models, scope)
     target = request.headers.get("x-amz-target")
     if target is not None:
-        return _by_target(target, models)
+        return _by_target(target, models, scope)
     is_form = request.headers.get("content-type", "").partition(";")[0].strip().lower() == FORM
     if is_form or "Action=" in request.query_string:
-        return _by_action(request, [each.former or each for each in models], scope)
-    if scope:
+        asked = _by_action(request, [each.former or each for each in models], scope)
+        # A REST service may take a form too, or a parameter whose name ends in Action.
+        is_ours = any(each.signing_name == scope for each in models) if scope else not is_from_sdk(request)
+        if asked.model or asked.is_unsupported or is_ours or request.path == "/":
+            return asked
+    if scope or is_from_sdk(request):
         return _by_path(request, models, scope)
     why = "The request names no operation: expected X-Amz-Target, Action and Version, or a signature."
     return Asked(JSON, problem=unknown_operation(why))
@@ -120,7 +125,7 @@ def inflated(request: Request, bytes_max: int) -> Request:
     return replace(request, body=body)
 
 
-def _by_rpc_path(request: Request, models: Collection[Model]) -> Asked:
+def _by_rpc_path(request: Request, models: Collection[Model], scope: str) -> Asked:
     if (named := request.headers[cbor.HEADER]) != cbor.NAME:
         why = f"The header {cbor.HEADER}: expected {cbor.NAME}, got {shortened(named)!r}."
         return Asked(CBOR, problem=malformed(why))
@@ -131,16 +136,18 @@ def _by_rpc_path(request: Request, models: Collection[Model]) -> Asked:
     speaking = (each for each in models if "smithy-rpc-v2-cbor" in each.protocols)
     model = next((each for each in speaking if each.target_prefix == path[1]), None)
     if model is None:
-        return Asked(CBOR, problem=unknown_operation(f"{shortened(path[1])} is not served here in CBOR."))
+        is_served = any(each.target_prefix == path[1] for each in models)
+        return _unsupported(
+            CBOR, not_supported(scope or path[1], f"{path[2]} in CBOR" if is_served else path[2])
+        )
     return _found(CBOR, model, path[2])
 
 
-def _by_target(target: str, models: Collection[Model]) -> Asked:
+def _by_target(target: str, models: Collection[Model], scope: str) -> Asked:
     prefix, _, name = target.rpartition(".")
     model = next((each for each in models if prefix and each.target_prefix == prefix), None)
     if model is None:
-        why = f"The header X-Amz-Target names no service that is served here: {shortened(target)!r}."
-        return Asked(JSON, problem=unknown_operation(why))
+        return _unsupported(JSON, not_supported(scope or prefix, name))
     return _found(JSON, model, name)
 
 
@@ -166,8 +173,9 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
         and (not version or each.version == version)
     ]
     if not fitting:
-        what = f"{scope or 'any service'} of version {version or 'any'}"
-        return Asked(protocol, problem=unknown_operation(f"{shortened(what)} is not served here."))
+        return _unsupported(
+            protocol, not_supported(scope, f"{action} of version {version}" if version else action)
+        )
     model = next((each for each in fitting if action in each.operations), fitting[0])
     found = _found(EC2 if "ec2" in model.protocols else QUERY, model, action)
     if model.name == "sqs" and found.operation is not None:
@@ -178,8 +186,8 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
 def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
     named = [each for each in models if each.signing_name == scope]
     if not named:
-        guessed = REST_XML if scope in XML_SERVICES else REST_JSON
-        return Asked(guessed, problem=unknown_operation(f"The service {scope} is not served here."))
+        # S3's clients take 400 for HEAD as a wrong region, and ask again.
+        return _unsupported(*rest_call(request, scope), status=405 if request.method == "HEAD" else 400)
     model = next((each for each in named if each.protocols & {"rest-json", "rest-xml"}), None)
     if model is None:
         why = "The request names no operation: X-Amz-Target, or Action and Version, is missing."
@@ -187,14 +195,17 @@ def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
     protocol = REST_XML if "rest-xml" in model.protocols else REST_JSON
     operation = find(model, request)
     if operation is None:
-        why = f"{model.name} has no operation at {request.method} {shortened(request.path)}."
-        return Asked(protocol, model, problem=unknown_operation(why))
+        return _unsupported(protocol, not_supported(scope, f"{request.method} {request.path}"), model)
     return Asked(protocol, model, operation)
 
 
 def _found(protocol: Protocol, model: Model, name: str) -> Asked:
     operation = model.operations.get(name)
-    if operation is None:
-        why = f"{model.name} has no operation {shortened(name)!r}."
-        return Asked(protocol, model, problem=unknown_operation(why))
+    if operation is None:  # the client's model may be newer than ours
+        why = f"{not_supported(model.signing_name, name)} The model has no operation {shortened(name)!r}."
+        return _unsupported(protocol, why, model)
     return Asked(protocol, model, operation)
+
+
+def _unsupported(protocol: Protocol, why: str, model: Model | None = None, status: int = 400) -> Asked:
+    return Asked(protocol, model, problem=ApiError(UNKNOWN, why, status=status), is_unsupported=True)

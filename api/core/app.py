@@ -43,6 +43,7 @@ from api.aws.errors import (
     unknown_operation,
     unsupported,
 )
+from api.aws.foreign import S3_SERVICES, is_from_sdk, not_supported
 from api.aws.model import Model, Operation, load
 from api.aws.parameters import check_declared
 from api.aws.protocols import JSON
@@ -94,8 +95,7 @@ class App:
     async def respond(self, request: Request) -> Reply:
         """Return the reply to any request. Raises nothing but ``trio.Cancelled``."""
         request_id = str(uuid.uuid4())
-        fitting = [route for route in self.routes if route.fits(request.path)]
-        if fitting:
+        if fitting := self._routes_of(request):
             reply = await self._visit(max(fitting, key=lambda route: len(route.path)), request, request_id)
         elif requests.is_call(request):
             reply = await self._answer(request, request_id)
@@ -138,6 +138,9 @@ class App:
         is_reset = request.path == RESET and request.method == "POST"
         plain, asked = (request, Asked(JSON)) if is_reset else self._read(request, signed)
         try:
+            # Before all else: no key and no retry would help, and S3's signatures cannot be verified here.
+            if asked.is_unsupported and asked.problem:
+                raise asked.problem
             with self._bounded(request_id, self._waits_s(asked)):
                 who = await self._identify(request, asked)
                 with self.gate.share(who, may_wait=self._waits_s(asked) > 0):
@@ -149,10 +152,7 @@ class App:
         except ApiError as error:
             what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
             self._note(error, request, who, what or f"{request.method} {request.path}")
-            names = asked.protocol.names
-            if asked.model is not None:
-                names = {**names, **self._by_name[asked.model.name].errors}
-            named = error.named(names)
+            named = self._named(asked, error)
             result = named.code
             reply = asked.protocol.failure(asked.model, named, request_id)
         if asked.model is None:
@@ -169,9 +169,39 @@ class App:
         try:
             plain = requests.inflated(request, self.api.settings.body_bytes_max)
         except ApiError as error:
-            headers_only = replace(request, body=b"")
-            return headers_only, replace(requests.read(headers_only, self._models, signed), problem=error)
-        return plain, requests.read(plain, self._models, signed)
+            return replace(request, body=b""), self._without_body(request, error)
+        return plain, self._asked(plain, signed)
+
+    def _asked(self, request: Request, signed: requests.Credential | None) -> Asked:
+        asked = requests.read(request, self._models, signed)
+        model, operation = asked.model, asked.operation
+        if model and operation and operation.name not in self._by_name[model.name].handlers:
+            return replace(asked, problem=_not_served(model, operation), is_unsupported=True)
+        return asked
+
+    def _without_body(self, request: Request, problem: ApiError) -> Asked:
+        """Return what a request asks for whose body cannot be read."""
+        asked = self._asked(replace(request, body=b""), requests.credential(request))
+        return asked if asked.is_unsupported else replace(asked, problem=problem)
+
+    def _named(self, asked: Asked, error: ApiError) -> ApiError:
+        own = self._by_name[asked.model.name].errors if asked.model else {}
+        return error.named({**asked.protocol.names, **own})
+
+    def oversized(self, head: Request, why: str) -> Reply:
+        """Return the reply to a request whose body is too large to be read, such as an upload to S3."""
+        if self._routes_of(head) or not is_from_sdk(head):
+            return refusal(413, why)
+        asked = self._without_body(head, ApiError("RequestEntityTooLarge", why, status=413))
+        assert asked.problem is not None
+        request_id = str(uuid.uuid4())
+        reply = asked.protocol.failure(asked.model, self._named(asked, asked.problem), request_id)
+        return _with(reply, {"x-amzn-requestid": request_id})
+
+    def _routes_of(self, request: Request) -> list[Route]:
+        fitting = [route for route in self.routes if route.fits(request.path)]
+        signed = requests.credential(request) if fitting else None
+        return [] if signed and signed.service in S3_SERVICES else fitting  # a bucket may be named console
 
     async def _visit(self, route: Route, request: Request, request_id: str) -> Reply:
         """Answer a request to a route."""
@@ -285,7 +315,7 @@ class App:
             check(operation.input, params)
         handler = service.handlers.get(operation.name)
         if handler is None:
-            raise unsupported(f"{operation.name} is not supported here.")
+            raise _not_served(model, operation)
         warnings = check_declared(handler, operation.input, params) if operation.input is not None else {}
         if service.reads_state and not settings.local_reads:
             await self.api.live.latest()
@@ -330,6 +360,10 @@ class App:
         await self.gate.spend(request, who)
         await reset(self._api_of(who))
         return Reply(b"{}", 200, "application/json")
+
+
+def _not_served(model: Model, operation: Operation) -> ApiError:
+    return unsupported(not_supported(model.signing_name, operation.name))
 
 
 def _warn(call: Call[Any], rights: Needs[Any], logged: deque[str]) -> list[str]:

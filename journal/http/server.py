@@ -81,6 +81,7 @@ class HttpServer:
     """Serves ``respond`` to any number of clients. What it raises is a bug: logged, and answered with 500.
 
     ``refusal`` makes the reply to a request that could not be read, from its status and what is wrong.
+    ``oversized`` does so instead for one whose body is too large, from its head.
     ``uncounted`` says how many open connections have a limit of their own in place of ``connections_max``.
     """
 
@@ -92,11 +93,13 @@ class HttpServer:
         refusal: Callable[[int, str], Reply] = lambda status, why: text(why, status),
         door: Door | None = None,
         uncounted: Callable[[], int] = lambda: 0,
+        oversized: Callable[[Request, str], Reply] | None = None,
     ) -> None:
         self._respond = respond
         self._log = log
         self._limits = limits
         self._refusal = refusal
+        self._oversized = oversized or (lambda _head, why: refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, why))
         self._door = door or Door()
         self._connections: set[_Connection] = set()
         self._admitted = ConnectionPool(
@@ -168,9 +171,9 @@ class HttpServer:
             status = error.error_status_hint or HTTPStatus.BAD_REQUEST
             await connection.refuse(self._refusal(status, "The request is not valid HTTP/1.1."))
             return False
-        except BodyTooLarge:
+        except BodyTooLarge as error:
             why = f"The body is larger than {self._limits.body_bytes_max} bytes."
-            await connection.refuse(self._refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, why))
+            await connection.refuse(self._oversized(error.head, why))
             return False
         except trio.TooSlowError:
             why = "The request was not complete in time."
@@ -204,6 +207,9 @@ class HttpServer:
 
 class BodyTooLarge(Exception):
     """A request's body is, or says that it is, larger than allowed."""
+
+    def __init__(self, head: Request) -> None:
+        self.head = head
 
 
 class _Connection:
@@ -264,19 +270,23 @@ class _Connection:
             headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers}
             body = await self._body(headers.get("content-length", "0"))
         path, _, query = head.target.decode("latin-1").partition("?")
-        return Request(head.method.decode("latin-1"), path, query, headers, body, self._caller)
+        request = Request(head.method.decode("latin-1"), path, query, headers, body or b"", self._caller)
+        if body is None:
+            raise BodyTooLarge(request)
+        return request
 
-    async def _body(self, length: str) -> bytes:
+    async def _body(self, length: str) -> bytes | None:
+        """None: it is too large."""
         most = self._limits.body_bytes_max
         if len(length) > 18 or int(length) > most:  # h11 has seen to it that these are digits
-            raise BodyTooLarge
+            return None
         if self._h11.they_are_waiting_for_100_continue:
             await self._send(h11.InformationalResponse(status_code=100, headers=[]))
         body = bytearray()
         while isinstance(event := await self._event(), h11.Data):
             body += event.data
             if len(body) > most:
-                raise BodyTooLarge
+                return None
         return bytes(body)
 
     async def _event(self) -> h11.Event:

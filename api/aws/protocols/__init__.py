@@ -9,8 +9,9 @@ from api.aws.protocols.base import Protocol
 from api.aws.protocols.cbor import Cbor
 from api.aws.protocols.json import Json
 from api.aws.protocols.query import Ec2, Query
-from api.aws.protocols.rest import RestJson, RestXml
+from api.aws.protocols.rest import RestJson, RestXml, S3Xml
 
 JSON, QUERY, EC2, REST_JSON, REST_XML, CBOR = Json(), Query(), Ec2(), RestJson(), RestXml(), Cbor()
+S3 = S3Xml()
 
-__all__ = ["CBOR", "EC2", "JSON", "QUERY", "REST_JSON", "REST_XML", "Protocol"]
+__all__ = ["CBOR", "EC2", "JSON", "QUERY", "REST_JSON", "REST_XML", "S3", "Protocol"]

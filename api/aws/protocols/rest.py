@@ -244,3 +244,15 @@ class RestXml(Rest):
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
         return xml_failure(model, error, request_id)
+
+
+class S3Xml(RestXml):
+    """S3's errors have nothing around ``Error``."""
+
+    def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
+        headers = {
+            "x-amz-request-id": request_id,
+            "x-amzn-errortype": error.code,
+            "x-amz-error-message": _line(error.message),  # the response to HEAD has no body
+        }
+        return Reply(xml.document(xml.failure(error, None)), error.status, self.content_type, headers)

@@ -93,7 +93,7 @@ def by_path(method: str, path: str, scope: str, query: str = "") -> Request:
         ),
         (form("iam", Action="ListUsers", Version="2010-05-08"), ("Query", "", "UnknownOperationException")),
         (form("sts", Version="2011-06-15"), ("Query", "", "MissingAction")),
-        (by_path("GET", "/", "s3"), ("RestXml", "", "UnknownOperationException")),
+        (by_path("GET", "/", "s3"), ("S3Xml", "", "UnknownOperationException")),
         (by_path("GET", "/2015-03-31/functions", "lambda"), ("RestJson", "", "UnknownOperationException")),
         (by_path("PATCH", "/v1/submitjob", "batch"), ("RestJson", "batch", "UnknownOperationException")),
     ],

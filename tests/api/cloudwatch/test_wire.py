@@ -104,7 +104,7 @@ def test_cbor_requests_that_name_nothing() -> None:
     assert problem(good) == problem(good.replace("/Granite", "/com.amazonaws.cloudwatch.Granite")) == "None"
     assert "expected rpc-v2-cbor, got 'rpc-v3'" in problem(good, "rpc-v3")
     assert "names no operation" in problem("/")
-    assert "Other is not served here" in problem("/service/Other/operation/ListMetrics")
+    assert "Other:ListMetrics is not supported here" in problem("/service/Other/operation/ListMetrics")
     assert "has no operation 'ListMetricsX'" in problem(f"{good}X")
 
 

@@ -55,6 +55,19 @@ def test_services_share_the_address(client: Any) -> None:
         ("ec2", "describe_volumes", {}, "UnsupportedOperationException"),
         ("dynamodb", "list_tables", {}, "UnknownOperationException"),
         ("lambda", "list_functions", {}, "UnknownOperationException"),
+        ("s3", "put_object", {"Bucket": "console", "Key": "k"}, "UnknownOperationException"),
+        (
+            "s3",
+            "put_object",
+            {"Bucket": "big", "Key": "k", "Body": bytes(8 << 20)},
+            "UnknownOperationException",
+        ),
+        (
+            "lambda",
+            "update_function_code",
+            {"FunctionName": "f", "ZipFile": bytes(8 << 20)},
+            "UnknownOperationException",
+        ),
         ("s3", "list_buckets", {}, "UnknownOperationException"),
     ],
 )
@@ -65,5 +78,10 @@ def test_what_is_not_served_is_an_error_that_clients_read(
         getattr(client(service), operation)(**params)
     answer = raised.value.response
     assert answer["Error"]["Code"] == code
-    assert "served here" in answer["Error"]["Message"] or "not supported here" in answer["Error"]["Message"]
+    assert "not supported here" in answer["Error"]["Message"]
     assert answer["ResponseMetadata"]["HTTPStatusCode"] == 400
+
+
+def test_a_body_that_is_too_large_is_an_error_that_clients_read(client: Any) -> None:
+    with pytest.raises(ClientError, match=r"\(RequestEntityTooLarge\).* larger than \d+ bytes"):
+        client("sqs").send_message(QueueUrl="q", MessageBody="x" * (8 << 20))
