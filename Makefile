@@ -65,10 +65,11 @@ test-quick: $(STAMP) ## Run the quick tests that need no root, in under three mi
 test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of namespaces, with and without a provider
 	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)
 
-conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; prints client, version and result
+conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
-	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api $(ARGS)
+	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
+	  $(or $(ARGS),--client-table=docs/clients.md)
 	@$(if $(ARGS),,$(MAKE) -s --no-print-directory test-providers)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
@@ -168,6 +169,10 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/dpark.lock
 	printf 'pyspark\nboto3\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/pyspark.lock
+	echo prefect-aws | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/prefect.lock
+	printf 'celery[sqs]\nwatchtower\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/libraries.lock
 
 clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
 	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info

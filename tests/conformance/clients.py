@@ -1,6 +1,7 @@
 """The pytest plugin of ``make conformance``: prints a row for each client that tests are marked with.
 
 A client is named like its package: at conda-forge (``conda.txt``), at npm or at PyPI.
+With ``--client-table PAGE``, a run that reaches every test also writes the table at the end of that page.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ CONDA = Path(sys.prefix) / "conformance"
 """Where ``scripts/setup-conformance`` installs. Some clients have an environment of their own beside it."""
 AIRFLOW = Path(sys.prefix) / "conformance-airflow"
 NODE_MODULES = Path(__file__).parents[1] / "api" / "node" / "node_modules"
+HEAD = "| client | version | result | tests |\n|---|---|---|---|\n"
 
 _clients: dict[str, str] = {}
 """By the id of a test."""
@@ -40,11 +42,15 @@ def version_of(name: str) -> str:
         *sys.path,
         *(
             str(it)
-            for each in (own, AIRFLOW, Path(f"{CONDA}-dask"))
+            for each in (own, *sorted(CONDA.parent.glob(f"{CONDA.name}-*")))
             for it in each.glob("lib/*/site-packages")
         ),
     ]
     return next((found.version for found in metadata.distributions(name=name, path=path)), "not installed")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--client-table", type=Path, help="the page whose table of clients a whole run writes")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -57,11 +63,19 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
         _passed[report.nodeid] = _passed.get(report.nodeid, True) and report.passed
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    results = defaultdict(list)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    tests_of, rows = defaultdict(list), []
     for test, client in _clients.items():
-        results[client].append(_passed.get(test, False))
+        tests_of[client].append(test)
     terminalreporter.write_line(f"\n{'client':<36}{'version':<14}result")
-    for client, passed in sorted(results.items()):
+    for client, tests in sorted(tests_of.items()):
+        passed, version = [_passed.get(test, False) for test in tests], version_of(client)
         result = f"{'ok' if all(passed) else 'FAILED'}, {sum(passed)} of {len(passed)}"
-        terminalreporter.write_line(f"{client:<36}{version_of(client):<14}{result}")
+        terminalreporter.write_line(f"{client:<36}{version:<14}{result}")
+        files = sorted({Path(test.partition("::")[0]) for test in tests})
+        links = ", ".join(f"[{file.name}](../{file})" for file in files)
+        rows.append(f"| `{client}` | {version} | {result} | {links} |\n")
+    page = config.getoption("--client-table")
+    if page and rows and _clients.keys() <= _passed.keys():
+        page.write_text(page.read_text().partition(HEAD)[0] + HEAD + "".join(rows))
+        terminalreporter.write_line(f"wrote {page}")
