@@ -17,6 +17,7 @@ from cluster.messages import offers
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
 from cluster.messages.records import QUEUES, SQS, Envelope, Message
+from journal.http import Request
 from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
@@ -407,3 +408,13 @@ async def test_an_encrypted_message_is_never_stored_in_plaintext(
         await trio.sleep(31)
         assert await work.bodies() == [] and b"hunter2" not in await stored()
         assert await dead.bodies() == ["hunter2"]
+
+
+async def test_a_size_that_the_journal_cannot_hold_gets_a_warning(queues, autojump_clock):
+    async with queues() as (one, _):
+        for size in (262_144, 262_145):
+            body = json.dumps({"QueueUrl": "q", "Attributes": {"MaximumMessageSize": str(size)}}).encode()
+            reply = await one.app.respond(
+                Request("POST", "/", "", {"x-amz-target": "AmazonSQS.SetQueueAttributes"}, body)
+            )
+            assert ("over 262144 bytes" in reply.headers.get("x-synod-warnings", "")) is (size > 262_144)
