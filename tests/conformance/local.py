@@ -56,8 +56,8 @@ class Shell:
                     os.killpg(process.pid, signal.SIGKILL)
 
     @contextmanager
-    def cluster(self):
-        self.synod("up", "--nodes", "1", "--detach")
+    def cluster(self, *options):
+        self.synod("up", "--nodes", "1", "--detach", *options)
         try:
             yield
         finally:

@@ -13,5 +13,5 @@ def greet(into: str):
 
 if __name__ == "__main__":
     greet.from_source(str(Path.cwd()), "prefect_flow.py:greet").deploy("on-ecs", work_pool_name="ecs")
-    run = run_deployment("greet/on-ecs", parameters={"into": str(Path("greeting").resolve())}, timeout=200)
+    run = run_deployment("greet/on-ecs", parameters={"into": str(Path("greeting").resolve())}, timeout=150)
     print(run.state.name, run.state.message)
