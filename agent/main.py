@@ -20,17 +20,20 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.both import BothRuntimes
+from agent.control.groups import Groups, why_unenforceable
 from agent.control.loop import Agent
-from agent.control.neighbours import choose_subnet, keep_routes, leave_network, open_network, own_address
+from agent.control.neighbours import choose_subnet, keep_routes, leave_network, open_network
 from agent.control.presence import AgentError, Foreign, SubnetTaken
 from agent.control.succession import succeed, until_adopted
 from agent.control.surroundings import Surroundings
+from agent.decide.groups import Site
 from agent.decide.model import ContainerState, LocalTask
 from agent.decide.subnets import AUTO
 from agent.directories.keeper import DirectoryKeeper
 from agent.directories.start import keep_directories
 from agent.dns.listening import ROUTED
 from agent.dns.start import serve_names
+from agent.dns.upstream import PORT as DNS_PORT
 from agent.docker.api import DockerApi
 from agent.docker.trash import replace_with_file
 from agent.executors.start import executor_attributes, in_executors, keep_executors, with_executors_logs
@@ -51,9 +54,10 @@ from agent.mesos import sandbox
 from agent.net.firewall import keep_rules, report_blocks
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
+from agent.process.names import machine_resolvers
 from agent.repeat import repeat
 from agent.runtime import Runtime
-from agent.runtimes import open_runtimes
+from agent.runtimes import Opened, open_runtimes
 from agent.serve.files import Files
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Port
@@ -81,11 +85,20 @@ from agent.volumes.keeper import VolumeKeeper
 from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
-from cluster.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES, SHARED_DIRECTORIES
+from cluster.demands import (
+    FILE_SYSTEM,
+    HOOKS,
+    JOB_DIRECTORIES,
+    OPTIONS,
+    PROBES,
+    SECURITY_GROUPS,
+    SHARED_DIRECTORIES,
+)
 from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import USE
+from cluster.peers import own_address
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
 from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
@@ -211,6 +224,9 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         )
         known |= sandbox.attributes(folder.path) | ({KEEPS_IMAGES: ""} if has_docker else {})
         known |= executor_attributes(is_docker=only_docker)
+        known[SECURITY_GROUPS.attribute] = unenforceable = await trio.to_thread.run_sync(
+            partial(why_unenforceable, network, has_processes=not only_docker)
+        )
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
         registration = replace(
             registration_of(options, opened.size, known),
@@ -245,12 +261,17 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         agent.confinement, agent.confines = options.confinement, known.get(CONFINES, "")
         agent.is_time_certain, agent.machine_wall = clock.certain.is_set, time.time
         agent.runtimes = runtimes
+        groups = _groups(options, folder, agent, opened, for_tasks, bool(registration.task_subnet), log)
+        for each in opened.each:
+            each.restrict = None if unenforceable else groups.restrict
         if opened.docker is not None:
             opened.docker.is_over = partial(_is_over, agent)
             opened.docker.on_trouble = partial(agent.presence.set_trouble, takes_processes=not only_docker)
-            opened.docker.pauses.is_reserved = agent.traffic.may_reach
+            opened.docker.pauses.is_reserved = lambda it: (
+                agent.traffic.may_reach(it) or it in groups.reserved()
+            )
         if network is not None:
-            network.reserved = agent.traffic.addresses
+            network.reserved = lambda: agent.traffic.addresses() | groups.reserved()
             stack.push_async_callback(leave_network, agent, log)
         log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
         nursery = await stack.enter_async_context(trio.open_nursery())
@@ -277,6 +298,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             options.cluster, names=options.dns != OFF, machines=bool(registration.task_subnet)
         )
         nursery.start_soon(around.run, journal, log)
+        nursery.start_soon(groups.run, journal)
         if network is not None:
             nursery.start_soon(keep_rules, network, log)
             nursery.start_soon(report_blocks, network.interface, ("forward", "input"), log)
@@ -353,6 +375,23 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             await clock.compared.wait()
         calm_the_collector()
         await agent.run()
+
+
+def _groups(
+    options: AgentOptions,
+    folder: AgentFolder,
+    agent: Agent,
+    opened: Opened,
+    metadata: list[trio.SocketListener],
+    is_routed: bool,
+    log: FilteringBoundLogger,
+) -> Groups:
+    services = [listener.socket.getsockname() for listener in metadata]
+    services += [(resolver, DNS_PORT) for resolver in (str(ROUTED), *machine_resolvers())]
+    site = Site(
+        cluster=options.cluster, host=socket.gethostname(), is_routed=is_routed, services=tuple(services)
+    )
+    return Groups(site, folder.path, lambda: agent.local, partial(_is_over, agent), opened.network_of, log)
 
 
 def _volume_store(options: AgentOptions, folder: AgentFolder, engine: DockerApi | None) -> Store:

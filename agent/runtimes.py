@@ -11,9 +11,9 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.control.neighbours import own_address
 from agent.control.presence import AgentError
 from agent.decide.blocks import has_room
+from agent.decide.model import LocalTask
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import Bridges, engine_id
@@ -33,6 +33,7 @@ from agent.sandbox.process import probe
 from agent.serve.introspection import OFF
 from cluster.demands import LINUX
 from cluster.networks import REACH
+from cluster.peers import own_address
 from cluster.runtimes import DOCKER, PROCESS
 from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
 
@@ -50,6 +51,12 @@ class Opened:
     @property
     def each(self) -> list[ProcessRuntime | DockerRuntime]:
         return [it for it in (self.processes, self.docker) if it is not None]
+
+    async def network_of(self, local: LocalTask) -> int | None:
+        """Return a task's network namespace, an open file; None if it has none now."""
+        if self.processes is not None and (local.is_process or self.docker is None):
+            return await self.processes.network_of(local)
+        return await self.docker.network_of(local.id) if self.docker else None
 
 
 async def open_runtimes(

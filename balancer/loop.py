@@ -70,9 +70,11 @@ class Balancing:
         log: FilteringBoundLogger,
         meter: Meter,
         usage_address: str,
+        source: str,
     ) -> None:
         self.meter = meter
         self._usage_address = usage_address
+        self._source = source
         self.running = Running()
         self.troubles: tuple[str, ...] = ()
         self.reloads = 0
@@ -335,6 +337,7 @@ class Balancing:
         about = BalancerProcess(
             host=socket.gethostname(),
             address="" if self._bind in ("::", "0.0.0.0") else self._bind,
+            source=self._source,
             serves=self._haproxy.runs(),
             ports=tuple(sorted(self.running.ports)),
             troubles=self.troubles,

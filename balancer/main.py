@@ -31,7 +31,7 @@ from cluster.keys import NameInvalid
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import TRAFFIC
-from cluster.peers import listen_for_peers
+from cluster.peers import listen_for_peers, own_address
 from journal.client import Journal
 from journal.files import write_synced
 from journal.offers import Delete, Offer
@@ -145,6 +145,7 @@ async def _run(options: BalancerOptions) -> None:
                         log=log,
                         meter=meter,
                         usage_address=address,
+                        source=await trio.to_thread.run_sync(own_address, options.endpoints),
                     )
                     watched.replica = lambda: feed.revision
                     watched.reasons = [balancing.not_ready]

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.images import KEEPS_IMAGES, is_built
 from cluster.networks import REACH
-from cluster.records import TaskDefinition, TaskOverride
+from cluster.records import NetworkMode, TaskDefinition, TaskOverride
 from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.runtimes import (
@@ -163,6 +163,39 @@ class _NotProcesses(Demand):
     @property
     def needs(self) -> str:
         return "an agent with --runtime docker"
+
+
+@dataclass(frozen=True, slots=True)
+class _EnforcesGroups(Demand):
+    """The attribute's value is empty, or why the agent cannot."""
+
+    def refusal(self, attributes: Mapping[str, str]) -> str | None:
+        why = attributes.get(self.attribute, "its agent is too old")
+        return f"cannot enforce security groups: {why}" if why else None
+
+    @property
+    def needs(self) -> str:
+        return "an agent that enforces security groups"
+
+
+SECURITY_GROUPS = _EnforcesGroups("synod.security-groups", None)
+_ABOVE_GROUPS = frozenset({"ALL", "NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_MODULE"})
+
+
+def escape_from_groups(definition: TaskDefinition) -> str:
+    """Return what would let a task change or bypass the rules in its network namespace; "" if nothing."""
+    if definition.network_mode is not NetworkMode.AWSVPC:
+        return "a network mode other than awsvpc"
+    if definition.sandbox is not None:
+        return "a sandbox"  # gVisor has a network stack of its own
+    for container in definition.container_definitions:
+        if container.privileged:
+            return f"privileged (container {container.name})"
+        linux = container.linux_parameters
+        for capability in linux.capabilities.add if linux and linux.capabilities else ():
+            if capability.upper().removeprefix("CAP_") in _ABOVE_GROUPS:
+                return f"capability {capability} (container {container.name})"
+    return ""
 
 
 def demands_of(

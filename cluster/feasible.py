@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from cluster.demands import Demand, demands_of
+from cluster.demands import SECURITY_GROUPS, Demand, demands_of
 from cluster.kinds import Kind
 from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, QueryInvalid, compiled, facts_of
 from cluster.reach import Reach
@@ -32,6 +32,7 @@ from cluster.records import (
     TaskOverride,
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
+from cluster.records.memberships import Membership
 from cluster.records.pins import Pinned
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 from cluster.records.shares import UNLIMITED, charge_of
@@ -96,17 +97,19 @@ def need_of(
     confined: bool = False,
     pools: Iterable[CapacityProviderStrategyItem] = (),
     launch_type: str = "",
+    membership: Membership | None = None,
 ) -> Need:
     """Return what a task of a definition needs: what is asked for, and what its definition asks for.
 
     ``daemon``: it is a task of a DAEMON service. ``confined``: a member of ``team`` submitted it.
     """
+    demands = demands_of(definition, tenant=team if confined else "", overrides=overrides)
     return Need(
         claim=definition.claim(overrides),
         group=group or f"family:{definition.family}",
         constraints=(*constraints, *definition.placement_constraints),
         attributes=attributes or {},
-        demands=demands_of(definition, tenant=team if confined else "", overrides=overrides),
+        demands=(*demands, SECURITY_GROUPS) if membership and membership.groups else demands,
         volumes=volumes_of(definition, overrides, daemon=daemon),
         processes_under=processes_under(definition, overrides),
         team=team,
@@ -127,6 +130,7 @@ def need_of_service(service: Service, definition: TaskDefinition) -> Need:
         confined=service.confined,
         pools=service.capacity_provider_strategy,
         launch_type=service.launch_type,
+        membership=service.primary.membership if service.primary else None,
     )
 
 

@@ -304,7 +304,13 @@ class Kind(StrEnum):
         named_by="id")
     SECURITY_GROUP = "security group", Declaration(
         "network/group/<security group>", "records.vpcs.SecurityGroup", "a security group and its rules",
-        named_by="id")
+        named_by="id", agent_reads="network/**")
+    TASK_MEMBER = "task member", Declaration(
+        "network/task/<cluster>/<task>", "records.memberships.Member",
+        "a task's address, security groups and subnet", scheduler="put delete", agent_reads="network/**")
+    BALANCER_MEMBER = "balancer member", Declaration(
+        "network/balancer/<process>", "records.memberships.Member", "the same of a balancer process",
+        scheduler="put delete", agent_reads="network/**")
 
     # Providers of pools' machines
     PROVIDER = "provider", Declaration(

@@ -8,6 +8,8 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
@@ -156,3 +158,13 @@ def address_towards(endpoints: Sequence[str]) -> str:
         except OSError as error:
             trouble = error
     raise trouble
+
+
+def own_address(endpoints: Sequence[str]) -> str:
+    """Return this machine's address in the network of the first endpoint beyond it; "" where none is."""
+    for endpoint in endpoints:
+        with suppress(OSError, ValueError):
+            address = IPv4Address(address_towards([endpoint]))
+            if not address.is_loopback:
+                return str(address)
+    return ""

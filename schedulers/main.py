@@ -17,6 +17,7 @@ from schedulers.job.controller import JobController
 from schedulers.job.quotas import QuotaController
 from schedulers.losses import GRACE_S_DEFAULT
 from schedulers.marathon.controller import MarathonController
+from schedulers.members import MemberController
 from schedulers.mesos.controller import FrameworkController
 from schedulers.names.controller import AliasController, NameController
 from schedulers.pools.controller import PoolController
@@ -76,6 +77,7 @@ def controllers(
             MarathonController(),
             NameController(),
             AliasController(),
+            MemberController(),
             ScalingController(),
         ],
         QUEUE: [

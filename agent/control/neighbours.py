@@ -6,10 +6,6 @@ comes from the journal's tail. Without it the routes stay as they are.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
-from ipaddress import IPv4Address
-
 import trio
 from structlog.typing import FilteringBoundLogger
 
@@ -22,7 +18,6 @@ from agent.host.folder import AgentFolder
 from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear, noted_subnet, routed_elsewhere
 from cluster import keys
 from cluster.keys import Kind
-from cluster.peers import address_towards
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import prefix_range
@@ -85,16 +80,6 @@ async def leave_network(agent: Agent, log: FilteringBoundLogger) -> None:
             await trio.to_thread.run_sync(clear, agent.instance, ENDED_S_MAX)
         except OSError as error:
             log.warning("network.left", reason=str(error))
-
-
-def own_address(endpoints: Sequence[str]) -> str:
-    """Return this machine's address in the network of the first endpoint beyond it; "" where none is."""
-    for endpoint in endpoints:
-        with suppress(OSError, ValueError):
-            address = IPv4Address(address_towards([endpoint]))
-            if not address.is_loopback:
-                return str(address)
-    return ""
 
 
 async def keep_routes(

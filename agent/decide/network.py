@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from agent.decide.blocks import BITS, Pair
+from agent.decide.sources import pinning
+from agent.decide.subnets import UNTOLD
 from cluster.records import NetworkMode, TaskDefinition
 
 PREFIX = "sytn"
@@ -64,6 +66,8 @@ class Network:
     """Who may connect to its blocks; None: it has none."""
     checks_sources: bool = False
     """A packet from any task subnet must arrive on the link that leads there."""
+    pins_sources: bool = False
+    """A task can send only from its own address: ``agent.decide.sources``."""
 
     @property
     def tables(self) -> tuple[str, ...]:
@@ -227,6 +231,7 @@ def _rules(network: Network) -> dict[str, list[str]]:
         # Tasks see each other's own addresses; all else sees the machine's.
         "POSTROUTING": [
             *(f"-A {name} -d {other} -j RETURN" for other in sorted(network.others)),
+            f"-A {name} -s {subnet} -d {UNTOLD.within} -o {PREFIX}+ -j RETURN",  # another agent's bridge
             f"-A {name} -s {subnet} ! -o {name} -j MASQUERADE",
         ],
         "FORWARD": [
@@ -362,6 +367,8 @@ def joining(
     peer = ("peer", "name", INSIDE, "address", mac_of(address), "netns", namespace)
     yield ("ip", "link", "add", "name", link, "type", "veth", *peer)
     yield ("ip", "link", "set", link, "alias", task)
+    if network.pins_sources:
+        yield from pinning(link, address, mac_of(address))
     yield (*inside, "addr", "add", f"{address}/{network.subnet.prefixlen}", "dev", INSIDE)
     yield (*inside, "link", "set", "lo", "up")
     yield (*inside, "link", "set", INSIDE, "up")

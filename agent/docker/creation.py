@@ -117,6 +117,8 @@ class Creator:
         config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
         if self.is_confined or local.task.confined:
             config = await confined(config, self.api)
+        if local.task.security_groups:  # a packet socket would send past the rules
+            config["HostConfig"]["CapDrop"] = [*config["HostConfig"].get("CapDrop", ()), "NET_RAW"]
         config["Image"] = image
         if local.definition.sandbox is not None:
             config = await self.sandboxes.configured(config, local)

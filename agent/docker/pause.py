@@ -12,10 +12,13 @@ send there: the engine would give that address to the very next container.
 from __future__ import annotations
 
 import io
+import os
 import struct
 import tarfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -158,6 +161,19 @@ class Pauses:
     async def _runs(self, container: str) -> bool:
         found = await self._api.inspect(container)
         return found is not None and bool(found["State"]["Running"])
+
+
+def open_network(pause: Mapping[str, Any]) -> int | None:
+    """Return the network namespace of an inspected container, an open file; None if it is not to be seen.
+
+    Its pid may be another process's here: the engine need not share the agent's pid namespace.
+    """
+    process = Path(f"/proc/{pause['State']['Pid']}")
+    try:
+        is_pause = pause["Id"] in (process / "cgroup").read_text()
+        return os.open(process / "ns/net", os.O_RDONLY | os.O_CLOEXEC) if is_pause else None
+    except (FileNotFoundError, ProcessLookupError):
+        return None
 
 
 async def provide_image(api: DockerApi) -> None:

@@ -7,6 +7,7 @@ to look at it again.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -17,6 +18,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
+from agent.decide.volumes import Unfit
 from agent.docker import spec
 from agent.docker.answers import network_interfaces, state_of
 from agent.docker.api import DockerApi, DockerRefused
@@ -30,7 +32,7 @@ from agent.docker.images import Images
 from agent.docker.log_driver import LogDefaults
 from agent.docker.network import JOINED
 from agent.docker.notes import Notes, pull_times
-from agent.docker.pause import Pauses
+from agent.docker.pause import Pauses, open_network
 from agent.docker.pulls import IMAGES_PULLED_MAX, Pull, Pulls
 from agent.docker.sandbox import Sandboxes
 from agent.docker.starting import EXIT_NOT_STARTED, REFUSALS_MAX, Starter
@@ -40,6 +42,7 @@ from agent.host.checks import Checks
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net import probes
+from agent.net.namespaces import Restrict, check_enforceable
 from agent.net.network import TaskNetwork, address_of
 from cluster.records import HealthCheck, NetworkBinding
 
@@ -83,6 +86,7 @@ class DockerRuntime:
         """Says whether a task has given back what it claimed, such as GPUs."""
         self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
         """Gets the task's own network namespace before a container starts in it."""
+        self.restrict: Restrict | None = None
         self.on_trouble: Callable[[str], None] = lambda _: None
         """Hears why no container can be started at present; "" when they can again."""
         self.images = Images(api, self._folder, wall=wall, log=log)
@@ -233,17 +237,18 @@ class DockerRuntime:
         """Make a container's health checks, if they are the agent's to make."""
         while True:
             try:
-                told = self._notes.read(*where).get("probe")
+                note = self._notes.read(*where)
                 break
             except OSError:
                 await trio.sleep(RETRY_S)
-        if told is None or known.started_at is None:
+        if (told := note.get("probe")) is None or known.started_at is None:
             return
         check = HealthCheck.from_map(told["check"])
         assert check.probe is not None
         own = (*(each.private_ipv4_address for each in known.network_interfaces), *known.addresses)
         addresses = probes.of_machine(self.address) if told["isOnHost"] else own[:1]
-        passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout)
+        inside = partial(self.network_of, where[0]) if note.get("hasGroups") else None
+        passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout, inside)
         while True:
             await self._checks.until_changed(where, known.started_at, check, known.started_at, passes)
             self._events.wake(where)
@@ -284,7 +289,26 @@ class DockerRuntime:
         if self._cgroups is not None:
             await trio.to_thread.run_sync(self._cgroups.remove, local.id)
 
+    async def network_of(self, task: str) -> int | None:
+        """Return a task's network namespace, an open file; None if its pause container does not run."""
+        with faults_as_oserror():
+            pause = await self._api.inspect(spec.pause_name(task))
+        return open_network(pause) if pause else None
+
+    async def _restrict(self, local: LocalTask, name: str) -> None:
+        check_enforceable(local, is_able=self.restrict is not None)
+        assert self.restrict is not None
+        if (namespace := await self.network_of(local.id)) is None:
+            raise Unfit("security groups need the task's pause container, whose process the agent cannot see")
+        try:
+            await self.restrict(local, namespace)
+        finally:
+            os.close(namespace)
+        self._notes.write(local.id, name, hasGroups=True)
+
     async def _announce(self, local: LocalTask, name: str) -> None:
+        if local.task.security_groups:
+            await self._restrict(local, name)
         joins = has_own_network(local.definition) and not local.container(name).disable_networking
         if joins and self.before_start and (pause := await self._api.inspect(spec.pause_name(local.id))):
             await self.before_start(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))

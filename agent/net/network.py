@@ -11,6 +11,7 @@ import errno
 import json
 import os
 import random
+import shlex
 import socket
 import subprocess
 import time
@@ -49,6 +50,7 @@ from agent.decide.network import (
     routing,
     used_addresses,
 )
+from agent.decide.sources import pinning
 from agent.decide.subnets import parse_subnet, untold_subnet
 from agent.supervisor import write_json
 from cluster.records import NetworkInterface
@@ -111,7 +113,9 @@ class TaskNetwork:
                 return "no subnet is free: set one with --task-subnet"
         except OSError as error:
             return str(error.strerror or error)
-        network = Network(name=name, subnet=subnet, is_open=bool(told), others=found.routes)
+        network = Network(
+            name=name, subnet=subnet, is_open=bool(told), others=found.routes, pins_sources=_can_pin_sources()
+        )
         network = replace(network, checks_sources=network.is_open and _can_check_sources(log))
         return cls(network, log, random.randrange(subnet.num_addresses))
 
@@ -119,6 +123,10 @@ class TaskNetwork:
     def subnet(self) -> str:
         """Where other machines reach its tasks; "" where they do not."""
         return str(self._network.subnet) if self._network.is_open else ""
+
+    @property
+    def pins_sources(self) -> bool:
+        return self._network.pins_sources
 
     @property
     def gateway(self) -> str:
@@ -273,6 +281,15 @@ def _can_check_sources(log: FilteringBoundLogger) -> bool:
     return True
 
 
+def _can_pin_sources() -> bool:
+    commands = pinning("lo", IPv4Address(0), mac_of(IPv4Address(0)))
+    try:
+        run("unshare", "--net", "--", "sh", "-ec", "; ".join(map(shlex.join, commands)))
+    except OSError:
+        return False
+    return True
+
+
 def _exists(link: str) -> bool:
     try:
         socket.if_nametoindex(link)
@@ -320,13 +337,13 @@ def links() -> dict[str, Link]:
     }
 
 
-def run(*command: str) -> str:
+def run(*command: str, given: str = "") -> str:
     """Run a command; return its output. Raises ``OSError`` where it fails, unless it deletes what is gone."""
     path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
     try:
         done = subprocess.run(
             command,
-            stdin=subprocess.DEVNULL,
+            input=given,
             capture_output=True,
             text=True,
             timeout=COMMAND_S_MAX,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import ssl
 from collections.abc import Sequence
 from functools import cache
@@ -9,6 +11,7 @@ from functools import cache
 import h11
 import trio
 
+from agent.net.namespaces import OpenNetwork, within
 from cluster.records.health_checks import HTTPS, TCP, Probe
 from journal.endpoints import endpoint_of
 
@@ -24,10 +27,13 @@ def of_machine(address: str) -> list[str]:
     return [LOOPBACK] if address in ("", LOOPBACK) else [LOOPBACK, address]
 
 
-async def passes(probe: Probe, addresses: Sequence[str], port: int, timeout_s: float) -> bool:
+async def passes(
+    probe: Probe, addresses: Sequence[str], port: int, timeout_s: float, inside: OpenNetwork | None = None
+) -> bool:
     """Say whether a port takes a connection, or answers a GET with 200 to 399.
 
     The first of the addresses that does not refuse the connection is judged. With none, it fails.
+    ``inside``: the network to connect from, for a task whose security groups may not admit its machine.
     """
     await trio.lowlevel.checkpoint()
     if not addresses:
@@ -35,7 +41,7 @@ async def passes(probe: Probe, addresses: Sequence[str], port: int, timeout_s: f
     address, *others = addresses
     try:
         with trio.move_on_after(timeout_s):
-            async with await trio.open_tcp_stream(address, port) as plain:
+            async with await _connect(address, port, inside) as plain:
                 # A connection to a free port of the loopback is now and then given that very port.
                 if plain.socket.getsockname() == plain.socket.getpeername():
                     return False
@@ -44,10 +50,25 @@ async def passes(probe: Probe, addresses: Sequence[str], port: int, timeout_s: f
                 stream = trio.SSLStream(plain, _any_certificate()) if probe.protocol == HTTPS else plain
                 return await _status(stream, endpoint_of(address, port), probe.path) in HEALTHY
     except OSError:
-        return await passes(probe, others, port, timeout_s)
+        return await passes(probe, others, port, timeout_s, inside)
     except (trio.BrokenResourceError, h11.RemoteProtocolError):
         pass
     return False
+
+
+async def _connect(address: str, port: int, inside: OpenNetwork | None) -> trio.SocketStream:
+    if inside is None or (namespace := await inside()) is None:
+        return await trio.open_tcp_stream(address, port)
+    try:
+        client = trio.socket.from_stdlib_socket(await within(namespace, socket.socket))
+    finally:
+        os.close(namespace)
+    try:
+        await client.connect((address, port))
+    except BaseException:
+        client.close()
+        raise
+    return trio.SocketStream(client)
 
 
 async def _status(stream: trio.abc.Stream, host: str, path: str) -> int:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from cluster.records import ContainerDefinition
+from cluster.records.memberships import ipv4_or_empty
 
 RESOLVER = Path("/etc/resolv.conf")
 UPSTREAM = Path("/run/systemd/resolve/resolv.conf")
@@ -46,6 +48,15 @@ def nameservers(text: str) -> list[str]:
     """Return the servers that a ``resolv.conf`` names."""
     words = (line.split() for line in text.splitlines())
     return [each[1] for each in words if len(each) > 1 and each[0] == "nameserver"]
+
+
+def machine_resolvers() -> list[str]:
+    """Return the IPv4 servers that tasks ask if the agent has no DNS server for them."""
+    servers: list[str] = []
+    for file in (RESOLVER, UPSTREAM):
+        with suppress(OSError):
+            servers += filter(ipv4_or_empty, nameservers(file.read_text("utf-8", "replace")))
+    return servers
 
 
 def _servers(text: str) -> list[str]:

@@ -36,6 +36,7 @@ from agent.host.confine import TENANTS_NOTE
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net import probes
+from agent.net.namespaces import Restrict, check_enforceable
 from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
@@ -81,6 +82,7 @@ class ProcessRuntime:
         """Whether ``dnsServers`` hold in the machine's network, too. That takes the right to mount."""
         self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
         """Gets the task's own network namespace before a container starts in it."""
+        self.restrict: Restrict | None = None
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
@@ -109,6 +111,8 @@ class ProcessRuntime:
         async with self._joining.setdefault(local.id, trio.Lock()):
             network = await self._join(local, self._network)
             try:
+                if network is not None and self.restrict is not None and local.task.security_groups:
+                    await self.restrict(local, network)
                 if network is not None and self.before_start is not None:
                     await self.before_start(local, container, Path(f"/proc/self/fd/{network}"))
                 await self._start(local, container, attempt, network)
@@ -121,6 +125,7 @@ class ProcessRuntime:
         folder = base / f"{RESTART}{attempt}" if attempt else base
         folder.mkdir(parents=True, exist_ok=True)
         try:
+            check_enforceable(local, is_able=network is not None and self.restrict is not None)
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
@@ -168,6 +173,14 @@ class ProcessRuntime:
         task_folder = self._folder / "tasks" / local.id
         task_folder.mkdir(parents=True, exist_ok=True)
         return await network.make(local.id, task_folder)
+
+    async def network_of(self, local: LocalTask) -> int | None:
+        """Return a task's network namespace, an open file; None if nothing of it runs."""
+        await trio.lowlevel.checkpoint()
+        folders = (self._attempt_folder(local.id, container.name)[0] for container in local.containers)
+        return next(
+            (it for folder in folders if (it := supervisor.network_of(str(folder))) is not None), None
+        )
 
     async def signal(self, task: str, container: str, *, kill: bool) -> bool:
         await trio.lowlevel.checkpoint()
@@ -351,7 +364,12 @@ async def _passes(folder: Path, check: HealthCheck, state: ContainerState, addre
     own = [each.private_ipv4_address for each in state.network_interfaces]
     addresses = own if spec.get("hasNetwork") else probes.of_machine(address)
     port = spec.get("probedPort")
-    return port is not None and await probes.passes(check.probe, addresses, port, check.timeout)
+    inside = (
+        partial(trio.to_thread.run_sync, supervisor.network_of, str(folder))
+        if spec.get("hasGroups")
+        else None
+    )
+    return port is not None and await probes.passes(check.probe, addresses, port, check.timeout, inside)
 
 
 async def _first(scope: trio.CancelScope, act: Callable[..., Any], *arguments: Any) -> None:

@@ -128,6 +128,7 @@ def make_spec(
         "memoryEvents": group.events if group else None,
         "networkBindings": [] if has_network else [binding.to_map() for binding in bindings],
         "hasNetwork": has_network,
+        "hasGroups": bool(local.task.security_groups),
         "files": resolver_files(container, base) if has_network or has_resolver else {},
         "healthCheck": health.to_map() if health else None,
     }

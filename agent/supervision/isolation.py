@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SLAVE = 1, 32, 4096, 16384, 1 << 19
 PR_SET_NO_NEW_PRIVS = 38
+PR_CAPBSET_DROP, CAP_NET_ADMIN, CAP_NET_RAW = 24, 12, 13
 MFD_CLOEXEC = 1
 GIVEN = "SYNOD_GIVEN_"
 """Before the names of secrets, in the environment of a supervisor of release 0.2.0."""
@@ -49,6 +50,10 @@ def enter(spec: dict[str, Any]) -> None:
         if spec.get("noNewPrivileges"):
             what = "no_new_privs"
             forbid_new_privileges()
+        if spec.get("hasGroups"):  # one changes the rules, the other sends past them
+            what = "capabilities"
+            _prctl(PR_CAPBSET_DROP, CAP_NET_ADMIN)
+            _prctl(PR_CAPBSET_DROP, CAP_NET_RAW)
         if spec.get("isOwnCwd"):  # its user may not be allowed through the directories above it
             what = f"working directory {spec['cwd']}"
             os.chdir(spec["cwd"])
@@ -68,10 +73,14 @@ def enter(spec: dict[str, Any]) -> None:
 
 def forbid_new_privileges() -> None:
     """Make setuid programs and file capabilities powerless, for this process and all that it starts."""
+    _prctl(PR_SET_NO_NEW_PRIVS, 1)
+
+
+def _prctl(option: int, value: int) -> None:
     import ctypes
 
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))) != 0:
+    if libc.prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 

@@ -18,7 +18,8 @@ from api.ecs import SERVICE
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import cluster_of
-from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, NO_FIREWALL, constraints_of, strategy_of, wanted_task
+from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, constraints_of, strategy_of, wanted_task
+from api.ecs.security_groups import PARAMETER
 from api.ecs.strategies import items_of
 from cluster.records import QueuedRun
 from cluster.records.events import Rule, TargetPayer
@@ -27,10 +28,11 @@ ECS_PARAMETERS = """
     TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
     PlacementConstraints(type expression) PlacementStrategy(type field)
     CapacityProviderStrategy(capacityProvider weight base)
+    NetworkConfiguration.awsvpcConfiguration(Subnets SecurityGroups)
 """
 """The members of ``EcsParameters`` that take effect, besides ``Tags``, whose form depends on the service."""
 ECS_PARAMETERS_STORED = """
-    NetworkConfiguration.awsvpcConfiguration(Subnets AssignPublicIp)
+    NetworkConfiguration.awsvpcConfiguration.AssignPublicIp
     PlatformVersion ReferenceId
 """
 NO_ROLE = Exemption(
@@ -39,7 +41,6 @@ NO_ROLE = Exemption(
     lambda _: False,  # AWS requires it in most calls
 )
 TARGET_UNENFORCED: Mapping[str, str | Exemption] = {
-    "EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups": NO_FIREWALL,
     "EcsParameters.EnableExecuteCommand": ALWAYS_EXEC,
     "RoleArn": NO_ROLE,
 }
@@ -58,11 +59,13 @@ def run_of(
     try:
         run = _as_run_task(call, target)
         cluster = cluster_of(run)
-        payer = None
+        payer, stored = None, TargetPayer()
         if rule is not None:
-            stored = rule.payers.get(target["Id"], TargetPayer())
+            stored = rule.payers.get(target["Id"], stored)
             payer = stored_payer(call.state, cluster, stored.team, stored.confined)
-        _, task = wanted_task(run, call.state, payer)
+        _, task = wanted_task(run, call.state, payer, stored.membership)
+        if warning := call.warnings.pop(PARAMETER, ""):
+            call.warnings["EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups"] = warning
         if not 1 <= run.get("count", 1) <= COUNT_MAX:
             raise invalid(f"TaskCount must be between 1 and {COUNT_MAX}.")
         queued = QueuedRun(
@@ -80,6 +83,8 @@ def run_of(
             enable_ecs_managed_tags=task.enable_ecs_managed_tags,
             launch_type=task.launch_type,
             reference_id=task.reference_id,
+            network_configuration=task.network_configuration,
+            membership=task.membership,
             team=task.team,
             confined=task.confined,
         )

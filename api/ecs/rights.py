@@ -25,6 +25,7 @@ from api.ecs.calls import Call
 from api.ecs.find import definition_at
 from api.ecs.log_groups import check_log_groups, to_define, to_log
 from api.ecs.names import to_be_named
+from api.ecs.security_groups import to_join
 from api.ecs.tags import named_by
 from cluster.pools import listed_pools
 from cluster.provisioning import any_task
@@ -303,20 +304,22 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTaskDefinitionFamilies": _by_action,
     "ListTaskDefinitions": _by_action,
     "RegisterTaskDefinition": all_of(on_family, to_pass),
-    "RunTask": to_start,
-    "StartTask": to_start,
+    "RunTask": all_of(to_start, to_join),
+    "StartTask": all_of(to_start, to_join),
     "DescribeTasks": on("task", "tasks"),
     "GetTaskProtection": on("task", "tasks"),
     "ListTasks": to_list,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
     "CreateService": all_of(
-        on("service", "serviceName"), to_deploy, to_pass, to_be_named, to_register, to_watch
+        on("service", "serviceName"), to_deploy, to_pass, to_be_named, to_register, to_watch, to_join
     ),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
     "ListServices": to_list,
-    "UpdateService": all_of(on("service", "service"), to_deploy, to_pass, to_be_named, to_register, to_watch),
+    "UpdateService": all_of(
+        on("service", "service"), to_deploy, to_pass, to_be_named, to_register, to_watch, to_join
+    ),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

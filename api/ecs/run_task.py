@@ -34,6 +34,7 @@ from api.ecs.find import (
     tags_of,
 )
 from api.ecs.network import FARGATE, check_launch, launch_type_of
+from api.ecs.security_groups import membership_for
 from api.ecs.strategies import check_strategy, items_of
 from cluster import offers, provisioning
 from cluster.codec import RecordInvalid
@@ -49,6 +50,7 @@ from cluster.records import (
     TokenFailure,
     task_of,
 )
+from cluster.records.memberships import Membership
 from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
@@ -70,19 +72,18 @@ PLACEMENT = """
     launchType capacityProviderStrategy(capacityProvider weight base)
     placementConstraints(type expression) placementStrategy(type field)
 """
+NETWORK = "networkConfiguration.awsvpcConfiguration(subnets securityGroups)"
 _TASK = f"""
-    cluster taskDefinition group startedBy tags(key value) propagateTags enableECSManagedTags
+    cluster taskDefinition group startedBy tags(key value) propagateTags enableECSManagedTags {NETWORK}
     overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
         inferenceAcceleratorOverrides(deviceName deviceType))
 """
 _STORED = "referenceId overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)"
-NO_VPC = {"networkConfiguration.awsvpcConfiguration(subnets assignPublicIp)": "there is no VPC"}
-NO_FIREWALL = "security groups have no rules here; restrict traffic with the machines' firewall"
+NO_PUBLIC_IP = {"networkConfiguration.awsvpcConfiguration.assignPublicIp": "tasks have no public addresses"}
 ALWAYS_EXEC = Exemption(
     "unenforced", "false does not turn exec off; deny ecs:ExecuteCommand in policies", lambda is_on: not is_on
 )
 UNENFORCED: Mapping[str, str | Exemption] = {
-    "networkConfiguration.awsvpcConfiguration.securityGroups": NO_FIREWALL,
     "enableExecuteCommand": ALWAYS_EXEC,
 }
 
@@ -101,7 +102,7 @@ class Outcome:
 @acts_on(
     f"{_TASK} {PLACEMENT} count clientToken",
     stored=f"{_STORED} platformVersion",
-    ignored=NO_VPC,
+    ignored=NO_PUBLIC_IP,
     unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
@@ -229,7 +230,7 @@ def _ids(call: Call, cluster: str, count: int, token: str | None) -> list[str]:
 @acts_on(
     f"{_TASK} containerInstances",
     stored=_STORED,
-    ignored=NO_VPC,
+    ignored=NO_PUBLIC_IP,
     unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
@@ -310,6 +311,7 @@ def _need(
         confined=task.confined,
         pools=pools,
         launch_type=task.launch_type,
+        membership=task.membership,
     )
 
 
@@ -317,10 +319,12 @@ def payer_for(call: Call, state: ClusterState) -> Payer:
     return payer_of(call.who, state, cluster_of(call), team_in(tags_of(call)))
 
 
-def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> tuple[TaskDefinition, Task]:
+def wanted_task(
+    call: Call, state: ClusterState, payer: Payer | None = None, earlier: Membership | None = None
+) -> tuple[TaskDefinition, Task]:
     """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``.
 
-    ``payer``: who is charged, if that was decided earlier.
+    ``payer``: who is charged, if that was decided earlier. ``earlier``: see ``membership_for``.
     """
     cluster, definition = cluster_of(call), definition_of(state, call.arns, call.get("taskDefinition", ""))
     propagate = call.get("propagateTags", "NONE")
@@ -360,6 +364,7 @@ def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> 
         task,
         platform_version=call.get("platformVersion", ""),
         network_configuration=call.get("networkConfiguration", {}),
+        membership=membership_for(call, state, definition, call.get("networkConfiguration"), [earlier]),
     )
     problem = task.problem()
     if problem:

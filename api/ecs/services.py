@@ -18,7 +18,8 @@ from api.ecs.names import check_names
 from api.ecs.network import check_launch, has_port, launch_type_of
 from api.ecs.present import ZONE
 from api.ecs.run_task import (
-    NO_VPC,
+    NETWORK,
+    NO_PUBLIC_IP,
     PLACEMENT,
     UNENFORCED,
     constraints_of,
@@ -27,6 +28,7 @@ from api.ecs.run_task import (
     strategy_of,
     warn_of_image,
 )
+from api.ecs.security_groups import membership_for
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
@@ -75,7 +77,7 @@ BROUGHT = (
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
     forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
-    deploymentController.type availabilityZoneRebalancing
+    deploymentController.type availabilityZoneRebalancing {NETWORK}
     deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
         alarms(alarmNames enable rollback) bakeTimeInMinutes
         deploymentCircuitBreaker(enable rollback resetOnHealthyTask thresholdConfiguration(type value)))
@@ -87,7 +89,7 @@ _service_parameters = acts_on(
     serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
         services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
     ignored={
-        **NO_VPC,
+        **NO_PUBLIC_IP,
         "gatewayConnectors": "there are no gateways",
         "monitoring": "every service has metrics at high resolution",
     },
@@ -200,6 +202,17 @@ def _check_pools(call: Call, state: ClusterState, service: Service) -> None:
 
 def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[str, str]) -> Deployment:
     now, fields = call.now(), service.to_map() | call.given(*BROUGHT)
+    at, earlier = (
+        call.state.definition(service.task_definition),
+        [it.membership for it in service.deployments],
+    )
+    membership = membership_for(
+        call, call.state, at.record if at else None, fields.get("networkConfiguration"), earlier
+    )
+    if membership and membership.groups and (fields.get("serviceConnectConfiguration") or {}).get("enabled"):
+        call.warnings["serviceConnectConfiguration"] = (
+            "hides clients from security groups: connections to an alias come from the balancer's machine"
+        )
     return Deployment(
         id=deployment,
         task_definition=service.task_definition,
@@ -209,6 +222,7 @@ def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[
         capacity_provider_strategy=service.capacity_provider_strategy,
         load_balancers=service.load_balancers,
         image_digests=digests,
+        membership=membership,
         extra={name: fields[name] for name in BROUGHT if fields.get(name)},
     )
 

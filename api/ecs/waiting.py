@@ -36,6 +36,7 @@ def enqueuing(task_id: str, task: Task, request: Request, pool: str) -> Offer:
         started_by=task.started_by,
         group=task.group,
         launch_type=task.launch_type,
+        membership=task.membership,
         team=task.team,
         confined=task.confined,
         task=replace(task, capacity_provider_name=pool if need.pools else ""),

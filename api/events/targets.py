@@ -103,7 +103,7 @@ def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
                 f"Task definition {at.record.name} is a job's, and is deleted when no job needs it:"
                 " target a job template (`synod job template`), or register a copy."
             )
-        return TargetPayer(team=run.team, confined=run.confined)
+        return TargetPayer(team=run.team, confined=run.confined, membership=run.membership)
     if sink is Sink.JOB_QUEUE:
         return payer_of_target(call, target, from_event=inputs.depends_on_event(target))
     return payer_of_template(call, name) if sink is Sink.TEMPLATE else TargetPayer()

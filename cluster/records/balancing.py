@@ -255,6 +255,8 @@ class BalancerProcess(Record):
     host: str = ""
     address: str = ""
     """Where it takes traffic in."""
+    source: str = ""
+    """The address that targets on other machines see."""
     serves: bool = True
     """Whether its HAProxy runs. Deployments do not wait for a balancer that has none."""
     ports: tuple[int, ...] = ()

@@ -10,6 +10,7 @@ from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import PRIORITY_MAX
 from cluster.records.common import ClusterStatus, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.containers import TaskOverride
+from cluster.records.memberships import Membership
 from cluster.records.tasks import Task, group_problem
 
 RUN_COUNT_MAX = 100_000
@@ -91,6 +92,8 @@ class QueuedRun(Record):
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)
     launch_type: str = ""
     reference_id: str = ""
+    network_configuration: Mapping[str, Any] = empty_map()
+    membership: Membership | None = None
     team: str = ""
     """Who is charged; empty: the operator. The run of a job's step has the job's team."""
     confined: bool = False

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from cluster.codec import Record, RecordInvalid, empty_map
+from cluster.records.memberships import Membership
 from journal import versions
 
 RULES = b"events/rule/"
@@ -52,6 +53,7 @@ class TargetPayer(Record):
 
     team: str = ""
     confined: bool = False
+    membership: Membership | None = None
     cluster: str = ""
     """Where the jobs of a Batch queue were allowed to run. The ARNs of other targets name it."""
 

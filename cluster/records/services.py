@@ -10,6 +10,7 @@ from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import NameInvalid, check_name
 from cluster.records.clusters import CapacityProviderStrategyItem
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
+from cluster.records.memberships import Membership
 
 COUNT_MAX = 5_000
 """Tasks that the APIs let a service ask for, as ECS does."""
@@ -161,6 +162,7 @@ class Deployment(Record):
     """The deployment whose failure made this one PRIMARY again."""
     image_digests: Mapping[str, str] = empty_map()
     """By container, the digest that its first task reported. All its later tasks run that."""
+    membership: Membership | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,6 +13,7 @@ from cluster.kinds import NAME
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
 from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
+from cluster.records.memberships import Membership
 
 SERVICE_GROUP = "service:"
 FAMILY_GROUP = "family:"
@@ -111,7 +112,8 @@ class Task(Record):
     platform_version: str = ""
     capacity_provider_name: str = ""
     network_configuration: Mapping[str, Any] = empty_map()
-    """As it was asked for, of a task with the network mode awsvpc that is no service's."""
+    """As it was asked for, of a task with the network mode awsvpc. Empty: its service's."""
+    membership: Membership | None = None
     reference_id: str = ""
     image_digests: Mapping[str, str] = empty_map()
     """By container, the digest to run in place of its image's tag: that of its service's deployment."""
@@ -143,6 +145,11 @@ class Task(Record):
             ports_udp=self.ports_udp,
             resources=self.resources,
         )
+
+    @property
+    def security_groups(self) -> tuple[str, ...]:
+        """Return those that restrict it."""
+        return self.membership.groups if self.membership else ()
 
     @property
     def family(self) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 
 from cluster import offers
@@ -184,6 +184,7 @@ def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
         confined=run.confined,
         pools=run.capacity_provider_strategy,
         launch_type=run.launch_type,
+        membership=run.membership,
     )
 
 
@@ -195,7 +196,7 @@ def placed_by_pool(state: ClusterState, cluster: str, need: Need, tasks: Iterabl
 
 
 def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: str, now: float) -> Task:
-    return task_of(
+    task = task_of(
         definition,
         created_at=now,
         overrides=run.overrides,
@@ -211,6 +212,9 @@ def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: 
         team=team,
         confined=run.confined,
     )
+    if run.network_configuration or run.membership:
+        return replace(task, network_configuration=run.network_configuration, membership=run.membership)
+    return task
 
 
 def placing(cluster: str, plan: Plan, tasks: Sequence[tuple[str, Task]]) -> list[Offer]:

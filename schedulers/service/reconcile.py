@@ -526,10 +526,11 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
 
 
 def _as_deployed(making: _Making, deployment: Deployment) -> Service:
-    """Return the service with the capacity provider strategy of one of its deployments."""
+    """Return the service with the capacity provider strategy and the groups of one of its deployments."""
     if deployment.id == making.progress.primary.id:
         return making.service
-    return replace(making.service, capacity_provider_strategy=deployment.capacity_provider_strategy)
+    pools = deployment.capacity_provider_strategy
+    return replace(making.service, capacity_provider_strategy=pools, deployments=(deployment,))
 
 
 def _placed(making: _Making, deployment: Deployment) -> Counter[str]:
@@ -606,8 +607,14 @@ def _new(
     assert registered is not None
     replaced = replaced_volumes(making.state, making.cluster, service, registered.record)
     project = keeping_project(making.state, making.cluster, service, definition)
+    network = deployment.extra.get("networkConfiguration")
     task = replace(
-        task, image_digests=deployment.image_digests, replaced_volumes=replaced, image_volumes_of=project
+        task,
+        image_digests=deployment.image_digests,
+        replaced_volumes=replaced,
+        image_volumes_of=project,
+        membership=deployment.membership,
+        network_configuration=network if isinstance(network, dict) else {},
     )
     if pool := pool or _pool_of(making, deployment, instance):
         task = replace(task, capacity_provider_name=pool)
@@ -690,7 +697,7 @@ def _start_on(making: _Making, deployment: Deployment, instances: Sequence[str])
         assert definition is not None
         if making.volumes:
             break  # a task with pinned volumes is placed, and they are on one instance only
-        asked = making.state, making.cluster, making.service, definition
+        asked = making.state, making.cluster, _as_deployed(making, deployment), definition
         why = placing.refusal(*asked, instance)
         freeing = placing.offers_in_the_way(*asked, instance, making.now) if why else ()
         why = placing.over_maximum(*asked, len(making.starts)) or ("" if freeing else why)

@@ -54,6 +54,7 @@ class SecretController(Controller):
             launch_type=primary.launch_type,
             load_balancers=primary.load_balancers,
             capacity_provider_strategy=primary.capacity_provider_strategy,
+            membership=primary.membership,
             extra=primary.extra,
         )
         new = replace(service, deployments=(latest, *service.deployments))

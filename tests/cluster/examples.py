@@ -298,6 +298,8 @@ RECORDS: dict[bytes, Any] = {
     keys.namespace(NAMESPACE): {"name": "local", "negativeTtl": 5},
     keys.registry(REGISTRY): {"name": "web", "namespace": NAMESPACE, "ttls": {"A": 5}},
     Kind.ENDPOINT.key(REGISTRY, "e"): {"id": "e", "address": "10.0.0.9", "port": 80},
+    Kind.TASK_MEMBER.key(C, "gone"): {"membership": {"groups": ["sg-1"]}, "address": "10.0.0.9"},
+    Kind.BALANCER_MEMBER.key("gone"): {"membership": {"subnets": ["subnet-1"]}, "machine": "10.0.0.1"},
     keys.aliases(C): {"numbers": {"web": 5}},
     keys.secret("s"): {
         "name": "s",

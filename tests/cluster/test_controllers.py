@@ -47,6 +47,7 @@ from cluster.records.events import Rule, rule_key
 from cluster.records.frameworks import Framework
 from cluster.records.logs import LogGroupDeletion
 from cluster.records.marathon import AppDeployment
+from cluster.records.memberships import Member, Membership
 from cluster.records.metrics import Metric
 from cluster.records.names import Namespace, Registry
 from cluster.records.pools import PoolStatus
@@ -129,6 +130,7 @@ def work_for_all(name):
         keys.service_task(name, "web", "t"): ServiceTask(instance="i", deployment="ecs-svc/1"),
         Kind.SCALING.key(name, "web"): Scaling(id="s", service_created_at=0, minimum=3, maximum=3),
         keys.queued(name, "run"): RUN,
+        Kind.TASK_MEMBER.key(name, "gone"): Member(membership=Membership()),
         Kind.POOL_STATUS.key(name, "deleted"): PoolStatus(),
         Kind.APP_DEPLOYMENT.key(name, "done"): AppDeployment(version=1),
         keys.Kind.SHARE.key(name, "team"): Share(),
@@ -208,6 +210,7 @@ SWEEP_S = 2.0
 WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "marathon": 0.3,
+    "members": 0.3,
     "scaling": 0.3,
     "frameworks": 0.3,
     "pools": 0.3,

@@ -157,6 +157,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         "POSTROUTING",
         "-s",
         "172.30.0.0/24",
+        *("!", "-o", "engine"),
         "-j",
         "MASQUERADE",
     )

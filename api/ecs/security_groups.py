@@ -1,0 +1,66 @@
+"""The security groups and the subnet in a call's ``networkConfiguration``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from api.auth.policy.needs import Need
+from api.auth.policy.tenants import TEAM
+from api.ecs.calls import Call
+from api.ecs.errors import invalid
+from cluster.demands import escape_from_groups
+from cluster.kinds import Kind
+from cluster.memberships import membership_of
+from cluster.records import TaskDefinition
+from cluster.records.memberships import Membership
+from cluster.state import ClusterState
+
+GROUPS_MAX = 5
+PARAMETER = "networkConfiguration.awsvpcConfiguration.securityGroups"
+USE = "ec2:CreateNetworkInterface"
+
+
+def membership_for(
+    call: Call,
+    state: ClusterState,
+    definition: TaskDefinition | None,
+    network: Mapping[str, Any] | None,
+    earlier: Iterable[Membership | None] = (),
+) -> Membership | None:
+    """Return what tasks with this configuration belong to, and warn of the rest. Raises ``ApiError``.
+
+    ``earlier``: of the same service or target. A group that was enforced stays so after its deletion.
+    """
+    named, subnets = _named(network)
+    membership = membership_of(state, named, subnets, {it for each in earlier if each for it in each.groups})
+    groups = membership.groups if membership else ()
+    if unknown := [it for it in named if it not in groups]:
+        call.warnings[PARAMETER] = f"is not enforced: {unknown[0][:60]!r} names no security group here"
+    if len(groups) > GROUPS_MAX:
+        raise invalid(f"securityGroups can have at most {GROUPS_MAX} groups, got {len(groups)}.")
+    if groups and definition and (escape := escape_from_groups(definition)):
+        raise invalid(f"Security groups cannot restrict a task with {escape}. Remove that, or the groups.")
+    return membership
+
+
+def to_join(call: Call) -> Iterator[Need]:
+    """A member passes other tasks' rules, so a group or subnet of another owner needs a permission on it."""
+    if (membership := membership_of(call.state, *_named(call.get("networkConfiguration")))) is None:
+        return
+    cluster = call.arns.read_cluster(call.get("cluster"))
+    owners = call.who.tenant_of(cluster) or [cluster if cluster in call.api.teams.names() else ""]
+    for kind, noun, ids in (
+        (Kind.SECURITY_GROUP, "security-group", membership.groups),
+        (Kind.SUBNET, "subnet", membership.subnets),
+    ):
+        for each in ids:
+            at = call.state.records(kind).get(each)
+            if (team := at.record.team if at else "") not in owners:
+                yield Need(USE, call.arns.arn("ec2", f"{noun}/{each}"), {TEAM: team} if team else {})
+
+
+def _named(network: Mapping[str, Any] | None) -> tuple[list[str], list[str]]:
+    """Return the groups, and the subnet that tasks are launched in: the first."""
+    vpc = (network or {}).get("awsvpcConfiguration") or {}
+    return list(vpc.get("securityGroups") or ()), list(vpc.get("subnets") or ())[:1]

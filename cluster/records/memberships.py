@@ -1,0 +1,51 @@
+"""Who belongs to which security groups and subnets. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+from cluster.codec import Record
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Membership(Record):
+    """The groups and created subnets that existed when they were named.
+
+    It is decided once, by the API. So a group that is deleted later allows nothing, while an id that never
+    named a group restricts nothing.
+    """
+
+    groups: tuple[str, ...] = ()
+    subnets: tuple[str, ...] = ()
+
+    @property
+    def ids(self) -> tuple[str, ...]:
+        return (*self.groups, *self.subnets)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member(Record):
+    """A task or a balancer process, as the rules of other tasks see it."""
+
+    membership: Membership
+    address: str = ""
+    """Empty for a balancer, which has its machine's addresses."""
+    is_routed: bool = False
+    """Whether its cluster's other machines route to that address. If not, they may use it themselves."""
+    machine: str = ""
+    """Its machine's address; empty if that knows only its loopback."""
+    host: str = ""
+
+    def problem(self) -> str | None:
+        wrong = [it for it in (self.address, self.machine) if it and not ipv4_or_empty(it)]
+        return f"{wrong[0][:60]!r} is not an IPv4 address" if wrong else None
+
+
+def ipv4_or_empty(text: str) -> str:
+    """Return an IPv4 address that can be reached from outside a network namespace; else ""."""
+    try:
+        address = IPv4Address(text)
+    except ValueError:
+        return ""
+    return "" if address.is_loopback or address.is_unspecified else text

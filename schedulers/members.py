@@ -1,0 +1,77 @@
+"""Publishes the members of security groups and subnets: agents may not read each other's tasks. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from cluster import keys
+from cluster.controller import Context, Controller, Key, Result
+from cluster.keys import Kind, Parsed
+from cluster.memberships import balancer_member, task_member
+from cluster.records.memberships import Member
+from cluster.state import ClusterState
+from journal.offers import Delete, Offer, Put
+
+_OF_TASK = (Kind.TASK, Kind.STATUS, Kind.TASK_MEMBER)
+_OF_PROCESS = (Kind.BALANCER_PROCESS, Kind.BALANCER_MEMBER)
+_HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
+
+
+class MemberController(Controller):
+    """Its keys are (cluster, task) and (balancer process,)."""
+
+    name = "members"
+    kinds = (*_OF_TASK, *_OF_PROCESS, *_HOLDS, Kind.INSTANCE, Kind.BALANCER)
+
+    def keys(self, context: Context) -> Iterator[Key]:
+        state = context.state
+        yield from _processes(state)
+        for cluster in state.cluster_names():
+            tasks = {view.id for view in state.tasks(cluster) if view.task.membership}
+            yield from ((cluster, it) for it in sorted(tasks.union(state.records(Kind.TASK_MEMBER, cluster))))
+
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        state, cluster = context.state, changed.cluster
+        if changed.kind in _OF_TASK:
+            view = state.task(cluster, changed.task)
+            is_published = changed.task in state.records(Kind.TASK_MEMBER, cluster)
+            return [(cluster, changed.task)] if is_published or (view and view.task.membership) else []
+        if changed.kind is Kind.INSTANCE:
+            views = state.live_tasks(cluster, changed.instance)
+            return [(cluster, view.id) for view in views if view.task.membership]
+        if changed.kind is Kind.BALANCER:
+            return _processes(state)
+        return [] if changed.kind in _HOLDS and state.holds.get(changed.name) else [(changed.name,)]
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        return _of_task(context.state, *key) if len(key) == 2 else _of_process(context.state, *key)
+
+
+def _processes(state: ClusterState) -> list[Key]:
+    return [(name,) for name in sorted({*state.balancer_processes, *state.records(Kind.BALANCER_MEMBER)})]
+
+
+def _of_task(state: ClusterState, cluster: str, task: str) -> Result:
+    """It is conditional on the task's status: a copy that lags cannot bring back an address that is free."""
+    if state.is_set_aside(cluster, task):
+        return Result()
+    at, view = state.records(Kind.TASK_MEMBER, cluster).get(task), state.task(cluster, task)
+    before = at.record if at else None
+    if (member := task_member(state, cluster, task, before)) == before:
+        return Result()
+    reads = [keys.status(cluster, view.instance, task), keys.instance(cluster, view.instance)] if view else []
+    return _publish(state, Kind.TASK_MEMBER.key(cluster, task), member, *reads)
+
+
+def _of_process(state: ClusterState, process: str) -> Result:
+    at = state.records(Kind.BALANCER_MEMBER).get(process)
+    before = at.record if at else None
+    if (member := balancer_member(state, process, before)) == before:
+        return Result()
+    reads = Kind.BALANCER_PROCESS.key(process), *map(Kind.BALANCER.key, state.balancers)
+    return _publish(state, Kind.BALANCER_MEMBER.key(process), member, *reads)
+
+
+def _publish(state: ClusterState, key: bytes, member: Member | None, *reads: bytes) -> Result:
+    change = Put(key, member.pack()) if member else Delete(key)
+    return Result([Offer((change,), reads=(key, *reads), at=state.revision, label="members of groups")])

@@ -1,0 +1,271 @@
+"""Security groups, with real connections between tasks: processes on two machines, Docker on a third."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from contextlib import ExitStack, aclosing, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import dns.query
+import trio
+from dns.message import make_query
+
+from agent.docker.api import DockerApi
+from agent.net.namespaces import within
+from agent.net.network import TaskNetwork, address_of
+from agent.process.names import nameservers
+from cluster import keys, offers
+from cluster.feed import share
+from cluster.kinds import Kind
+from cluster.ops import stop_task
+from cluster.records import Balancer, HealthCheck, HealthStatus, task_of
+from cluster.records.memberships import Membership
+from cluster.records.vpcs import DEFAULT_VPC, EVERYWHERE, SecurityGroup, SecurityGroupRule, Subnet
+from journal.client import connect
+from journal.offers import Delete, Offer, Put
+from journal.program.logs import get_logger
+from tests.agent.enclosed import machines as shared
+from tests.agent.enclosed.conftest import run
+from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, NODE, SERVES, ask, defined, inside_of
+
+machines = shared.machines
+SILENCE_S = 0.2
+"""The kernel itself completes a handshake, so this does not depend on any process being scheduled."""
+HTTP = {"protocol": "tcp", "from_port": 8080, "to_port": 8080}
+OUT = {"egress": True, "cidr_ipv4": EVERYWHERE}
+
+
+@dataclass
+class Peer:
+    namespace: int
+    address: str
+    pid: int = 0
+
+    async def socket(self, *kind):
+        made = await within(self.namespace, partial(socket.socket, *kind))
+        made.settimeout(SILENCE_S)
+        return made
+
+    async def run(self, *command):
+        return await within(self.namespace, partial(run, *command))
+
+    async def reaches(self, other, port=8080):
+        with await self.socket() as client:
+            return client.connect_ex((other.address, port)) == 0
+
+    async def comes_to_reach(self, other, expected=True):
+        with trio.fail_after(DEADLINE_S):
+            while True:
+                if await self.reaches(other) == expected:
+                    return
+                await trio.sleep(0.05)
+
+
+def arrives(receiver):
+    with suppress(TimeoutError):
+        return bool(receiver.recv(1))
+    return False
+
+
+class Stage(ExitStack):
+    def __init__(self, journal, feed, engine):
+        super().__init__()
+        self.journal, self.feed, self.engine, self.environments = journal, feed, engine, {}
+
+    async def put(self, key, record):
+        await self.journal.offer(Offer((Put(key, record.pack()),)))
+
+    async def group(self, name, *rules):
+        rules = tuple(SecurityGroupRule(id="r", **rule) for rule in rules)
+        await self.put(Kind.SECURITY_GROUP.key(name), SecurityGroup(id=name, name=name, rules=rules))
+
+    async def until(self, find):
+        with trio.fail_after(DEADLINE_S):
+            while not (found := find(self.feed.state)):
+                await self.feed.reached(self.feed.revision + 1)
+        return found
+
+    async def place(self, name, machine, *groups, subnets=(), **container):
+        definition = defined(name, SERVES)
+        main = replace(definition.container_definitions[0], **container)
+        definition = replace(definition, container_definitions=(main,))
+        [instance] = await self.until(lambda state: state.instances_with(CLUSTER, "machine", str(machine)))
+        await self.put(keys.task_definition(definition.name), definition)
+        membership = Membership(groups=groups, subnets=subnets) if groups or subnets else None
+        task = replace(task_of(definition, created_at=time.time()), membership=membership)
+        await self.journal.offer(Offer(offers.place(CLUSTER, instance.id, name, task, at=1).mutations))
+
+    async def container(self, name, is_ready):
+        def find(state):
+            status = (view := state.task(CLUSTER, name)) and view.status
+            return status and (view.stopped or is_ready(status.containers[0])) and status.containers[0]
+
+        return await self.until(find)
+
+    async def running(self, name):
+        container = await self.container(name, lambda it: it.network_interfaces)
+        assert container.network_interfaces, container
+        pid, environment = await inside_of(container, self.engine)
+        self.environments[pid] = environment
+        peer = self.peer(f"/proc/{pid}/ns/net", container.network_interfaces[0].private_ipv4_address, pid)
+        await peer.comes_to_reach(peer)
+        return peer
+
+    def peer(self, path, *rest):
+        return Peer(self.enter_context(Path(path).open("rb")).fileno(), *rest)
+
+
+async def test_groups_restrict_tasks(machines):
+    docker = ("--runtime", "docker", "--docker-socket", str(machines.docker), "--pull", "prefer-cached")
+    machines.start_agent(4, "off", *docker, name="engine-addresses", inside=3)
+    async with (
+        connect([NODE], identity=machines.operator) as journal,
+        share(journal) as feed,
+        aclosing(DockerApi(machines.docker)) as engine,
+    ):
+        with Stage(journal, feed, engine) as it:
+            await it.group("db", {"group_id": "web", **HTTP})
+            await it.group("web", OUT)
+            probe = HealthCheck(command=("TCP", "8080"), interval=1, retries=10, start_period=60)
+            for machine in (1, 3, 4):
+                await it.place(f"db{machine}", machine, "db", health_check=probe)
+                await it.place(f"web{machine}", machine, "web")
+                await it.place(f"other{machine}", machine)
+            await only_members_connect(it)
+            await the_agents_services_still_work(it)
+            await there_is_no_way_around(it)
+            await balancers_subnets_and_addresses_are_sources(it)
+            await rules_outlive_the_agent_and_fail_closed(it, machines)
+            for view in feed.state.tasks(CLUSTER):
+                if not view.stopped:
+                    await stop_task(journal, view, now=time.time())
+            await it.until(
+                lambda state: not (state.counts(CLUSTER).live or state.records(Kind.TASK_MEMBER, CLUSTER))
+            )
+
+
+async def only_members_connect(it):
+    for source, target in ((1, 1), (1, 3), (3, 1), (3, 3), (4, 4)):
+        web, db, other = [
+            await it.running(name) for name in (f"web{source}", f"db{target}", f"other{source}")
+        ]
+        await web.comes_to_reach(db)
+        assert not await other.reaches(db)
+        assert await web.reaches(other) and not await db.reaches(other), "db has no outbound rule"
+    with await db.socket() as listener:
+        listener.listen()
+        assert not await web.reaches(db, listener.getsockname()[1])
+
+
+async def the_agents_services_still_work(it):
+    for name in ("db1", "db3", "db4"):
+        db = await it.running(name)
+        assert name in await ask(
+            it.environments[db.pid]["ECS_CONTAINER_METADATA_URI_V4"] + "/task", pid=db.pid
+        )
+        checked = await it.container(name, lambda each: each.health_status is HealthStatus.HEALTHY)
+        assert checked.health_status is HealthStatus.HEALTHY
+        [server] = nameservers(await trio.Path(f"/proc/{db.pid}/root/etc/resolv.conf").read_text())
+        if name != "db4":  # its agent serves no names
+            await within(db.namespace, partial(dns.query.udp, make_query("a.test", "A"), server, DEADLINE_S))
+
+
+async def there_is_no_way_around(it):
+    db, web, other = [await it.running(name) for name in ("db1", "web1", "other1")]
+    first = ("sh", "-c", f"busybox nc -w 1 {other.address} 8080 -e true")
+    for machine in (1, 3):
+        await it.place(f"first{machine}", machine, "db", command=first)
+        await it.place(f"allowed{machine}", machine, "web", command=first)
+    await it.place("privileged", 3, "db", privileged=True)
+    for machine in (1, 3):
+        assert (await it.container(f"first{machine}", lambda _: False)).exit_code == 1
+        assert (await it.container(f"allowed{machine}", lambda _: False)).exit_code == 0
+        status = await trio.Path(f"/proc/{(await it.running(f'db{machine}')).pid}/status").read_text()
+        assert not int(status.partition("CapBnd:")[2].split()[0], 16) & 0x3000, "NET_ADMIN and NET_RAW"
+    assert (
+        "cannot restrict a task with privileged" in (await it.container("privileged", lambda _: False)).reason
+    )
+
+    await it.group("db", {"group_id": "web"}, {"cidr_ipv6": "::/0"}, {"group_id": "web", "egress": True})
+    await it.group("web", OUT, {"group_id": "db"})
+    await db.comes_to_reach(web)
+    assert not await db.reaches(other)
+
+    async def is_delivered(sender, source, receiver, target, family=socket.AF_INET):
+        kind = family, socket.SOCK_DGRAM
+        with await sender.socket(*kind) as sending, await receiver.socket(*kind) as receiving:
+            receiving.bind((target, 0))
+            sending.bind((source, 0))
+            sending.sendto(b"x", receiving.getsockname())
+            return arrives(receiving)
+
+    await other.run("ip", "addr", "add", f"{web.address}/32", "dev", "lo")
+    assert not await is_delivered(other, web.address, db, db.address)
+    await other.run("ip", "neigh", "flush", "all")  # so that it claims the address by ARP, too
+    assert not await is_delivered(other, web.address, db, db.address)
+    assert await is_delivered(web, web.address, db, db.address) and await web.reaches(db)
+    await other.run("ip", "addr", "del", f"{web.address}/32", "dev", "lo")
+    for number, peer in enumerate((other, db), 1):
+        await peer.run("ip", "addr", "add", f"fd00::{number}/64", "dev", "sytn0", "nodad")
+    assert not await is_delivered(other, "fd00::1", db, "fd00::2", socket.AF_INET6)
+
+
+async def balancers_subnets_and_addresses_are_sources(it):
+    db, web, other = [await it.running(name) for name in ("db1", "web1", "other3")]
+    near, bare, far = (it.peer(f"/run/netns/sytnm{number}", "") for number in (1, 2, 3))
+    await it.put(Kind.SUBNET.key("s"), Subnet(id="s", vpc_id=DEFAULT_VPC, zone="a", cidr_block="10.9.1.0/24"))
+    await it.place("launched", 2, subnets=("s",))
+    await it.group("lb")
+    await it.put(Kind.BALANCER.key("b"), Balancer(name="b", id="0" * 16, security_groups=("lb",)))
+    assert not await near.reaches(db)
+    listener, client = it.enter_context(await db.socket()), it.enter_context(await web.socket())
+    listener.listen()
+    client.connect((db.address, listener.getsockname()[1]))
+    accepted = it.enter_context(listener.accept()[0])
+    accepted.settimeout(SILENCE_S)
+
+    forms = [{"protocol": name} for name in ("icmp", "icmpv6", "0", "50")]
+    forms += [{"protocol": name, "from_port": 3, "to_port": 255} for name in ("icmp", "udp")]
+    sources = {"group_id": "lb"}, {"cidr_ipv4": "10.9.0.0/16"}, {"cidr_ipv4": f"{other.address}/32"}
+    await it.group("db", *(source | form for source in sources for form in (HTTP, *forms)))
+    for peer in (near, far, other, await it.running("launched")):
+        await peer.comes_to_reach(db)
+    assert not await bare.reaches(db), "that machine has no balancer"
+    client.send(b"x")
+    assert not arrives(accepted), "its rule was revoked"
+
+
+async def rules_outlive_the_agent_and_fail_closed(it, machines):
+    for machine, options in ((1, ()), (3, ("--runtime", "docker", "--docker-socket", str(machines.docker)))):
+        db, web, other = [await it.running(f"{name}{machine}") for name in ("db", "web", "other")]
+        await it.group("db", {"group_id": "web"})
+        await web.comes_to_reach(db)
+        machines.processes[f"agent-{machine}"].kill()
+        machines.processes[f"agent-{machine}"].wait()
+        run(*machines.inside(machine), "nft", "flush", "ruleset")
+        assert await web.reaches(db) and not await other.reaches(db)
+        key = Kind.SECURITY_GROUP.key("db")
+        await it.journal.offer(Offer((Delete(key) if machine == 1 else Put(key, b"?"),)))
+        machines.start_agent(machine, f"10.5.{machine}.0/24", *options)
+        await web.comes_to_reach(db, expected=False)
+        assert not await other.reaches(db)
+
+
+async def test_tasks_of_two_agents_on_one_machine_see_each_others_addresses(tmp_path):
+    with ExitStack() as stack:
+        peers = []
+        for name in ("one", "two"):
+            (tmp_path / name / "task").mkdir(parents=True)
+            network = TaskNetwork.open(tmp_path / name, name, "", get_logger())
+            namespace = await network.make("task", tmp_path / name / "task")
+            stack.callback(os.close, namespace)
+            peers.append(Peer(namespace, address_of(tmp_path / name / "task").private_ipv4_address))
+        listener = stack.enter_context(await peers[1].socket())
+        listener.bind(("", 8080))
+        listener.listen()
+        await peers[0].comes_to_reach(peers[1])
+        assert stack.enter_context(listener.accept()[0]).getpeername()[0] == peers[0].address

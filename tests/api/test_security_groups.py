@@ -1,0 +1,156 @@
+"""Every way to start a task carries its security groups. tests/agent/enclosed/groups.py has the packets."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from api.ecs.waiting import enqueuing
+from cluster.confinement import CONFINES
+from cluster.demands import SECURITY_GROUPS
+from cluster.feasible import need_of
+from cluster.kinds import Kind
+from cluster.records import QueuedRun
+from cluster.records.memberships import Membership
+from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet
+from journal.offers import Delete, Offer, Put
+from schedulers.job.demand import need_of_run
+from schedulers.placement import Request
+from tests.agent.world import CLUSTER, memory_runtime
+from tests.support.api.tenants import Refused, shared_cluster
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
+
+
+def network(*groups, subnet="any"):
+    return {"networkConfiguration": {"awsvpcConfiguration": {"subnets": [subnet], "securityGroups": groups}}}
+
+
+def target(*groups):
+    vpc = {"awsvpcConfiguration": {"Subnets": ["any"], "SecurityGroups": groups}}
+    task = {"TaskDefinitionArn": "data-vpc", "NetworkConfiguration": vpc}
+    return {"Arn": ARN, "RoleArn": "arn:aws:iam::123456789012:role/data-any", "EcsParameters": task}
+
+
+@asynccontextmanager
+async def cluster(path, why_not=""):
+    """Only the third agent knows of security groups."""
+    async with shared_cluster(path) as it:
+        owners = {"data": "data", "zebra": "zebra", **dict.fromkeys("abcd", "")}
+        records = {Kind.SECURITY_GROUP.key(n): SecurityGroup(id=n, name=n, team=t) for n, t in owners.items()}
+        records[Kind.SUBNET.key("s")] = Subnet(
+            id="s", vpc_id="v", zone="a", cidr_block="10.0.0.0/24", team="zebra"
+        )
+        await it.here.journal.offer(Offer(tuple(Put(key, each.pack()) for key, each in records.items())))
+        attrs = {SECURITY_GROUPS.attribute: why_not, CONFINES: "docker"}
+        agent = (await it.here.start_agent(memory_runtime(), "c", attrs=attrs)).agent
+        agent.confines, it.able = "docker", agent.instance
+        await it.here.until_connected(3)
+        await it.define("data-vpc", "data", networkMode="awsvpc")
+        yield it
+
+
+async def delete(it, group):
+    await it.here.journal.offer(Offer((Delete(Kind.SECURITY_GROUP.key(group)),)))
+
+
+async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path):
+    async with cluster(tmp_path) as it:
+        view = await it.run("admin", "data-vpc", **network("a", "no/such", DEFAULT_GROUP.id, subnet="s"))
+        assert view.task.membership == Membership(groups=("a", DEFAULT_GROUP.id), subnets=("s",))
+        everywhere = {
+            "taskDefinition": "data-vpc",
+            "containerInstances": list(it.state.instance_ids(CLUSTER)),
+        }
+        assert len((await it.aws("admin", "StartTask", **everywhere, **network("a")))["tasks"]) == 1
+        assert {each.instance for each in it.state.tasks(CLUSTER)} == {it.able}
+        assert len((await it.aws("admin", "StartTask", **everywhere, **network("sg-1")))["tasks"]) == 3
+
+        definition = it.state.definition("data-vpc").record
+        [put] = enqueuing("t", view.task, Request(cluster=CLUSTER, need=need_of(definition)), "p").mutations
+        assert SECURITY_GROUPS in need_of_run(QueuedRun.unpack(put.value), definition, "").demands
+
+
+async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path):
+    async with cluster(tmp_path, "its agent does not run as root") as it:
+        failures = (await it.aws("admin", "RunTask", taskDefinition="data-vpc", **network("a")))["failures"]
+        assert {each["detail"] for each in failures} == {
+            f"cannot enforce security groups: its agent {why}"
+            for why in ("is too old", "does not run as root")
+        }
+        with pytest.raises(Refused, match="at most 5 groups, got 6"):
+            await it.run("admin", "data-vpc", **network(*"abcd", "data", "zebra"))
+        await it.aws(
+            "admin",
+            "CreateService",
+            serviceName="s",
+            taskDefinition="data-vpc",
+            desiredCount=0,
+            **network("a"),
+        )
+        await it.define(
+            "vpn",
+            container={"linuxParameters": {"capabilities": {"add": ["NET_ADMIN"]}}},
+            networkMode="awsvpc",
+        )
+        with pytest.raises(Refused, match="cannot restrict a task with capability NET_ADMIN"):
+            await it.aws("admin", "UpdateService", service="s", taskDefinition="vpn")
+        await it.run("admin", "vpn", **network("sg-1"))
+
+
+async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_path):
+    async with cluster(tmp_path) as it:
+
+        async def deployed(operation, **params):
+            shown = await it.aws("admin", operation, **params)
+            await trio.sleep(10)
+            views = it.state.tasks(CLUSTER, started_by=shown["service"]["deployments"][0]["id"])
+            return {(view.instance, *view.task.security_groups) for view in views}
+
+        service = {"serviceName": "s", "taskDefinition": "data-vpc", "desiredCount": 3}
+        assert await deployed("CreateService", **service, **network("a")) == {(it.able, "a")}
+        assert await deployed("UpdateService", service="s", **network("b")) == {(it.able, "b")}
+        await delete(it, "b")
+        assert await deployed("UpdateService", service="s", forceNewDeployment=True) == {(it.able, "b")}
+
+
+async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path):
+    async with cluster(tmp_path) as it:
+        when = {"Name": "s", "ScheduleExpression": "rate(1 minute)"}
+        await it.aws(
+            "admin",
+            "scheduler:CreateSchedule",
+            **when,
+            FlexibleTimeWindow={"Mode": "OFF"},
+            Target=target("a"),
+        )
+        await it.aws("admin", "events:PutRule", **when)
+        await it.aws("admin", "events:PutRule", Name="e", EventPattern='{"source": ["x"]}')
+        for rule, group in ("sb", "ec"):
+            await it.aws("admin", "events:PutTargets", Rule=rule, Targets=[{"Id": "t", **target(group)}])
+            await delete(it, group)
+        await it.aws(
+            "admin", "events:PutEvents", Entries=[{"Source": "x", "DetailType": "t", "Detail": "{}"}]
+        )
+        await trio.sleep(65)
+        started = {(view.instance, *view.task.security_groups) for view in it.state.tasks(CLUSTER)}
+        assert started == {(it.able, group) for group in "abc"}
+
+
+async def test_a_team_joins_only_its_own_groups_and_subnets(tmp_path):
+    async with cluster(tmp_path) as it:
+        service = {"serviceName": "data-s", "taskDefinition": "data-vpc", "desiredCount": 0}
+        for operation, params in {
+            "RunTask": {"taskDefinition": "data-vpc"},
+            "StartTask": {"taskDefinition": "data-vpc", "containerInstances": [it.able]},
+            "CreateService": service,
+            "UpdateService": {"service": "data-s"},
+        }.items():
+            for foreign in (network("zebra"), network("a"), network(DEFAULT_GROUP.id), network(subnet="s")):
+                with pytest.raises(Refused, match="ec2:CreateNetworkInterface"):
+                    await it.aws("data", operation, **params, **foreign)
+            await it.aws("data", operation, **params, **network("data", "sg-1"))
+        when = {"ScheduleExpression": "rate(1 day)", "FlexibleTimeWindow": {"Mode": "OFF"}}
+        with pytest.raises(Refused, match="ec2:CreateNetworkInterface"):
+            await it.aws("data", "scheduler:CreateSchedule", Name="data-s", **when, Target=target("zebra"))
