@@ -36,10 +36,10 @@ def check_enforceable(local: LocalTask, *, is_able: bool) -> None:
 
 async def within(namespace: int, act: Callable[[], T]) -> T:
     """Call ``act`` in a namespace: its sockets and child processes are there. Raises ``OSError``."""
-    if os.path.samestat(os.fstat(namespace), Path("/proc/self/ns/net").stat()):
-        raise OSError(errno.EINVAL, "the task is in the agent's own network")
 
     def enter() -> T:
+        if os.path.samestat(os.fstat(namespace), Path("/proc/self/ns/net").stat()):
+            raise OSError(errno.EINVAL, "the task is in the agent's own network")
         join_network(namespace)
         return act()
 

@@ -29,7 +29,7 @@ def network(*groups, subnet="any"):
 
 def target(*groups):
     vpc = {"awsvpcConfiguration": {"Subnets": ["any"], "SecurityGroups": groups}}
-    task = {"TaskDefinitionArn": "data-vpc", "NetworkConfiguration": vpc}
+    task = {"TaskDefinitionArn": "data-vpc:1", "NetworkConfiguration": vpc}
     return {"Arn": ARN, "RoleArn": "arn:aws:iam::123456789012:role/data-any", "EcsParameters": task}
 
 
