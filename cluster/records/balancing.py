@@ -1,7 +1,7 @@
 """Load balancers: what people want of them, and what each balancer sees of its targets. PURE.
 
-Names and attributes are those of ELBv2. Subnets, security groups and the like are kept and shown, not acted
-on.
+Names and attributes are those of ELBv2. Subnets and security groups only name a load balancer in the rules
+of tasks.
 """
 
 from __future__ import annotations

@@ -19,7 +19,6 @@ from schedulers.placement import Request
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
 
 
@@ -55,7 +54,7 @@ async def delete(it, group):
     await it.here.journal.offer(Offer((Delete(Kind.SECURITY_GROUP.key(group)),)))
 
 
-async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path):
+async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
         view = await it.run("admin", "data-vpc", **network("a", "no/such", DEFAULT_GROUP.id, subnet="s"))
         assert view.task.membership == Membership(groups=("a", DEFAULT_GROUP.id), subnets=("s",))
@@ -72,7 +71,7 @@ async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path)
         assert SECURITY_GROUPS in need_of_run(QueuedRun.unpack(put.value), definition, "").demands
 
 
-async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path):
+async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path, autojump_clock):
     async with cluster(tmp_path, "its agent does not run as root") as it:
         failures = (await it.aws("admin", "RunTask", taskDefinition="data-vpc", **network("a")))["failures"]
         assert {each["detail"] for each in failures} == {
@@ -99,7 +98,7 @@ async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path):
         await it.run("admin", "vpn", **network("sg-1"))
 
 
-async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_path):
+async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
 
         async def deployed(operation, **params):
@@ -115,7 +114,7 @@ async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_pa
         assert await deployed("UpdateService", service="s", forceNewDeployment=True) == {(it.able, "b")}
 
 
-async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path):
+async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
         when = {"Name": "s", "ScheduleExpression": "rate(1 minute)"}
         await it.aws(
@@ -138,7 +137,7 @@ async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path):
         assert started == {(it.able, group) for group in "abc"}
 
 
-async def test_a_team_joins_only_its_own_groups_and_subnets(tmp_path):
+async def test_a_team_joins_only_its_own_groups_and_subnets(tmp_path, autojump_clock):
     async with cluster(tmp_path) as it:
         service = {"serviceName": "data-s", "taskDefinition": "data-vpc", "desiredCount": 0}
         for operation, params in {
