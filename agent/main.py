@@ -45,6 +45,7 @@ from agent.images.start import Fetcher, keep_images
 from agent.images.store import ImageStore
 from agent.logs.copies import Copies
 from agent.logs.engine import of_engine
+from agent.logs.intake import Intake
 from agent.logs.keeper import LogKeeper
 from agent.logs.preface import with_preface
 from agent.logs.retention import Limits
@@ -322,6 +323,14 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         keeper = await _log_keeper(options, folder, agent, engine, clock.earliest, log)
         await nursery.start(keeper.run, partial(_log_rules, journal, clock))
         logs = answering(with_executors_logs(agent, keeper.read), partial(_knows, agent, keeper), keeper.kept)
+        intake = Intake(
+            parts=keeper.parts,
+            others=logs,
+            instance=agent.instance,
+            is_secure=access is not None,
+            keeps_logs=options.kept_logs_bytes_max > 0,
+        )
+        nursery.start_soon(intake.run, journal, log)
         volumes = VolumeKeeper(
             journal,
             store,
@@ -340,7 +349,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         nursery.start_soon(volumes.run, agent.presence.has_connected)
         copies = engine and Copies(engine, folder.path, options.log_bytes_max * options.log_files_max)
         files = Files(
-            others=logs,
+            others=intake.respond,
             folder=folder.path,
             cluster=options.cluster,
             instance=agent.instance,

@@ -14,6 +14,7 @@ from balancer.haproxy import Haproxy, HaproxyError
 from cluster import keys
 from cluster.records import Listener
 from cluster.secrets import store
+from cluster.secrets.policies import BALANCER
 from cluster.secrets.references import SecretMissing, text_of
 from journal.client import Journal, SnapshotPage
 from journal.errors import PermissionDenied, VaultClosed
@@ -73,7 +74,7 @@ class Certificates:
             fresh.add(name)
 
     async def _fetch(self, name: str, listener: Listener) -> str:
-        found = await store.locate(self._journal, name)
+        found = await store.locate(self._journal, name, BALANCER)
         value = await store.read(self._journal, *found, keys.listener(listener.id)) if found else None
         if value is None:
             raise Unusable("the secret does not exist")

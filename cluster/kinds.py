@@ -340,6 +340,11 @@ class Kind(StrEnum):
     LOG_GROUP_DELETION = "log group deletion", _on_demand(
         "loggroup/<digest>-deleted", "records.logs.LogGroupDeletion", "when it was last deleted",
         agent_reads="loggroup/*")
+    LOG_STREAM = "log stream", _on_demand(
+        "logstream/<digest>/<digest>", "records.logs.PushedStream",
+        "which machines have a stream of PutLogEvents", agent_reads="logstream/**")
+    LOG_POLICY = "log policy", _on_demand(
+        "logpolicy/<digest>", "records.logs.LogPolicy", "a resource policy of CloudWatch Logs")
     SCHEDULE_GROUP = "schedule group", _on_demand(
         "schedulegroup/<digest>", "records.schedules.ScheduleGroup", "a schedule group")
     SECRET = "secret", _on_demand(

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -56,19 +57,22 @@ class Peers:
     async def aclose(self) -> None:
         await self._http.aclose()
 
-    async def ask(self, peer: Peer, path: str, query: Mapping[str, str]) -> httpx.Response:
-        """Raises ``AgentAway``."""
+    async def ask(
+        self, peer: Peer, path: str, query: Mapping[str, str], body: bytes | None = None
+    ) -> httpx.Response:
+        """GET, or PUT a body. Raises ``AgentAway``."""
         import httpx
 
+        send = partial(self._http.request, "GET" if body is None else "PUT", params=query, content=body)
         try:
             if self._access is None:
-                return await self._http.get(f"http://{peer.address}{path}", params=query)
-            return await self._ask_by_tls(self._access, peer, path, query)
+                return await send(f"http://{peer.address}{path}")
+            return await self._ask_by_tls(self._access, peer, path, send)
         except (httpx.RequestError, httpx.InvalidURL) as error:
             raise AgentAway(f"{peer.address}: {str(error) or type(error).__name__}") from error
 
     async def _ask_by_tls(
-        self, access: Access, peer: Peer, path: str, query: Mapping[str, str]
+        self, access: Access, peer: Peer, path: str, send: Callable[..., Awaitable[httpx.Response]]
     ) -> httpx.Response:
         import httpx
 
@@ -76,13 +80,13 @@ class Peers:
 
         address, expected = peer.address, {"sni_hostname": host_name_of(peer.role)}
         try:
-            response = await self._http.get(f"https://{address}{path}", params=query, extensions=expected)
+            response = await send(f"https://{address}{path}", extensions=expected)
         except httpx.ConnectError as error:
             if not _speaks_plain(error):
                 raise
             if not _may_be_plain(access, address):
                 raise AgentAway(f"{address}: {SPEAKS_PLAIN}") from None
-            return await self._http.get(f"http://{address}{path}", params=query)
+            return await send(f"http://{address}{path}")
         tls: ssl.SSLObject = response.extensions["network_stream"].get_extra_info("ssl_object")
         check_peer(tls.getpeercert(), peer.role, peer.name)
         return response

@@ -11,7 +11,7 @@ from agent.client.ask import Agents
 from agent.client.reach import AgentAway
 from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted
-from agent.logs.serve import PATH, STREAMS_PATH
+from agent.logs.serve import PATH, PUSHED_PATH, STREAMS_PATH
 from cluster.state import ClusterState, InstanceView, TaskView
 from journal.security.access import Access
 
@@ -70,7 +70,7 @@ class LogReader(trio.abc.AsyncResource):
             raise LogsAway(f"the server at {address} is not an agent") from error
 
     async def kept(
-        self, state: ClusterState, group: str = "", prefix: str = ""
+        self, state: ClusterState, group: str = "", prefix: str = "", *, pushed_too: bool = False
     ) -> list[tuple[InstanceView, Kept]]:
         """Return the streams that agents store, wherever they are: of a group ("": of all), with names
         that begin with ``prefix``. What an agent has that is away is not among them."""
@@ -78,10 +78,10 @@ class LogReader(trio.abc.AsyncResource):
         limit = trio.CapacityLimiter(ASKED_AT_ONCE)
         query = {"group": group, "prefix": prefix}
 
-        async def ask(instance: InstanceView) -> None:
+        async def ask(instance: InstanceView, path: str) -> None:
             with suppress(AgentAway, ValueError, TypeError, KeyError):
                 async with limit:
-                    response = await self._agents.get(instance, STREAMS_PATH, query)
+                    response = await self._agents.get(instance, path, {**query, "instance": instance.id})
                 if response.status_code == httpx.codes.OK:
                     found.extend((instance, Kept.from_map(each)) for each in response.json()["streams"])
 
@@ -89,5 +89,7 @@ class LogReader(trio.abc.AsyncResource):
             for cluster in state.cluster_names():
                 for instance in state.instances(cluster):
                     if instance.record.logs:
-                        nursery.start_soon(ask, instance)
+                        nursery.start_soon(ask, instance, STREAMS_PATH)
+                        if pushed_too:
+                            nursery.start_soon(ask, instance, PUSHED_PATH)
         return sorted(found, key=lambda each: (each[1].name, each[1].ended_ms))

@@ -18,6 +18,7 @@ from agent.decide.volumes import Unfit
 from cluster import keys
 from cluster.records import ContainerDefinition, EnvironmentFile
 from cluster.secrets import store
+from cluster.secrets.policies import from_task, why_denied
 from cluster.secrets.references import (
     CREDENTIALS,
     SecretMissing,
@@ -77,6 +78,8 @@ class Giver:
         reason = keys.task(self._cluster, self._instance, local.id)
         texts = {}
         for value_from, place in found.items():
+            if why := why_denied(place.record, there.get, from_task(local.id, local.task, local.definition)):
+                raise SecretMissing(why)  # nodes check it too, but only for an agent with a certificate
             value = await store.read(self._journal, place.record, place.version, reason)
             if value is None:  # it was deleted since
                 raise SecretMissing(f"the secret {value_from} has no value any more")

@@ -23,6 +23,7 @@ from agent.logs.archive import ARCHIVE, Kept
 from agent.logs.collect import Batches, Collector, Source
 from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
+from agent.logs.pushed import PUSHED, Parts
 from agent.logs.retention import Limits, Retention
 from agent.logs.store import BLOCK_BYTES, SEGMENT_BYTES, STORE, About, Key, Store, Stream
 from agent.repeat import repeat
@@ -82,6 +83,7 @@ class LogKeeper:
         share = (limits.bytes_max or limits.plain_bytes_max) // SEGMENTS_MIN
         self._store = Store(folder / STORE, min(SEGMENT_BYTES, max(share, BLOCK_BYTES)))
         self._retention = Retention(self._store, limits)
+        self.parts = Parts(self._store, self._retention)
         self._archived = archive.archived(folder / ARCHIVE)
         self._folder = folder
         self._engine = engine
@@ -145,7 +147,7 @@ class LogKeeper:
         return [
             replace(kept, parts=()).to_map()
             for kept in {**found, **self._archived}.values()
-            if group in ("", kept.group) and kept.name.startswith(prefix)
+            if kept.container != PUSHED and group in ("", kept.group) and kept.name.startswith(prefix)
             if kept.ended_ms >= self._retention.oldest_ms(kept.group, self._now_ms())
         ]
 
@@ -209,7 +211,8 @@ class LogKeeper:
             rules = await read_rules(sorted({each.about.group for each in streams} - {""}))
         self._retention.rules = rules
         for key in {*self._cut_short, *(each.key for each in streams if not each.about.is_closed)}:
-            if self._definition(key) is None and key not in self._archived:  # its task is gone
+            is_gone = key[1] != PUSHED and self._definition(key) is None
+            if is_gone and key not in self._archived:
                 with suppress(OSError):  # what follows may make the room for it
                     await trio.to_thread.run_sync(self._close, key)
         if gone := await trio.to_thread.run_sync(self._retention.expire, self._now_ms()):

@@ -6,7 +6,7 @@ on there, and sees each line once, however often files are put aside meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -80,14 +80,14 @@ class Wanted:
         return {name: str(value) for name, value in found.items()}
 
     @classmethod
-    def from_query(cls, query: Mapping[str, str]) -> Wanted:
+    def from_query(cls, query: Mapping[str, str], digits_max: int = 19) -> Wanted:
         """Raises ``ValueError`` that names the parameter that is wrong."""
 
         def number(name: str, default: int | None) -> Any:
             text = query.get(name)
             if text is None:
                 return default
-            if not (text.isascii() and text.isdecimal() and len(text) <= 19):
+            if not (text.isascii() and text.isdecimal() and len(text) <= digits_max):
                 raise ValueError(f"{name} must be a number, not {text[:40]!r}")
             return int(text)
 
@@ -127,6 +127,21 @@ class Lines:
             for place, end, at, text in told["lines"]
         )
         return cls(lines, int(told["next"]), bool(told["more"]))
+
+
+def page_of(lines: Iterable[Line], wanted: Wanted) -> tuple[Lines, bool]:
+    """Return the first page of lines that come in the direction asked for, and whether any are left."""
+    found: list[Line] = []
+    size, more = 0, False
+    for line in lines:
+        if len(found) == wanted.limit or (found and size + len(line.data) > BYTES_MAX):
+            more = True
+            break
+        found.append(line)
+        size += len(line.data)
+    if wanted.newest:
+        found.reverse()
+    return Lines(tuple(found), found[-1].end if found else wanted.after, more and not wanted.newest), more
 
 
 def piece_end(data: bytes, start: int = 0) -> int:

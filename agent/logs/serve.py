@@ -22,6 +22,8 @@ from journal.http import Reply, Request, Respond, text
 
 PATH = "/v1/logs"
 STREAMS_PATH = "/v1/streams"
+PUSHED_PATH = "/v1/pushed"
+"""See ``agent.logs.intake``."""
 OFF = "off"
 JSON = "application/json"
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.logs import segments
-from agent.logs.lines import BYTES_MAX, DAMAGED, Line, Lines, Wanted, notice
+from agent.logs.lines import DAMAGED, Line, Lines, Wanted, notice, page_of
 from agent.supervisor import write_json
 from journal.files import sync_path, write_synced
 
@@ -91,17 +91,7 @@ class Stream:
 
     def read(self, wanted: Wanted) -> Lines:
         """Return a page. Raises ``FileNotFoundError`` if a segment was removed since this moment."""
-        found: list[Line] = []
-        size, more = 0, False
-        for line in self._lines(wanted):
-            if len(found) == wanted.limit or (found and size + len(line.data) > BYTES_MAX):
-                more = True
-                break
-            found.append(line)
-            size += len(line.data)
-        if wanted.newest:
-            found.reverse()
-        return Lines(tuple(found), found[-1].end if found else wanted.after, more and not wanted.newest)
+        return page_of(self._lines(wanted), wanted)[0]
 
     def _lines(self, wanted: Wanted) -> Iterator[Line]:
         """Yield the lines that fit, in the direction asked for."""

@@ -28,7 +28,7 @@ from journal.security.identity import Role
 
 AUDIT = "audit.log"
 """In the agent's folder."""
-LIMITS = Limits(connections_max=256, body_bytes_max=128 * 1024)
+LIMITS = Limits(connections_max=256, body_bytes_max=(1024 + 128) * 1024)  # a batch of PutLogEvents fits
 AGAIN_S = 5.0
 MAY = (Role.OPERATOR, Role.API)
 

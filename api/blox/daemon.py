@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import quote
@@ -17,12 +17,14 @@ from api.blox import environments
 from api.blox.environments import Change
 from api.blox.progress import deployments_of, service_of
 from api.blox.rest import JSON, NO_PAGE, answer, arns_of, cluster_named, filters, need, not_found
+from api.console.wire import call_of
 from api.core.ports import Call
 from api.core.quotas import share_refusal
 from api.core.routes import Visit
 from api.ecs.expressions import check_constraint
 from api.ecs.find import definition_of, require_cluster
 from api.ecs.rights import to_run
+from api.secretsmanager.lookup import exactly
 from cluster import update
 from cluster.codec import Record, RecordInvalid
 from cluster.offers import together
@@ -91,7 +93,7 @@ async def create_environment(visit: Visit) -> Reply:
     new = replace(new, team=payer.team, confined=payer.confined)
     visit.require(_need(visit, "CreateService", new))
     payer.check_name("environment", new.name)
-    new = _runnable(visit, new)
+    new = await _runnable(visit, new)
     owner = visit.api.teams.owner
     owners = [other.team or owner(other.cluster) for other in await _all(visit)]
     if why := share_refusal(new.team or owner(new.cluster), owners, ENVIRONMENTS_MAX, "environments"):
@@ -118,14 +120,14 @@ async def update_environment(visit: Visit, name: str) -> Reply:
     """Change what the next deployment brings, and the token that it takes. What is left out stays."""
     body = _body(visit)
 
-    def decide(old: Environment) -> Change:
+    async def decide(old: Environment) -> Change:
         cluster = cluster_named(body.instance_group.cluster or old.cluster)
         if body.name not in ("", name) or cluster != old.cluster:
             raise invalid("The name and the cluster of an environment cannot be changed")
         if body.team not in ("", old.team):
             raise invalid("The team of an environment cannot be changed")
         new = replace(old, token=_new_id(visit), release=_release(body, old.release))
-        return Change(_runnable(visit, new))
+        return Change(await _runnable(visit, new))
 
     return answer(_environment(visit, await _change(visit, name, decide)))
 
@@ -187,8 +189,8 @@ async def _deploy(
 ) -> Reply:
     """``ran``: the image digests to deploy again, by task definition."""
 
-    def decide(old: Environment) -> Change:
-        wanted = _runnable(visit, prepared(old))
+    async def decide(old: Environment) -> Change:
+        wanted = await _runnable(visit, prepared(old))
         digests = (ran or {}).get(wanted.release.task_definition)
         return environments.deploy(visit.api.live.state, wanted, _new_id(visit), visit.api.wall(), digests)
 
@@ -242,13 +244,17 @@ async def _read(visit: Visit, name: str, action: str) -> tuple[Environment, int]
 
 
 async def _change(
-    visit: Visit, name: str, decide: Callable[[Environment], Change], action: str = "UpdateService"
+    visit: Visit,
+    name: str,
+    decide: Callable[[Environment], Change | Awaitable[Change]],
+    action: str = "UpdateService",
 ) -> Environment:
     """Change an environment and its service in one offer. Return the environment as it last was."""
 
     async def offer(_: ClusterState) -> tuple[Offer, Environment]:
         old, revision = await _read(visit, name, action)
-        new, of_service = decide(old)
+        decided: Change = await update.resolved(decide(old))
+        new, of_service = decided
         own = TABLE.offer(name, new, revision, label=f"blox environment {name}")
         return together(own, of_service) if of_service else own, new or old
 
@@ -278,12 +284,11 @@ def _release(body: _Body, before: Release) -> Release:
     )
 
 
-def _runnable(visit: Visit, environment: Environment) -> Environment:
+async def _runnable(visit: Visit, environment: Environment) -> Environment:
     """Return it with the revision of its task definition, if the caller can run that. Raises ``ApiError``."""
     state, arns, release = visit.api.live.state, arns_of(visit), environment.release
-    visit.require(
-        *to_run(state, arns, environment.cluster, release.task_definition, teams=visit.api.teams.names())
-    )
+    needs = to_run(state, arns, environment.cluster, release.task_definition, teams=visit.api.teams.names())
+    visit.require(*[await exactly(call_of(visit), need) for need in needs])
     try:
         require_cluster(state, environment.cluster)
         definition = definition_of(state, arns, release.task_definition)

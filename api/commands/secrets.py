@@ -14,9 +14,11 @@ from api.auth.policy.needs import ANY_SUFFIX
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from cluster import keys
 from cluster.arn import name_in
+from cluster.iam.resource_policies import from_user
 from cluster.ops import near
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
+from cluster.secrets.policies import READ, denial
 from cluster.secrets.references import SUFFIX
 from cluster.secrets.versions import VALUE_BYTES_MAX, living, new_secret, with_version
 
@@ -32,6 +34,11 @@ async def get_secret(session: Session, *, name: str, stage: str, version: str = 
     """Return the ``value``, or why it is ``missing``."""
     await _require(session, "GetSecretValue", name)
     secret = living(await store.SECRETS.get(session.journal, name), session.wall())
+    if secret and not session.is_remote:  # the API has applied its policy to its own callers
+        own = session.journal.credentials
+        who = f"user/{own.identity.short}" if own else "root"
+        if why := denial(secret, READ, from_user(f"arn:aws:iam:::{who}", is_tls=own is not None)):
+            raise Rejected(f"{who} is not authorized to read {name}, {why}")
     found = secret.version(id=version, stage=stage) if secret and secret.deleted_at is None else None
     value = await store.read(session.journal, keys.secret(name), found.id) if found else None
     if value is not None:

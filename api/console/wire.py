@@ -65,6 +65,7 @@ def call_of(visit: Visit) -> Call[Any]:
         params={},
         arns=viewer_of(visit, DEFAULT_CLUSTER).arns,
         here="",
+        scheme="https" if visit.request.caller.is_secret else "http",
         who=visit.who,
     )
 

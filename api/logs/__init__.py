@@ -1,7 +1,8 @@
-"""CloudWatch Logs, for those who read what tasks write with ``awslogs``.
+"""CloudWatch Logs: what tasks write with ``awslogs``, and what programs push with PutLogEvents.
 
 Lines stay with the agent whose container wrote them, and are asked for when somebody reads them. Beyond its
 task a stream is kept for as long as its group says. A task's stream is ``prefix/container/task-id``.
+Pushed events (``writing``, ``batches``) are with agents too, which ``homes`` chooses.
 """
 
 from __future__ import annotations
@@ -15,16 +16,28 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Call, Service
 from api.ecs import log_groups
-from api.logs import events, groups
+from api.logs import events, groups, policies, writing
 from cluster import keys
 
-HANDLERS = handlers_in(events, groups)
+HANDLERS = handlers_in(events, groups, policies, writing)
 
 
 def _on_group(call: Call[Arns]) -> Iterator[Need]:
-    """Permissions are on whole groups: streams have none of their own."""
+    """Reading is permitted by whole groups."""
     resource = f"log-group:{groups.name_of(call)}:log-stream:"
     yield Need(f"logs:{call.operation}", call.arns.arn("logs", resource))
+
+
+def _on_stream(call: Call[Arns]) -> Iterator[Need]:
+    """Writing may be permitted by stream. But a stream's name must not make a group fit ``*-prod``."""
+    for need in _on_group(call):
+        if any("*" in team for team in call.who.teams):
+            yield need
+        yield need._replace(resource=need.resource + call.get("logStreamName"))
+
+
+def _on_policy(call: Call[Arns]) -> Iterator[Need]:
+    yield from _on_group(call) if call.get("resourceArn") else by_action("logs")(call)
 
 
 NAMES = {
@@ -46,7 +59,12 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     permissions=PERMISSIONS,
-    rights={**dict.fromkeys(HANDLERS, _on_group), "DescribeLogGroups": by_action("logs")},
+    rights={
+        **dict.fromkeys(HANDLERS, _on_group),
+        **dict.fromkeys(handlers_in(writing), _on_stream),
+        **dict.fromkeys(handlers_in(policies), _on_policy),
+        "DescribeLogGroups": by_action("logs"),
+    },
     errors=NAMES,
     background=lambda api: Background([groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s)]),
 )

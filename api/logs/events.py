@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from agent.client.logs import LogsAway
 from agent.client.merge import Stream, merged
 from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Wanted
+from agent.logs.pushed import FIELD_MAX, PLACE_DIGITS
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
 from api.aws.parameters import acts_on
@@ -34,8 +35,9 @@ LATE_MS = 1000
 
 _UNMASK = {"unmask": "nothing is masked"}
 _LATEST = 10**18
-_TOKEN = re.compile(r"([fb])/([0-9]{1,19})")
-_POSITION = re.compile(r"(b?)([0-9]{1,18})/([0-9]{1,19})/(.*)", re.DOTALL)
+_TASK_PLACE_MAX = 10**19 - 1
+_TOKEN = re.compile(rf"([fb])/([0-9]{{1,{PLACE_DIGITS}}})")
+_POSITION = re.compile(rf"(b?)([0-9]{{1,18}})/([0-9]{{1,{PLACE_DIGITS}}})/(.*)", re.DOTALL)
 
 
 @acts_on("logGroupName logGroupIdentifier logStreamNamePrefix orderBy descending limit nextToken")
@@ -51,7 +53,7 @@ async def describe_log_streams(call: Call[Arns]) -> Mapping[str, Any]:
 
     def key(stream: LogStream) -> str:
         # A running task counts as the latest: its last line would move it between one page and the next.
-        last_ms = _last_ms(call, stream) if stream.ended_at else _LATEST
+        last_ms = _last_ms(call, stream) if stream.ended_at or stream.is_pushed else _LATEST
         return (
             f"{last_ms:019d}{round(stream.created_at * 1000):019d}{stream.name}" if by_time else stream.name
         )
@@ -61,16 +63,21 @@ async def describe_log_streams(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 def _last_ms(call: Call[Arns], stream: LogStream) -> int:
+    if stream.is_pushed:
+        return stream.last_ms
     return stream.last_ms or round((stream.ended_at or call.now()) * 1000)
 
 
 def _stream(call: Call[Arns], stream: LogStream) -> dict[str, Any]:
-    return {
-        "logStreamName": stream.name,
-        "creationTime": round(stream.created_at * 1000),
+    times = {
         "firstEventTimestamp": stream.first_ms or round(stream.created_at * 1000),
         "lastEventTimestamp": _last_ms(call, stream),
         "lastIngestionTime": _last_ms(call, stream),
+    }
+    return {
+        "logStreamName": stream.name,
+        "creationTime": round(stream.created_at * 1000),
+        **(times if _last_ms(call, stream) else {}),
         "arn": call.arns.arn("logs", f"log-group:{stream.group}:log-stream:{stream.name}"),
         "storedBytes": stream.size,
     }
@@ -94,7 +101,7 @@ async def get_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     wanted = Wanted(
         after=place if forward and place is not None else 0,
         before=None if forward else place,
-        since_ms=max(call.get("startTime", 0), contents.oldest_ms),
+        since_ms=call.get("startTime", 0),
         until_ms=call.get("endTime"),
         limit=limit,
         newest=not forward,
@@ -104,17 +111,20 @@ async def get_log_events(call: Call[Arns]) -> Mapping[str, Any]:
         if stream is None:
             await require(call, group, reader)
             raise not_found("stream")
+        if not stream.is_pushed and (place or 0) > _TASK_PLACE_MAX:
+            raise invalid("The specified nextToken is invalid.")
+        wanted = contents.unexpired(stream, wanted)
         try:
-            answer = await reader.read(call.state, stream.view, stream.container, wanted)
+            answer = await reader.page(call.state, stream.sources, wanted)
             # The same token again would say that this is the end.
             while forward and answer.more and not answer.lines:
                 wanted = replace(wanted, after=max(wanted.after, answer.next))
-                answer = await reader.read(call.state, stream.view, stream.container, wanted)
+                answer = await reader.page(call.state, stream.sources, wanted)
         except LogsAway as away:
             raise _away(away) from None
     first = answer.lines[0].place if answer.lines else place if place is not None else answer.next
     return {
-        "events": [_event(line) for line in answer.lines],
+        "events": [_event(stream, line) for line in answer.lines],
         "nextForwardToken": f"f/{answer.next}",
         "nextBackwardToken": f"b/{first}",
     }
@@ -124,9 +134,10 @@ def _away(away: LogsAway) -> ApiError:
     return not_found("stream") if away.is_gone else server(f"{str(away)[0].upper()}{str(away)[1:]}.")
 
 
-def _event(line: Line) -> dict[str, Any]:
+def _event(stream: LogStream, line: Line) -> dict[str, Any]:
     text = line.data.decode("utf-8", "replace")
-    return {"timestamp": line.at_ms, "message": text, "ingestionTime": line.at_ms}
+    ingested_ms = line.place % FIELD_MAX if stream.is_pushed else line.at_ms
+    return {"timestamp": line.at_ms, "message": text, "ingestionTime": ingested_ms}
 
 
 class _Position(NamedTuple):
@@ -189,20 +200,24 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
             each for each in await contents.streams(reader, prefix) if names is None or each.name in names
         ]
         within = Wanted(
-            since_ms=max(call.get("startTime", 0), contents.oldest_ms),
+            since_ms=call.get("startTime", 0),
             until_ms=None if call.get("endTime") is None else min(call.get("endTime") + 1, _LATEST),
             limit=min(LINES_MAX, max(FIRST_LINES_MIN, 2 * wanted.size // max(len(chosen), 1))),
             newest=is_backward,
         )
-        sources = {
-            each.name: Stream(each.view, each.container, rest, is_backward, _begins_ms(each, is_backward))
+        sources = [
+            (each, Stream(*source, rest, is_backward, _begins_ms(each, is_backward)))
             for each in chosen
-            if _may_have(each, rest := position.rest_of(each.name, within) if position else within)
-        }
-        chosen = [each for each in chosen if each.name in sources]
-        async with aclosing(merged(list(sources.values()), reader, lambda: call.state)) as lines:
+            for rest in [
+                contents.unexpired(each, position.rest_of(each.name, within) if position else within)
+            ]
+            if _may_have(each, rest)
+            for source in each.sources
+        ]
+        async with aclosing(merged([source for _, source in sources], reader, lambda: call.state)) as lines:
             async for number, line in lines:
-                stream, event = chosen[number], _event(line)
+                stream, source = sources[number]
+                event = _event(stream, line)
                 is_spent = searched >= SEARCHED_BYTES_MAX or (searched and budget.spent >= SEARCHED_STEPS_MAX)
                 is_hit = not is_spent and fits(event["message"])
                 is_full = len(events) == wanted.size or (events and size + len(line.data) > BYTES_MAX)
@@ -215,15 +230,19 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
                 )
                 if is_hit:
                     size += len(line.data)
-                    events.append({**event, "logStreamName": stream.name, "eventId": _event_id(stream, line)})
+                    events.append({**event, "logStreamName": stream.name, "eventId": _event_id(source, line)})
+    partly = {stream.name for stream, source in sources if source.trouble}
     streams = [
-        {"logStreamName": name, "searchedCompletely": it.trouble is None} for name, it in sources.items()
+        {"logStreamName": name, "searchedCompletely": name not in partly}
+        for name in dict.fromkeys(stream.name for stream, _ in sources)
     ]
     return {"events": events, "searchedLogStreams": streams, "nextToken": token}
 
 
 def _begins_ms(stream: LogStream, is_backward: bool) -> int | None:
     """Return a bound on the time of a stream's first line in a direction; None if there is none."""
+    if stream.is_pushed and stream.ended_at is None:  # a part was not listed, and may have any time
+        return None
     if not is_backward:
         return stream.first_ms or None
     if stream.ended_at is None:
@@ -237,7 +256,7 @@ def _may_have(stream: LogStream, wanted: Wanted) -> bool:
     return not wanted.is_past(-1, first_ms or 0) and (last_ms is None or last_ms >= wanted.since_ms)
 
 
-def _event_id(stream: LogStream, line: Line) -> str:
+def _event_id(stream: Stream, line: Line) -> str:
     """Return an id that no other line has, and that this one always has."""
     digest = hashlib.sha256(f"{stream.view.id}/{stream.container}".encode()).digest()
     return f"{line.at_ms:016d}{int.from_bytes(digest[:8], 'big'):020d}{line.place:020d}"

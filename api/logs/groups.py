@@ -10,12 +10,14 @@ from typing import Any
 
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
+from agent.logs.pushed import PUSHED
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.logs.contents import Contents
+from api.logs.agents import LogAgents
+from api.logs.contents import GROUPS, Contents, pushed_streams
 from api.logs.streams import LogStream, families_of
 from cluster import keys
 from cluster.arn import name_in
@@ -24,14 +26,14 @@ from cluster.controller.scan import Page, Scan
 from cluster.records.events import readable
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion
 from cluster.state import InstanceView
-from cluster.update import Table, transact
+from cluster.update import transact
 from journal.client.transactions import Transaction
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import find_access
 
-GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS)
 PAGE_MAX = 50
 STANDARD = "STANDARD"
+_NO_KMS = {"kmsKeyId": "there is no KMS, and lines are stored in plaintext; encrypt the agents' disks"}
 DELETION_KEPT_S = 31 * 24 * 3600
 """An agent that is away for longer does not hear of a deletion; by default the lines have expired by then."""
 RETENTION_DAYS = (
@@ -57,10 +59,10 @@ def _named_by(identifier: str) -> str:
     return (name_in(identifier, "logs", "log-group:") or identifier).removesuffix(":*")
 
 
-def reader_of(call: Call[Arns]) -> LogReader:
+def reader_of(call: Call[Arns]) -> LogAgents:
     """Return what asks agents, as whom this process speaks to nodes."""
     own = call.api.journal.credentials
-    return LogReader(access=find_access(own) if own is not None else None)
+    return LogAgents(access=find_access(own) if own is not None else None)
 
 
 async def require(call: Call[Arns], name: str, reader: LogReader) -> None:
@@ -79,11 +81,7 @@ async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None
     return LogGroup(log_group_name=name)
 
 
-@acts_on(
-    "logGroupName tags deletionProtectionEnabled",
-    stored="logGroupClass",
-    unenforced={"kmsKeyId": "there is no KMS, and lines are stored in plaintext; encrypt the agents' disks"},
-)
+@acts_on("logGroupName tags deletionProtectionEnabled", stored="logGroupClass", unenforced=_NO_KMS)
 async def create_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = call.get("logGroupName", "")
     record = LogGroup(
@@ -105,25 +103,25 @@ async def put_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
     days = call.get("retentionInDays")
     if days not in RETENTION_DAYS:
         raise invalid(f"retentionInDays must be one of {', '.join(map(str, RETENTION_DAYS))}.")
-    return await _update(call, lambda group: replace(group, retention_in_days=days))
+    return await update_group(call, lambda group: replace(group, retention_in_days=days))
 
 
 @acts_on("logGroupName")
 async def delete_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _update(call, lambda group: replace(group, retention_in_days=None))
+    return await update_group(call, lambda group: replace(group, retention_in_days=None))
 
 
 @acts_on("logGroupIdentifier deletionProtectionEnabled")
 async def put_log_group_deletion_protection(call: Call[Arns]) -> Mapping[str, Any]:
     is_enabled = call.get("deletionProtectionEnabled")
-    return await _update(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
+    return await update_group(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
 
 
 @acts_on(
     "resourceArn logGroupName tags tagKeys", serves="TagResource UntagResource TagLogGroup UntagLogGroup"
 )
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _update(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
+    return await update_group(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
 
 
 def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
@@ -138,14 +136,39 @@ async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return {"tags": (await GROUPS.get(call.api.journal, name) or await _implicit(call, name)).tags}
 
 
-async def _update(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
+@acts_on(
+    "logGroupName",
+    unenforced=_NO_KMS,
+    refused="resourceIdentifier",
+    serves="AssociateKmsKey DisassociateKmsKey",
+)
+async def change_kms_key(call: Call[Arns]) -> Mapping[str, Any]:
+    if call.get("resourceIdentifier"):
+        raise invalid("resourceIdentifier is not supported: use logGroupName.")
+    return await update_group(call, lambda group: replace(group, kms_key_id=call.get("kmsKeyId", "")))
+
+
+async def record_of(call: Call[Arns], transaction: Transaction) -> LogGroup:
+    """Return the record of the call's group; a new one if it exists only because tasks write to it."""
     name = name_of(call)
+    return await GROUPS.get(transaction, name) or replace(
+        await _implicit(call, name), creation_time=call.now()
+    )
 
-    async def decide(group: LogGroup | None) -> LogGroup:
-        return change(group or replace(await _implicit(call, name), creation_time=call.now()))
 
-    await GROUPS.update(call.api.journal, name, decide, label=call.operation)
+async def update_group(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
+    async def update(transaction: Transaction) -> None:
+        changed = change(await record_of(call, transaction))
+        await GROUPS.update(transaction, name_of(call), lambda _: changed)
+
+    await transact(call.api.journal, update, call.operation)
     return {}
+
+
+def check_unprotected(group: LogGroup) -> None:
+    if group.deletion_protection_enabled:
+        why = f"Log group {group.log_group_name} has deletion protection enabled."
+        raise invalid(f"{why} Disable it with PutLogGroupDeletionProtection.")
 
 
 @acts_on("logGroupName")
@@ -154,10 +177,9 @@ async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = name_of(call)
 
     async def delete(transaction: Transaction) -> None:
-        group = await GROUPS.get(transaction, name) or await _implicit(call, name)
-        if group.deletion_protection_enabled:
-            why = f"Log group {name} has deletion protection enabled."
-            raise invalid(f"{why} Disable it with PutLogGroupDeletionProtection.")
+        check_unprotected(group := await record_of(call, transaction))
+        if group.stream_count:
+            transaction.delete_range(*prefix_range(pushed_streams(name).prefix))
         await GROUPS.delete(transaction, name)
         transaction.put(
             keys.log_group_deletion(name), LogGroupDeletion(name=name, deleted_at=call.now()).pack()
@@ -200,7 +222,8 @@ async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
                 records[record.log_group_name] = record
     families, kept = families_of(call.state), defaultdict[str, list[tuple[InstanceView, Kept]]](list)
     async with reader_of(call) as reader:
-        for instance, stream in await reader.kept(call.state):
+        has_pushed = any(record.stream_count for record in records.values())
+        for instance, stream in await reader.kept(call.state, pushed_too=has_pushed):
             kept[stream.group].append((instance, stream))
 
     def contents(group: LogGroup) -> Contents:
@@ -209,6 +232,10 @@ async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
 
     def stored(group: LogGroup) -> list[LogStream]:
         return contents(group).stored(kept.get(group.log_group_name, ()))
+
+    def size(group: LogGroup) -> int:
+        pushed = sum(it.size for _, it in kept.get(group.log_group_name, ()) if it.container == PUSHED)
+        return sum(stream.size for stream in stored(group)) + (pushed if group.stream_count else 0)
 
     def is_listed(group: LogGroup) -> bool:
         name = group.log_group_name
@@ -219,7 +246,7 @@ async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
     groups = (records.get(name) or LogGroup(log_group_name=name) for name in names)
     shown, more = call.paginate(groups, lambda group: group.log_group_name, keep=is_listed, most=PAGE_MAX)
     return {
-        "logGroups": [_group(call, it, sum(stream.size for stream in stored(it))) for it in shown],
+        "logGroups": [_group(call, it, size(it)) for it in shown],
         **more,
     }
 

@@ -2,30 +2,67 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from agent.logs.archive import Kept
+from agent.logs.pushed import PUSHED
 from cluster.records import LastStatus
-from cluster.records.logs import RUNTIME_ID_CHARACTERS, group_of, stream_name
+from cluster.records.logs import RUNTIME_ID_CHARACTERS, PushedStream, group_of, stream_name
 from cluster.state import ClusterState, InstanceView, TaskView
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartView(TaskView):
+    """Where a part of a pushed stream is, in the form that readers of tasks' logs take."""
+
+    since_ms: int
+
+
+class Source(NamedTuple):
+    view: TaskView
+    container: str
 
 
 @dataclass(frozen=True, slots=True)
 class LogStream:
-    """The output of one container of a task."""
+    """The output of one container of a task, or the events that were pushed under one name."""
 
     group: str
     name: str
-    view: TaskView
-    container: str
+    sources: tuple[Source, ...]
     created_at: float
     ended_at: float | None
-    """None: its task runs."""
+    """None: its task runs, or the end is not known."""
     size: int = 0
     first_ms: int = 0
     last_ms: int = 0
     """The times of its oldest and newest stored lines; 0 where its agent has not said."""
+    is_pushed: bool = False
+
+
+def pushed_stream(group: str, record: PushedStream, kept: Mapping[tuple[str, str], Kept]) -> LogStream:
+    """Return a pushed stream. ``kept``: the parts that agents list, by instance and id."""
+    views = [
+        PartView(
+            cluster=part.cluster, instance=part.instance, id=record.part_id(part), since_ms=part.since_ms
+        )
+        for part in record.parts
+    ]
+    listed = [kept[view.instance, view.id] for view in views if (view.instance, view.id) in kept]
+    last_ms = max((part.ended_ms for part in listed), default=0)
+    return LogStream(
+        group,
+        record.name,
+        tuple(Source(view, PUSHED) for view in views),
+        record.created_at,
+        ended_at=last_ms / 1000 if len(listed) == len(views) else None,
+        size=sum(part.size for part in listed),
+        first_ms=min((part.first_ms for part in listed), default=0),
+        last_ms=last_ms,
+        is_pushed=True,
+    )
 
 
 def kept_stream(instance: InstanceView, kept: Kept) -> LogStream:
@@ -33,7 +70,13 @@ def kept_stream(instance: InstanceView, kept: Kept) -> LogStream:
     view = TaskView(cluster=instance.cluster, instance=instance.id, id=kept.task)
     times = kept.created_ms / 1000, kept.ended_ms / 1000
     return LogStream(
-        kept.group, kept.name, view, kept.container, *times, kept.size, kept.first_ms, kept.ended_ms
+        kept.group,
+        kept.name,
+        (Source(view, kept.container),),
+        *times,
+        kept.size,
+        kept.first_ms,
+        kept.ended_ms,
     )
 
 
@@ -93,4 +136,4 @@ def _streams(state: ClusterState, view: TaskView) -> Iterator[LogStream]:
         if group := group_of(container):
             name = stream_name(container, view.id, ids.get(container.name, ""))
             created_at = started_at or view.task.created_at
-            yield LogStream(group, name, view, container.name, created_at, ended_at)
+            yield LogStream(group, name, (Source(view, container.name),), created_at, ended_at)

@@ -1,11 +1,12 @@
 """Secrets Manager, on the cluster's own encrypted store.
 
-===========  ===================================================
-``lookup``   finds, updates and describes the secret of a call
-``secrets``  creates, describes, tags and deletes secrets
-``values``   reads and writes values, and moves staging labels
-``listing``  lists secrets and versions
-===========  ===================================================
+============  ===================================================
+``lookup``    finds, updates and describes the secret of a call
+``secrets``   creates, describes, tags and deletes secrets
+``values``    reads and writes values, and moves staging labels
+``listing``   lists secrets and versions
+``policies``  puts, gets and checks resource policies
+============  ===================================================
 
 There is no Lambda, so ``RotateSecret`` is refused. Clients rotate a secret themselves: they put a value at
 AWSPENDING, and make it current with ``UpdateSecretVersionStage``.
@@ -18,11 +19,11 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Service
-from api.secretsmanager import listing, rights, secrets, values
+from api.secretsmanager import listing, policies, rights, secrets, values
 from api.secretsmanager.lookup import exactly
 from api.secretsmanager.secrets import Erasure
 
-HANDLERS = handlers_in(secrets, values, listing)
+HANDLERS = handlers_in(secrets, values, listing, policies)
 
 NAMES = {
     errors.SERVER: "InternalServiceError",
@@ -33,10 +34,13 @@ NAMES = {
 }
 
 PERMISSIONS = Permissions(
-    read=("secretsmanager:DescribeSecret", "secretsmanager:List*"),
+    read=("secretsmanager:DescribeSecret", "secretsmanager:GetResourcePolicy", "secretsmanager:List*"),
     secret_reads=["secretsmanager:GetSecretValue"],
     # In a batch, each secret takes GetSecretValue besides.
-    shared=[f"secretsmanager:{name}" for name in ("ListSecrets", "GetRandomPassword", "BatchGetSecretValue")],
+    shared=[
+        f"secretsmanager:{name}"
+        for name in ("ListSecrets", "GetRandomPassword", "BatchGetSecretValue", "ValidateResourcePolicy")
+    ],
     named={"secretsmanager:*": ["secret:"]},
 )
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from api.aws.arns import Arns
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import described, find, named
+from api.secretsmanager.lookup import described, named, secret_of
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.store import SECRETS
 from cluster.secrets.versions import living
@@ -67,7 +67,7 @@ def _matches(secret: StoredSecret, key: str, value: str) -> bool:
 
 @acts_on("SecretId IncludeDeprecated MaxResults NextToken")
 async def list_secret_version_ids(call: Call[Arns]) -> Mapping[str, Any]:
-    secret = await find(call, call.get("SecretId"))
+    secret = await secret_of(call)
     versions = (one for one in secret.versions if one.stages or call.get("IncludeDeprecated"))
     shown, more = call.paginate(versions, lambda version: version.id)
     return {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -14,12 +13,26 @@ from api.aws.errors import ApiError
 from api.core.calls import Call
 from cluster import keys
 from cluster.arn import name_in
+from cluster.iam.resource_policies import from_user
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
+from cluster.secrets.policies import denial
 from cluster.secrets.references import SUFFIX
 from cluster.secrets.store import SECRETS, Change
 from cluster.secrets.versions import living
 from cluster.update import SetAside, resolved
+
+REPAIRS = frozenset(
+    f"secretsmanager:{name}"
+    for name in (
+        "DescribeSecret",
+        "RestoreSecret",
+        "GetResourcePolicy",
+        "PutResourcePolicy",
+        "DeleteResourcePolicy",
+    )
+)
+"""No policy denies these to administrators, so none locks everybody out."""
 
 
 def refused(message: str) -> ApiError:
@@ -55,15 +68,36 @@ async def find(call: Call[Arns], secret_id: str) -> StoredSecret:
     raise not_found()
 
 
+async def secret_of(call: Call[Arns]) -> StoredSecret:
+    """Return the secret of ``SecretId``, if its policy allows the call. Errors as ``find``."""
+    secret = await find(call, call.get("SecretId", ""))
+    check_policy(call, secret, f"secretsmanager:{call.operation}")
+    return secret
+
+
+def check_policy(call: Call[Arns], secret: StoredSecret, action: str) -> None:
+    """Raise ``ApiError`` if a secret's policy denies the caller an action. It binds the root too."""
+    if not secret.policy or (action in REPAIRS and call.who.may(Need("*"))):
+        return
+    if why := denial(secret, action, from_user(call.principal, is_tls=call.scheme == "https")):
+        raise call.who.refusal(Need(action, arn_of(call, secret)), call.arns.account, why)
+
+
 async def exactly(call: Call[Arns], need: Need) -> Need:
     """Return a need with the whole ARN of its secret, if it is about one that exists.
 
-    A secret can be named in three ways, and a policy must say the same to all of them.
+    A secret can be named in three ways, and a policy must say the same to all of them. Raises ``ApiError``
+    if the caller's own policies allow the need and the secret's denies it.
     """
     if name := name_in_arn(need.resource):
         secret_id = name.removesuffix(ANY_SUFFIX) if name.endswith(ANY_SUFFIX) else need.resource
-        with suppress(ApiError, SetAside):
-            return need._replace(resource=arn_of(call, await find(call, secret_id)))
+        try:
+            secret = await find(call, secret_id)
+        except (ApiError, SetAside):
+            return need
+        need = need._replace(resource=arn_of(call, secret))
+        if call.who.may(need):
+            check_policy(call, secret, need.action)
     return need
 
 
@@ -83,6 +117,7 @@ async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = F
         secret = living(SECRETS.decode(key, value), call.now())
         if secret is None or secret.suffix != last.suffix:
             raise not_found()
+        check_policy(call, secret, f"secretsmanager:{call.operation}")
         if not may_be_deleted:
             check_kept(secret)
         last = secret

@@ -18,6 +18,8 @@ def need_on(call: Call[Arns], name: str, operation: str) -> Need:
 def needs(call: Call[Arns]) -> Iterator[Need]:
     if name := call.get("SecretId") or call.get("Name"):
         yield need_on(call, name, call.operation)
+        if call.operation == "ValidateResourcePolicy":  # which every team may call without a secret
+            yield need_on(call, name, "PutResourcePolicy")
     else:
         yield from (need_on(call, name, "GetSecretValue") for name in call.get("SecretIdList", []))
         yield Need(f"secretsmanager:{call.operation}")

@@ -11,7 +11,7 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import change, described, find, named, refused, wrong
+from api.secretsmanager.lookup import change, described, named, refused, secret_of, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
 from cluster.controller.scan import Page, Scan
@@ -84,7 +84,7 @@ def _configured(call: Call[Arns], secret: StoredSecret) -> StoredSecret:
 
 @acts_on("SecretId")
 async def describe_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    return described(call, await find(call, call.get("SecretId")))
+    return described(call, await secret_of(call))
 
 
 @acts_on(

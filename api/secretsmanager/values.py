@@ -19,15 +19,18 @@ from api.secretsmanager.lookup import (
     arn_of,
     change,
     check_kept,
+    check_policy,
     find,
     named,
     not_found,
     refused,
+    secret_of,
     wrong,
 )
 from cluster import keys
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
+from cluster.secrets.policies import READ
 from cluster.secrets.references import CURRENT
 from cluster.secrets.store import Change
 from cluster.secrets.versions import VALUE_BYTES_MAX, StageRefused, move, with_version
@@ -105,7 +108,7 @@ async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("SecretId VersionId VersionStage")
 async def get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
-    found = await find(call, call.get("SecretId", ""))
+    found = await secret_of(call)
     return await read_value(call, found, call.get("VersionId", ""), call.get("VersionStage", ""))
 
 
@@ -113,6 +116,7 @@ async def read_value(
     call: Call[Arns], secret: StoredSecret, version: str = "", stage: str = ""
 ) -> dict[str, Any]:
     """Return GetSecretValue's response. Raises ``ApiError``."""
+    check_policy(call, secret, READ)
     check_kept(secret)
     wanted = secret.version(id=version, stage=stage or CURRENT)
     if wanted is None:
@@ -206,7 +210,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     " ExternalSecretRotationMetadata ExternalSecretRotationRoleArn"
 )
 async def rotate_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    await find(call, call.get("SecretId", ""))
+    await secret_of(call)
     raise invalid(
         "RotateSecret is not supported: there is no Lambda. Store the new value with PutSecretValue. To test"
         " it first, give it the stage AWSPENDING, then move AWSCURRENT to it with UpdateSecretVersionStage."

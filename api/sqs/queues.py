@@ -129,9 +129,8 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
     queue = attributes.changed(queue, given)
     if "MaximumMessageSize" in given and queue.maximum_message_size > (limit := queue.message_bytes_max):
         call.warnings["MaximumMessageSize"] = f"is stored, but a message over {limit} bytes is refused"
-    for denial in resource_policies.read(given.get("Policy", "")):
-        for doubt in denial.doubts:
-            call.warnings.setdefault("Policy", f"may deny more than intended: {doubt}")
+    if warning := resource_policies.warning(given.get("Policy", "")):
+        call.warnings.setdefault("Policy", warning)
     if given.get("RedrivePolicy"):
         dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:

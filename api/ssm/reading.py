@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import DENIED, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.secretsmanager import lookup
@@ -64,6 +64,8 @@ async def _secret(call: Call[Arns], asked: Asked) -> dict[str, Any]:
         version = asked.selector if found.version(id=asked.selector) else ""
         read = await read_value(call, found, version, "" if version else asked.selector)
     except ApiError as error:
+        if error.code == DENIED:
+            raise
         raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found: {error.message}") from None
     source = {name[0].lower() + name[1:]: value for name, value in read.items() if name != "ARN"}
     return {

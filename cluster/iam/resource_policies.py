@@ -1,8 +1,8 @@
-"""The policy of a resource, such as a queue. Only its Deny statements count. PURE.
+"""The policy of a resource, such as a queue or a secret. Only its Deny statements count. PURE.
 
 An Allow grants nothing: whoever may edit a queue must not get around the operator's policies for users.
 
-Earlier releases stored any text as a policy, so none is rejected. Instead, a part of a Deny that cannot be
+Earlier releases stored any text as a queue's policy, so any text can be read. A part of a Deny that cannot be
 evaluated is assumed to match, and the refusal names that part.
 """
 
@@ -69,6 +69,37 @@ def refusal(policy: str, need: Need) -> str:
             assumed = f"; what cannot be evaluated is assumed to match ({doubts[0]})" if doubts else ""
             return f"with an explicit deny in a resource-based policy{assumed}"
     return ""
+
+
+def warning(policy: str) -> str:
+    """Return what to tell the author of a Deny that cannot be evaluated, as the end of a sentence."""
+    return next((f"may deny more than intended: {it.doubts[0]}" for it in read(policy) if it.doubts), "")
+
+
+def malformed(policy: str) -> str:
+    """Return why a text does not have the form of a policy; "" if it does."""
+    try:
+        document = json.loads(policy)
+        documents.check_object(document, documents.WHOLE, ("Version", "Id", "Statement"))
+        for number, statement in enumerate(listed(document.get("Statement"))):
+            documents.check_object(
+                statement, f"Statement[{number}]", ("Sid", "Effect", "Condition", *_ELEMENTS)
+            )
+            if statement.get("Effect") not in ("Allow", "Deny"):
+                return f"Statement[{number}].Effect: expected Allow or Deny"
+    except (ValueError, RecursionError) as error:
+        return str(error) if isinstance(error, DocumentInvalid) else "the document is not valid JSON"
+    return ""
+
+
+def is_public(policy: str) -> bool:
+    """Say whether a well-formed policy has an Allow for every principal, without a condition."""
+    return any(
+        "NotPrincipal" in statement or "*" in listed(who.get("AWS") if isinstance(who, Mapping) else who)
+        for statement in listed(json.loads(policy)["Statement"])
+        if statement["Effect"] == "Allow" and not statement.get("Condition")
+        for who in [statement.get("Principal")]
+    )
 
 
 @lru_cache(maxsize=1_000)

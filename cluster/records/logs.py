@@ -17,6 +17,14 @@ RUNTIME_ID_CHARACTERS = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LogPolicy(Record):
+    name: str = ""
+    document: str
+    updated_at: float = 0.0
+    revision: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LogGroup(Record):
     log_group_name: str
     creation_time: float = 0.0
@@ -25,6 +33,41 @@ class LogGroup(Record):
     deletion_protection_enabled: bool | None = None
     log_group_class: str = ""
     kms_key_id: str = ""
+    policy: LogPolicy | None = None
+    stream_count: int = 0
+    """Of its pushed streams."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StreamPart(Record):
+    """A machine that has events of a pushed stream."""
+
+    number: int
+    cluster: str
+    instance: str
+    since_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PushedStream(Record):
+    """A stream from CreateLogStream."""
+
+    name: str
+    id: str
+    """Keeps its events apart from those of a deleted stream of the same name."""
+    created_at: float = 0.0
+    group_created_at: float = 0.0
+    parts: tuple[StreamPart, ...] = ()
+
+    def is_in(self, group: LogGroup | None) -> bool:
+        """An API process of an earlier release deletes a group and leaves these records."""
+        return group is not None and group.creation_time == self.group_created_at
+
+    def part_on(self, cluster: str, instance: str) -> StreamPart | None:
+        return next((it for it in self.parts if (it.cluster, it.instance) == (cluster, instance)), None)
+
+    def part_id(self, part: StreamPart) -> str:
+        return f"{self.id}-{part.number}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,6 +43,8 @@ class StoredSecret(Record):
     """The client token of the call that created it."""
     kms_key_id: str = ""
     type: str = ""
+    policy: str = ""
+    """Its resource policy: see ``cluster.secrets.policies``."""
 
     def version(self, *, id: str = "", stage: str = "") -> SecretVersion | None:
         """Return the version with this id or stage, None where there is none."""

@@ -13,6 +13,7 @@ from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import Listener, Task, TaskDefinition
+from cluster.secrets.policies import BALANCER, from_task, why_denied
 from cluster.secrets.references import SecretMissing, find, needs, parse
 from cluster.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
@@ -44,7 +45,9 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     if role and name == role_secret_key(role):
         return ""
     wanted = {need.value_from for need in needs(defined)}
-    return "" if _is_among(name, wanted, read) else f"task {at.task} does not refer to it"
+    if secret := _record_among(name, wanted, read):
+        return why_denied(secret, read, from_task(at.task, task, defined))
+    return f"task {at.task} does not refer to it"
 
 
 def why_not_certificate(name: bytes, reason: bytes, read: Read) -> str:
@@ -55,10 +58,12 @@ def why_not_certificate(name: bytes, reason: bytes, read: Read) -> str:
         wanted = Listener.unpack(record).certificates if record else ()
     except RecordInvalid:
         wanted = ()
-    return "" if _is_among(name, wanted, read) else "its reason must be a listener whose certificate it is"
+    if secret := _record_among(name, wanted, read):
+        return why_denied(secret, read, BALANCER)
+    return "its reason must be a listener whose certificate it is"
 
 
-def _is_among(name: bytes, wanted: Iterable[str], read: Read) -> bool:
+def _record_among(name: bytes, wanted: Iterable[str], read: Read) -> bytes | None:
     for value_from in wanted:
         try:
             found = find(parse(value_from), read)
@@ -66,5 +71,5 @@ def _is_among(name: bytes, wanted: Iterable[str], read: Read) -> bool:
             continue
         # In any version: it may have been exchanged since the agent looked.
         if found is not None and name.startswith(keys.sealed_values(found.record)):
-            return True
-    return False
+            return found.record
+    return None

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from cluster import keys
 from cluster.codec import Record
 from cluster.records.secrets import StoredSecret
-from cluster.secrets.references import Found, find, parse, records_of
+from cluster.secrets.policies import why_denied
+from cluster.secrets.references import Found, SecretMissing, find, parse, records_of
 from cluster.update import Table, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
@@ -70,12 +71,19 @@ def erasure(key: bytes, revision: int) -> Offer:
     return Offer(mutations, expect=((key, revision),), label="erase a secret after its recovery window")
 
 
-async def locate(journal: Journal, value_from: str) -> Found | None:
-    """Return where the value is that a name or an ARN means; None: nowhere. Raises ``SecretMissing``."""
+async def locate(journal: Journal, value_from: str, reader: Mapping[str, str] | None = None) -> Found | None:
+    """Return where the value is that a name or an ARN means; None: nowhere.
+
+    Raises ``SecretMissing``, also if the secret's policy denies it to ``reader``.
+    """
     reference = parse(value_from)
     places = list(records_of(reference))
     records = (await journal.get_many(places)).records
-    return find(reference, {key: at.value for key, at in zip(places, records, strict=True) if at}.get)
+    stored = {key: at.value for key, at in zip(places, records, strict=True) if at}
+    found = find(reference, stored.get)
+    if found and reader and (why := why_denied(found.record, stored.get, reader)):
+        raise SecretMissing(why)
+    return found
 
 
 async def read(journal: Journal, key: bytes, version: str, reason: bytes = b"") -> bytes | None:

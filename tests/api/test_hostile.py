@@ -72,6 +72,7 @@ def texts(good: str) -> list[str]:
 # -- operations -------------------------------------------------------------------------
 
 QUEUE = "http://any/123456789012/web"
+POLICY = '{"Statement": {"Effect": "Allow", "Principal": {"AWS": "123456789012"}}}'
 GOOD: dict[str, dict[str, Any]] = {
     "batch": {
         "containerProperties": {},
@@ -132,7 +133,7 @@ GOOD: dict[str, dict[str, Any]] = {
         "Arn": arn("sqs", "web"),
         "ResourceARN": arn("events", "rule/web"),
     },
-    "logs": {"logGroupName": "web"},
+    "logs": {"logGroupName": "web", "policyName": "web", "policyDocument": POLICY},
     "iam": {
         "AssumeRolePolicyDocument": json.dumps(OF_TASKS),
         "PolicyDocument": '{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}',
@@ -147,7 +148,7 @@ GOOD: dict[str, dict[str, Any]] = {
         "Mode": "OFF",
         "ResourceArn": arn("scheduler", "schedule-group/web"),
     },
-    "secretsmanager": {"SecretString": "web", "SecretIdList": "web", "Key": "web"},
+    "secretsmanager": {"SecretString": "web", "SecretIdList": "web", "ResourcePolicy": POLICY, "Key": "web"},
     "servicediscovery": {"NamespaceName": "web", "Attributes": {"AWS_INSTANCE_IPV4": "127.0.0.1"}},
     "sqs": {"QueueUrl": QUEUE},
     "ssm": {"Type": "String", "Path": "/", "ResourceType": "Parameter", "Overwrite": True},
@@ -169,7 +170,7 @@ REFUSED = {
     "ecs": {"SubmitContainerStateChange", "SubmitTaskStateChange", "UpdateContainerAgent", "DeleteCluster"},
     "elbv2": {"AddListenerCertificates", "RemoveListenerCertificates"},
     "events": {"CreateApiDestination", "CreateConnection", "DescribeApiDestination"},
-    "logs": {"GetLogEvents"},
+    "logs": {"PutLogEvents"},
     "secretsmanager": {"RotateSecret"},
 }
 """Operations whose good request is refused too: always, or for what this API lacks (a certificate, a log)."""
@@ -311,6 +312,12 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
         case "logs":
             await make("CreateLogGroup")
             await make("PutLogGroupDeletionProtection", deletionProtectionEnabled=False)
+            await make("PutResourcePolicy")
+            good["logStreamName"] = fresh
+            if called == "CreateLogStream":
+                await make("CreateLogGroup", logGroupName=f"{fresh}-new")
+            elif called != "PutLogEvents":  # no agent here has a log store, for which 5xx is right
+                await make("CreateLogStream")
         case "iam":
             good |= dict.fromkeys(("RoleName", "PolicyName"), fresh)
             await make("CreateRole")

@@ -211,6 +211,25 @@ def test_an_agent_opens_what_a_task_of_its_own_refers_to(space: Space) -> None:
     assert why("i-1", keys.sealed(db, "new"), gone) == "there is no task t-2 on its instance"
 
 
+@pytest.mark.parametrize(
+    ("roles", "is_denied"),
+    [
+        (TaskOverride(), True),
+        (TaskOverride(task_role_arn="role/web"), False),
+        (TaskOverride(execution_role_arn="role/a/web", task_role_arn="role/other"), False),
+        (TaskOverride(execution_role_arn="role/other", task_role_arn="role/web"), True),
+    ],
+)
+def test_nodes_apply_a_secrets_policy_to_a_tasks_role(space: Space, roles, is_denied) -> None:
+    db, task = keys.secret("prod/db"), Task(task_definition="web:1", cpu=1, memory=1, overrides=roles)
+    others = {"ArnNotEquals": {"aws:PrincipalArn": "arn:aws:iam::111122223333:role/web"}}
+    policy = json.dumps({"Statement": {"Effect": "Deny", "Resource": f"{ARN}prod/db-*", "Condition": others}})
+    guarded = replace(StoredSecret.unpack(space[db]), policy=policy)
+    there = {**with_task(space, "prod/db"), TASK: task.pack(), db: guarded.pack()}
+    why = why_not("i-1", keys.sealed(db, "new"), TASK, there.get)
+    assert "explicit deny" in why if is_denied else not why
+
+
 def test_an_agent_opens_the_role_of_its_task_and_no_other(space: Space) -> None:
     task = Task(task_definition="web:1", cpu=1, memory=1, overrides=TaskOverride(task_role_arn="role/web"))
     there = {**with_task(space, "key"), TASK: task.pack()}

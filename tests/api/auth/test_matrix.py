@@ -30,7 +30,7 @@ from tests.support.api.callers import (
 
 FREE = "sts:GetCallerIdentity"
 READS = r".*:(Describe|List|Get|Filter|Test|DiscoverInstances).*"
-VALUES = r"secretsmanager:Get.*|ssm:Get.*"
+VALUES = r"secretsmanager:Get(?!ResourcePolicy).*|ssm:Get.*"
 SHARED = r"""
     ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
     | ecs:DescribeCapacityProviders | iam:(GetRole|ListRoles|ListPolicies)
@@ -38,6 +38,7 @@ SHARED = r"""
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
     | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)
     | ec2:(?!DescribeInstances).*
+    | secretsmanager:ValidateResourcePolicy
     | cloudwatch:DescribeAlarm.* | application-autoscaling:(Describe.*|.*agResource|ListTagsForResource)
     | cloudwatch:ListMetrics | sqs:ListQueues | servicediscovery:(GetOperation|ListNamespaces|ListServices)
 """

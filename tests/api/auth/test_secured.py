@@ -9,6 +9,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
@@ -239,6 +240,38 @@ def test_a_policy_holds_however_a_secret_is_named(secured: Secured) -> None:
     assert secured.client("ssm", denied).get_parameters_by_path(Path="/kept")["Parameters"] == []
     entries = audited(secured.cluster.identity("api") / "audit" / "audit.log")
     assert ("secret", "only", arn) in [(each["event"], each["who"], each.get("resource")) for each in entries]
+
+
+def test_a_secrets_deny_holds_on_every_path(secured: Secured) -> None:
+    name, manager, denied = "default/guarded", secured.manager, "explicit deny in a resource-based policy"
+    arn = manager.create_secret(Name=name, SecretString=MARKER)["ARN"]
+    container = {"command": ["true"], "secrets": [{"name": "S", "valueFrom": name}]}
+
+    def deny(principal: object) -> None:
+        statement = {"Effect": "Deny", "Principal": principal, "Action": "*", "Resource": arn}
+        manager.put_resource_policy(SecretId=name, ResourcePolicy=json.dumps({"Statement": statement}))
+
+    deny({"Service": "ecs-tasks.amazonaws.com"})
+    assert denied in secured.reaches(secured.start("process", container), "STOPPED")["stoppedReason"]
+    deny("*")
+    assert denied in outcome(manager.get_secret_value, SecretId=arn[:-7])
+    assert denied in outcome(manager.batch_get_secret_value, SecretIdList=[name])
+    assert denied in outcome(secured.ecs.run_task, taskDefinition="default-job")
+    assert denied in outcome(
+        secured.client("secretsmanager", secured.team).delete_resource_policy, SecretId=name
+    )
+    assert denied in secured.synod("secret", "get", name, code=2)
+    manager.delete_resource_policy(SecretId=name)
+    assert manager.get_secret_value(SecretId=name)["SecretString"] == MARKER
+
+
+def test_a_team_puts_log_events_over_tls(secured: Secured) -> None:
+    logs, stream = secured.client("logs", secured.team), {"logGroupName": "default/app", "logStreamName": "s"}
+    logs.create_log_group(logGroupName="default/app")
+    logs.create_log_stream(**stream)
+    logs.put_log_events(**stream, logEvents=[{"timestamp": round(time.time() * 1000), "message": "one"}])
+    assert [event["message"] for event in logs.get_log_events(**stream)["events"]] == ["one"]
+    logs.delete_log_group(logGroupName="default/app")
 
 
 # -- roles of tasks ---------------------------------------------------------------------

@@ -194,6 +194,17 @@ async def test_a_team_creates_half_of_the_environments(tmp_path, autojump_clock,
             await blox("POST", "environments", {**NEW, "name": "another"})
 
 
+async def test_a_secrets_policy_binds_whoever_deploys_with_it(tmp_path, autojump_clock):
+    async with serving(tmp_path, "a") as blox:
+        manager = Client(blox.app, "secretsmanager")
+        await manager("CreateSecret", Name="s")
+        await manager("PutResourcePolicy", SecretId="s", ResourcePolicy='{"Statement": {"Effect": "Deny"}}')
+        container = {"name": "c", "image": "i", "memory": 8, "secrets": [{"name": "S", "valueFrom": "s"}]}
+        await blox.ecs("RegisterTaskDefinition", family="g", containerDefinitions=[container])
+        with pytest.raises(Failed, match=r"403 .* resource-based policy"):
+            await blox("POST", "environments", {**NEW, "taskDefinition": "g:1"})
+
+
 async def test_a_stopped_deployment_goes_no_further_and_leaves_no_instance_empty(tmp_path, autojump_clock):
     async with serving(tmp_path) as blox:
         await blox.deploy()

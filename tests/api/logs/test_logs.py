@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -356,3 +357,20 @@ def test_a_stream_outlives_its_task(served, ecs, logs, tmp_path):
         agent.wait(20)
         for arn in ecs.list_container_instances(filter="attribute:forgets == yes")["containerInstanceArns"]:
             ecs.deregister_container_instance(containerInstance=arn, force=True)
+
+
+def test_pushed_events_are_read_beside_tasks_streams(logs: Any, tasks: list[str]) -> None:
+    stream, now_ms = {"logGroupName": GROUP, "logStreamName": "host/app.py"}, round(time.time() * 1000)
+    logs.create_log_stream(**stream)
+    largest = "é" * (2**19 - 13)  # three times as long in JSON
+    for message in ("pushed ERROR", largest):
+        logs.put_log_events(**stream, logEvents=[{"timestamp": now_ms, "message": message}])
+    assert logs.get_log_events(**stream, limit=1)["events"][0]["message"] == largest
+    found = logs.filter_log_events(logGroupName=GROUP, filterPattern="ERROR")["events"]
+    assert [event["message"] for event in found] == ["two ERROR", "two ERROR", "pushed ERROR"]
+    logs.delete_log_stream(**stream)
+    stream["logStreamName"] = f"web/main/{tasks[0]}"
+    with pytest.raises(ClientError, match="ResourceAlreadyExists"):
+        logs.create_log_stream(**stream)
+    with pytest.raises(ClientError, match="not supported for a task's stream"):
+        logs.delete_log_stream(**stream)

@@ -1,0 +1,113 @@
+"""An agent's side of PutLogEvents: ``/v1/pushed?instance=…``, and the removal of deleted streams.
+
+``PUT …&part=…`` stores a ``Push``, in msgpack. ``GET …&part=…`` reads, with the parameters of ``Wanted``.
+``GET …&group=…&prefix=…`` lists parts. A bare ``GET`` asks whether a ``PUT`` would be taken.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+import msgpack
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.logs.lines import LINES_MAX, Wanted
+from agent.logs.pushed import FIELD_MAX, PLACE_DIGITS, Parts, Push
+from agent.logs.serve import JSON, PUSHED_PATH
+from agent.repeat import repeat
+from cluster.codec import RecordInvalid
+from cluster.kinds import Kind
+from cluster.peers import why_not
+from cluster.records.logs import PushedStream
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.http import Reply, Request, Respond, text
+from journal.security.identity import Role
+
+SWEEP_S = 60.0
+STREAMS_A_READ = 100
+_PART = re.compile(r"[0-9a-f]{32}-[0-9]{1,9}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Intake:
+    """Answers callers who may read logs, and passes other paths to ``others``."""
+
+    parts: Parts
+    others: Respond
+    instance: str
+    is_secure: bool
+    """Whether writers need a certificate. Tasks on this machine can connect in plaintext."""
+    keeps_logs: bool
+
+    async def respond(self, request: Request) -> Reply:
+        if request.path != PUSHED_PATH:
+            return await self.others(request)
+        if request.method not in ("GET", "PUT"):
+            return text("only GET and PUT", HTTPStatus.METHOD_NOT_ALLOWED)
+        if request.query.get("instance") != self.instance:
+            return text(f"this is container instance {self.instance}", HTTPStatus.MISDIRECTED_REQUEST)
+        if request.method == "PUT" or len(request.query) == 1:
+            if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
+                return text(why, HTTPStatus.FORBIDDEN)
+            if not self.keeps_logs:
+                return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
+        try:
+            answer = await trio.to_thread.run_sync(self._answer, request)
+        except ValueError as error:
+            return text(str(error), HTTPStatus.BAD_REQUEST)
+        except OSError as error:
+            return text(f"its log store failed: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
+        return Reply(json.dumps(answer).encode(), HTTPStatus.OK, JSON)
+
+    def _answer(self, request: Request) -> Mapping[str, Any]:
+        query, part = request.query, request.query.get("part", "")
+        if request.method == "GET" and not part:
+            kept = self.parts.kept(query["group"], query.get("prefix", "")) if "group" in query else []
+            return {"streams": [each.to_map() for each in kept]}
+        if not _PART.fullmatch(part):
+            raise ValueError(f"part must be a stream's id and a number, not {part[:60]!r}")
+        if request.method == "GET":
+            return self.parts.read(part, Wanted.from_query(query, PLACE_DIGITS)).to_map()
+        self.parts.append(part, _push_in(request.body))
+        return {}
+
+    async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
+        """Sweep until cancelled."""
+        report = partial(log.warning, "logs.not_pruned")
+        await repeat(partial(self.sweep, journal), SWEEP_S, (JournalError, OSError), report)
+
+    async def sweep(self, journal: Journal) -> None:
+        """Remove the parts that no stream lists. A part is listed before its first event is sent."""
+        stored = [stream.about for stream in self.parts.streams()]
+        for start in range(0, len(stored), STREAMS_A_READ):
+            some = stored[start : start + STREAMS_A_READ]
+            found = await journal.get_many([Kind.LOG_STREAM.key(about.group, about.name) for about in some])
+            for about, record in zip(some, found.records, strict=True):
+                with suppress(RecordInvalid):
+                    stream = PushedStream.unpack(record.value or b"") if record else None
+                    if stream is None or about.task not in map(stream.part_id, stream.parts):
+                        await trio.to_thread.run_sync(self.parts.remove, about.task)
+
+
+def _push_in(body: bytes) -> Push:
+    match msgpack.unpackb(body):
+        case [str(group), str(name), int(now_ms), list(events)] if group and 0 <= now_ms < FIELD_MAX:
+            if 1 <= len(events) <= LINES_MAX and all(map(_is_event, events)):
+                return Push(group, name, now_ms, events)
+    raise ValueError(f"expected a group, a stream, a time and 1 to {LINES_MAX} events")
+
+
+def _is_event(event: object) -> bool:
+    match event:
+        case [int(at_ms), bytes()]:
+            return 0 <= at_ms < FIELD_MAX
+    return False

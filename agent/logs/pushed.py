@@ -1,0 +1,175 @@
+"""The events that PutLogEvents pushed to this agent, stored beside tasks' lines and under the same limits.
+
+A stream has a *part* on each machine that took events of it. The store holds a part in the order of arrival,
+but writers choose their timestamps and readers expect that order. So the file ``zones`` has the range of
+timestamps in each ``ZONE_BYTES`` of a part, and a read sorts only the zones that can reach its page.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import threading
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import groupby
+from typing import NamedTuple
+
+from agent.logs.archive import Kept
+from agent.logs.lines import Line, Lines, Wanted, page_of
+from agent.logs.retention import Retention
+from agent.logs.store import About, Store, Stream
+from journal.files import sync_path
+
+PUSHED = ""
+"""The container in a part's key: no task has one of that name."""
+ZONE_BYTES = 1 << 18
+PLACE_DIGITS = 56
+FIELD_MAX = 10**14
+"""Above each of the four numbers in an event's place."""
+_ZONES = "zones"
+_TIMES = struct.Struct(">QQ")
+"""A zone's range; and before each stored message, its timestamp and when it was ingested."""
+
+
+class Push(NamedTuple):
+    """A batch, as the API sends it to an agent."""
+
+    group: str
+    name: str
+    ingested_ms: int
+    events: Sequence[tuple[int, bytes]]
+
+
+class _Zone(NamedTuple):
+    since_ms: int
+    until_ms: int
+    start: int
+
+
+def event_line(part: str, at_ms: int, offset: int, ingested_ms: int, data: bytes) -> Line:
+    """Return an event as readers get it. Places order the events of all parts by time, then by arrival."""
+    number = int(part.rpartition("-")[2])
+    place = ((at_ms * FIELD_MAX + number) * FIELD_MAX + offset) * FIELD_MAX + ingested_ms
+    return Line(place, place + 1, at_ms, data)
+
+
+class Parts:
+    """Of one store. Methods block, and raise ``OSError``."""
+
+    def __init__(self, store: Store, retention: Retention) -> None:
+        self._store = store
+        self._retention = retention
+        self._writing = threading.Lock()
+
+    def streams(self) -> list[Stream]:
+        return [stream for stream in self._store.streams() if stream.about.container == PUSHED]
+
+    def append(self, part: str, push: Push) -> None:
+        """Store a batch durably, whole or not at all."""
+        now_ms = push.ingested_ms
+        about = About(group=push.group, name=push.name, task=part, container=PUSHED, created_ms=now_ms)
+        with self._writing:
+            stream = self._store.create(about)
+            lines, place = [], stream.end
+            for at_ms, message in push.events:
+                data = _TIMES.pack(at_ms, now_ms) + message
+                lines.append(Line(place, place + len(data), max(at_ms, now_ms), data))
+                place += len(data)
+            _widen(stream, lines)  # first: after a crash a range may be too wide, but never too narrow
+            if not stream.end:
+                sync_path(stream.folder.parent)
+                sync_path(stream.folder.parent.parent)
+            self._store.append(stream.key, lines, None)
+            self._store.sync(stream.key)
+        self._retention.make_room(stream.key)
+
+    def remove(self, part: str) -> None:
+        with self._writing:
+            self._store.remove((part, PUSHED))
+
+    def kept(self, group: str, prefix: str) -> list[Kept]:
+        """Return the parts of a group ("": of all), of the streams whose names begin with ``prefix``."""
+        return [
+            Kept(
+                group=about.group,
+                name=about.name,
+                task=about.task,
+                container=PUSHED,
+                created_ms=about.created_ms,
+                first_ms=min(zone.since_ms for zone in zones),
+                ended_ms=min(stream.last_ms, max(zone.until_ms for zone in zones) - 1),
+                size=stream.size,
+            )
+            for stream in self.streams()
+            if group in ("", (about := stream.about).group) and about.name.startswith(prefix)
+            if (zones := _zones(stream))
+        ]
+
+    def read(self, part: str, wanted: Wanted) -> Lines:
+        """Return a page in the order of timestamps."""
+        stream = self._store.get((part, PUSHED))
+        zones = _zones(stream) if stream else []
+        since_ms = max(wanted.since_ms, wanted.after // FIELD_MAX**3)
+        page, is_full = page_of((), wanted)
+        for zone in sorted(zones, key=lambda zone: -zone.until_ms if wanted.newest else zone.since_ms):
+            if zone.until_ms <= since_ms or wanted.is_past(zone.since_ms * FIELD_MAX**3, zone.since_ms):
+                continue
+            lines = filter(wanted.fits, self._lines(part, zone, is_first=zone is zones[0]))
+            page, is_cut = page_of(by_place([*page.lines, *lines], wanted), wanted)
+            if is_cut:  # nothing beyond the page's edge can belong to it any more
+                is_full = True
+                if wanted.newest:
+                    wanted, since_ms = replace(wanted, after=page.lines[0].place), page.lines[0].at_ms
+                else:
+                    wanted = replace(wanted, before=page.next)
+        return replace(page, more=is_full)
+
+    def _lines(self, part: str, zone: _Zone, *, is_first: bool) -> Iterator[Line]:
+        page = Lines((), 0 if is_first else zone.start, more=True)  # from 0: with the notice of dropped lines
+        while page.more:
+            page = self._store.read((part, PUSHED), Wanted(after=page.next, before=zone.start + ZONE_BYTES))
+            for line in page.lines:
+                if line.data.startswith(b"\0"):
+                    at_ms, ingested_ms = _TIMES.unpack_from(line.data)
+                    yield event_line(part, at_ms, line.place, ingested_ms, line.data[_TIMES.size :])
+                else:  # a notice of the store
+                    yield event_line(part, zone.since_ms or line.at_ms, line.place, line.at_ms, line.data)
+
+
+def by_place(lines: list[Line], wanted: Wanted) -> list[Line]:
+    """Return lines in the direction in which they are read."""
+    return sorted(lines, key=lambda line: line.place, reverse=wanted.newest)
+
+
+def _widen(stream: Stream, lines: Sequence[Line]) -> None:
+    file = os.open(stream.folder / _ZONES, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        for number, within in groupby(lines, lambda line: line.place // ZONE_BYTES):
+            times = [_TIMES.unpack_from(line.data)[0] for line in within]
+            since_ms, until_ms = _range(os.pread(file, _TIMES.size, number * _TIMES.size))
+            times += [since_ms, until_ms - 1] if until_ms else []
+            os.pwrite(file, _TIMES.pack(min(times), max(times) + 1), number * _TIMES.size)
+        os.fsync(file)
+    finally:
+        os.close(file)
+
+
+def _range(data: bytes) -> tuple[int, int]:
+    """Return a zone's range; (0, 0) if no event begins in it."""
+    return _TIMES.unpack(data) if len(data) == _TIMES.size else (0, 0)
+
+
+def _zones(stream: Stream) -> list[_Zone]:
+    """Return the zones that have stored events, in the order of arrival."""
+    if not stream.has_lines:
+        has_notice = stream.about.has_dropped
+        return [_Zone(stream.last_ms, stream.last_ms + 1, stream.end)] if has_notice else []
+    numbers = range(stream.segments[0].place // ZONE_BYTES, stream.end // ZONE_BYTES + 1)
+    try:
+        with (stream.folder / _ZONES).open("rb") as file:
+            file.seek(numbers[0] * _TIMES.size)
+            zones = [_Zone(*_range(file.read(_TIMES.size)), number * ZONE_BYTES) for number in numbers]
+    except FileNotFoundError:  # it is being removed
+        return []
+    return [zone for zone in zones if zone.until_ms]

@@ -1,0 +1,76 @@
+"""Asks agents for tasks' lines, and for the parts of pushed streams (``agent.logs.intake``)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import httpx
+import msgpack
+import trio
+
+from agent.client.logs import LogReader, LogsAway
+from agent.logs.lines import Lines, Wanted, notice, page_of
+from agent.logs.pushed import PUSHED, Push, by_place, event_line
+from agent.logs.serve import PUSHED_PATH
+from api.logs.homes import machine_of
+from api.logs.streams import PartView, Source
+from cluster.peers import AgentAway, Peer
+from cluster.state import ClusterState, InstanceView, TaskView
+from journal.security.identity import Role
+
+PROBE_S_MAX = 3.0
+
+
+class LogAgents(LogReader):
+    """Methods raise ``LogsAway``."""
+
+    async def probe(self, instance: InstanceView) -> None:
+        """Check an agent's identity and that it takes events, before any is sent to its address."""
+        with trio.move_on_after(PROBE_S_MAX):
+            await self._ask(instance, {})
+            return
+        raise LogsAway(f"the agent of container instance {instance.id} does not answer")
+
+    async def push(self, instance: InstanceView, part: str, push: Push) -> None:
+        await self._ask(instance, {"part": part}, msgpack.packb(push))
+
+    async def read(self, state: ClusterState, view: TaskView, container: str, wanted: Wanted) -> Lines:
+        if container != PUSHED:
+            return await super().read(state, view, container, wanted)
+        assert isinstance(view, PartView)
+        instance = machine_of(state, view.cluster, view.instance)
+        if instance is None:
+            why = notice(0, 0, 0, f"events were lost here: container instance {view.instance} has left")
+            line = event_line(view.id, view.since_ms, 0, view.since_ms, why.data)
+            return page_of(filter(wanted.fits, [line]), wanted)[0]
+        response = await self._ask(instance, {"part": view.id, **wanted.to_query()})
+        try:
+            return Lines.from_map(response.json())
+        except (ValueError, TypeError, KeyError) as error:
+            raise LogsAway(f"the server at {instance.record.logs} is not an agent") from error
+
+    async def page(self, state: ClusterState, sources: Sequence[Source], wanted: Wanted) -> Lines:
+        """Return a page of a stream, out of all its sources."""
+        pages = [await self.read(state, each.view, each.container, wanted) for each in sources]
+        if len(pages) == 1:
+            return pages[0]
+        lines = [line for page in pages for line in page.lines]
+        for page in (page for page in pages if page.more and page.lines):  # what lies beyond it is not known
+            known = Wanted(after=page.lines[0].place) if wanted.newest else Wanted(before=page.next)
+            lines = list(filter(known.fits, lines))
+        return page_of(by_place(lines, wanted), wanted)[0]
+
+    async def _ask(
+        self, instance: InstanceView, query: Mapping[str, str], body: bytes | None = None
+    ) -> httpx.Response:
+        where = f"the agent of container instance {instance.id}"
+        peer = Peer(Role.AGENT, instance.id, instance.record.logs)
+        try:
+            response = await self._agents.ask(peer, PUSHED_PATH, {"instance": instance.id, **query}, body)
+        except AgentAway as error:
+            raise LogsAway(f"{where} does not answer at {error}") from error
+        if response.status_code == httpx.codes.NOT_FOUND:
+            raise LogsAway(f"{where} is of an earlier release")
+        if response.status_code != httpx.codes.OK:
+            raise LogsAway(f"{where}: {response.text[:200].strip()}")
+        return response

@@ -1,0 +1,72 @@
+"""Which machine stores the next events of a pushed stream. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from fnmatch import fnmatchcase
+
+from api.ecs.log_groups import PREFIXES, is_foreign, is_named_after
+from cluster.kinds import digest
+from cluster.records import InstanceStatus
+from cluster.records.logs import PushedStream, StreamPart
+from cluster.records.pools import MACHINE_ATTRIBUTE
+from cluster.state import ClusterState, InstanceView
+
+PARTS_MAX = 16
+
+
+def machine_of(state: ClusterState, cluster: str, instance: str) -> InstanceView | None:
+    """Return an instance, unless it has left its cluster."""
+    view = state.instance(cluster, instance)
+    return view if view and view.status is not InstanceStatus.INACTIVE else None
+
+
+def may_store(teams: Collection[str], group: str, cluster: str, tenants: Collection[str]) -> bool:
+    """A team can read its machines' disks, so they get only its own groups and its tenants'."""
+    if any(is_named_after(team, group, PREFIXES) for team in teams):
+        return not is_foreign(teams, group, cluster, tenants)
+    return not any(fnmatchcase(cluster, team) for team in teams)
+
+
+def candidates(
+    state: ClusterState, teams: Collection[str], group: str, stream: PushedStream
+) -> list[InstanceView]:
+    """Return the machines to try, best first: those that will stay, and of them the one last added to it.
+
+    Every API process comes to the same order, and different streams spread over the machines.
+    """
+
+    def rank(view: InstanceView) -> tuple[bool, bool, int, str]:
+        part = stream.part_on(view.cluster, view.id)
+        is_leaving, is_of_pool = (
+            view.status is not InstanceStatus.ACTIVE,
+            MACHINE_ATTRIBUTE in view.attributes,
+        )
+        return is_leaving, is_of_pool, -part.number if part else 0, digest(stream.id + view.id)
+
+    has_room = len(stream.parts) < PARTS_MAX or bool(_lost(state, stream))
+    usable = (
+        view
+        for cluster in state.cluster_names()
+        if may_store(teams, group, cluster, state.shares(cluster))
+        for view in state.instances(cluster)
+        if view.connected and view.record.logs and view.status is not InstanceStatus.INACTIVE
+        if has_room or stream.part_on(cluster, view.id)
+    )
+    return sorted(usable, key=rank)
+
+
+def with_part(state: ClusterState, stream: PushedStream, view: InstanceView, now_ms: int) -> PushedStream:
+    """Return a stream with a part on a machine. At the limit it replaces the oldest lost one, if any."""
+    forgotten = _lost(state, stream)[:1] if len(stream.parts) >= PARTS_MAX else []
+    parts = [part for part in stream.parts if part not in forgotten]
+    if stream.part_on(view.cluster, view.id) or len(parts) >= PARTS_MAX:
+        return stream
+    number = max((part.number for part in stream.parts), default=0) + 1
+    added = StreamPart(number=number, cluster=view.cluster, instance=view.id, since_ms=now_ms)
+    return replace(stream, parts=(*parts, added))
+
+
+def _lost(state: ClusterState, stream: PushedStream) -> list[StreamPart]:
+    return [part for part in stream.parts if machine_of(state, part.cluster, part.instance) is None]
