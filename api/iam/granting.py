@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import lru_cache
 
 from api.auth.policy.builtin import Builtin
 from api.auth.policy.principals import Attached, User
@@ -32,22 +33,28 @@ def granted(policy: Attached, text: str, held: Statements, builtin: Builtin) -> 
 
 def _narrowed(statement: Statement, held: Statements) -> Iterator[Statement]:
     """Turn an Allow to write to all log groups into one for the caller's own."""
-    writes = statement._replace(actions=tuple(it for it in statement.actions if it in LOG_WRITES))
-    wide = [resource for resource in statement.resources if _is_every_group(resource)]
-    if not (statement.allows and writes.actions and wide and excess((writes,), held)):
+    writes = tuple(it for it in LOG_WRITES if it in statement.actions)
+    wide = next(filter(_is_every_group, statement.resources), "")
+    own = _resources_for(writes, held) if writes else ()
+    if not (statement.allows and writes and wide) or any(covers(resource, wide) for resource in own):
         yield statement
         return
     if others := tuple(it for it in statement.actions if it not in LOG_WRITES):
         yield statement._replace(actions=others)
-    own = [
-        resource
-        for each in held
-        if each.allows and any(covers(action, writes.actions[0]) for action in each.actions)
-        for resource in each.resources
-        if not excess((writes._replace(resources=(resource,)),), held)
-    ]
     for start in range(0, len(own), ITEMS_MAX):
-        yield writes._replace(resources=tuple(own[start : start + ITEMS_MAX]))
+        yield statement._replace(actions=writes, resources=own[start : start + ITEMS_MAX])
+
+
+@lru_cache(maxsize=16)
+def _resources_for(actions: tuple[str, ...], held: Statements) -> tuple[str, ...]:
+    """Denies are not considered here: ``refusal`` checks the result like any other."""
+    return tuple(
+        resource
+        for statement in held
+        if statement.allows and not statement.conditions
+        if all(any(covers(pattern, action) for pattern in statement.actions) for action in actions)
+        for resource in statement.resources
+    )
 
 
 def _is_every_group(resource: str) -> bool:

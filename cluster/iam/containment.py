@@ -118,8 +118,9 @@ class _Check:
         return False
 
     def _covers(self, patterns: Sequence[str], inner: str) -> bool:
-        self._spend(len(patterns))
-        return any(covers(pattern, inner) for pattern in patterns)
+        is_listed = inner in patterns
+        self._spend(1 if is_listed else len(patterns))
+        return is_listed or any(covers(pattern, inner) for pattern in patterns)
 
     def _meeting(self, patterns: Sequence[str], other: str) -> list[str]:
         self._spend(len(patterns))

@@ -14,9 +14,11 @@ from cluster.iam.documents import Condition, Statement
 
 FILTERED = (
     *("ecs:describetaskdefinition", "ecs:listtaskdefinitions", "ecs:listtaskdefinitionfamilies"),
-    "batch:describejobdefinitions",
+    *("batch:describejobdefinitions", "ec2:describevpcs", "ec2:describevpcattribute", "ec2:describesubnets"),
+    *("ec2:describesecuritygroups", "ec2:describesecuritygrouprules", "ec2:describeroutetables"),
+    *("ec2:describeinternetgateways", "ec2:describetags"),
 )
-"""Every team has these, but its members are not shown the definitions of other tenants."""
+"""Every team has these, but its members are not shown other tenants' definitions or other teams' networks."""
 CONFINED = ("ecs:runtask", "ecs:starttask", "ecs:createservice", "ecs:updateservice")
 """What a tenant starts is charged to it and confined, whichever policy allows it."""
 

@@ -17,6 +17,7 @@ from api.auth.policy.builtin import allow
 from api.auth.policy.principals import AccessKey, Attached, Principal, User, secret_key, user_key
 from api.auth.users import follow_users
 from api.aws.model import load
+from api.iam import granting
 from api.iam.aws_policies import AWS_POLICIES
 from api.services import BUILTIN, SERVICES
 from cluster.iam import trust
@@ -261,6 +262,13 @@ async def test_a_team_applies_ordinary_policies(callers):
         await team.put(allow(["logs:PutLogEvents", "logs:GetLogEvents"]), fails=LACKS)
 
 
+def test_a_member_of_many_teams_can_give_an_execution_role_their_log_groups():
+    held = replace(TEAM, clusters=tuple(f"t{number}" for number in range(50))).statements(BUILTIN)
+    text, role = document(allow(granting.LOG_WRITES)), User(is_role=True)
+    policy = granting.granted(Attached(name="p", text=text), text, held, BUILTIN)
+    assert policy.notes and not granting.refusal(role, replace(role, policies=(policy,)), held, BUILTIN)
+
+
 async def test_a_role_does_not_shed_its_authors_restrictions(callers):
     hidden, run = deny(allow(["ssm:GetParameter"], arn("ssm", "parameter/web/a"))), allow(["ecs:RunTask"])
     async with callers(deny(OWN), hidden, run) as (_, team):
@@ -270,6 +278,7 @@ async def test_a_role_does_not_shed_its_authors_restrictions(callers):
         await team.put(queues, deny(OWN))
         await team.put(allow(["ssm:GetParametersByPath"], arn("ssm", "parameter/web")), fails=LACKS)
         await team.put(allow(["ecs:DescribeTaskDefinition"]), fails=LACKS)
+        await team.put(allow(["ec2:DescribeSecurityGroups"]), fails=LACKS)
         await team.journal.offer(Offer((Put(Kind.SHARE.key("default", "web"), Share().pack()),)))
         await team.put(run, fails=LACKS)
 
