@@ -40,13 +40,14 @@ SERVICES = (
 """Those of which every type is tried. ``aws_alb…`` are other names of ``aws_lb…``."""
 KEPT = {
     *(Kind.SIGNATURE, Kind.TOKEN, Kind.TASK, Kind.ROLLOUT, Kind.LOG_GROUP_DELETION),  # until they expire
-    *(Kind.ACCOUNT, Kind.ROUTED, Kind.INVENTORY),  # of the cluster itself
+    *(Kind.CAPACITY, Kind.INVENTORY),  # as long as their instance
+    *(Kind.ACCOUNT, Kind.ROUTED),  # of the cluster itself
 }
 """Kinds that outlive a destroy. Whether a task has stopped shows in its status."""
 KEPT_KEYS = (
     Kind.SCHEDULE_GROUP.key("default").decode(),
     "sqs/size/all",
-    "identity/issued/.*",
+    "identity/(issued|revoked|clusters|providers)/.*",  # of processes
     "events/dispatcher/.*",
 )
 ADOPTED = {"aws_default_vpc": "id", "aws_default_subnet": "id", "aws_ec2_tag": "resource_id"}

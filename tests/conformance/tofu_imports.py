@@ -49,7 +49,7 @@ _IDS: dict[str, str | Callable[[Json], str]] = {
 
 _NOT_READ = {
     "aws_ecs_service": "force_new_deployment wait_for_steady_state",
-    "aws_ecs_task_definition": "track_latest",
+    "aws_ecs_task_definition": "skip_destroy track_latest",
     "aws_iam_role": "force_detach_policies",
     "aws_secretsmanager_secret": "force_overwrite_replica_secret recovery_window_in_days",
     "aws_secretsmanager_secret_policy": "block_public_policy",
@@ -71,8 +71,11 @@ def differences(planned: Json, applied: Json) -> Iterator[str]:
         yield f"{planned['address']}: {change['actions']} because of {change.get('replace_paths')}"
         return
     excused = {"timeouts", *_NOT_READ.get(planned["type"], "").split()}
-    for name in sorted(change["before"].keys() - excused):
-        imported, expected = change["before"][name], change["after"].get(name, applied.get(name))
+    before = change["before"]
+    if change["after"].get("insecure_value") and not before["insecure_value"]:  # imported as ``value``
+        before = {**before, "insecure_value": before["value"], "value": None}
+    for name in sorted(before.keys() - excused):
+        imported, expected = before[name], change["after"].get(name, applied.get(name))
         if _plain(name, imported) != _plain(name, expected):
             yield f"{planned['address']}.{name}: expected {expected!r}, imported {imported!r}"
 
