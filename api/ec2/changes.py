@@ -76,10 +76,16 @@ def _put(record: NetworkResource) -> Put:
 
 def new_fields(call: Call[Any], of: ResourceType[Any]) -> dict[str, Any]:
     """Return the id, team and tags of one more resource, if the limit allows it."""
-    team, owners = rights.creating_team(call), (at.record.team for at in call.state.records(of.kind).values())
-    if why := share_refusal(team, owners, of.count_max, f"{of.kind}s"):
+
+    def payer(team: str) -> str:
+        """A member of ``web*`` can name any number of teams in the tag. They have one share."""
+        return team and (call.api.teams.owner(team) or team)
+
+    tagged, team = new_tags(call, of.name), rights.creating_team(call)
+    payers = (payer(at.record.team) for at in call.state.records(of.kind).values())
+    if why := share_refusal(payer(team), payers, of.count_max, f"{of.kind}s"):
         raise ApiError(f"{of.record.__name__}LimitExceeded", why)
-    return {"id": new_id(call, of.prefix), "team": team, "tags": new_tags(call, of.name)}
+    return {"id": new_id(call, of.prefix), "team": team, "tags": tagged}
 
 
 def new_id(call: Call[Any], prefix: str) -> str:

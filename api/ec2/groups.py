@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -66,12 +68,18 @@ def delete_security_group(call: Call[Any], network: Network) -> Change:
     if group.name == DEFAULT_GROUP_NAME:
         raise ApiError("CannotDelete", f"{group.id} is the default group of {group.vpc_id}")
     check_readable(call.state, group, Kind.SECURITY_GROUP)
+    others = list(_without_rules_on(group, network))
+    return Change(others, {"Return": True, "GroupId": group.id}, [group], check_unused(call, group))
+
+
+def _without_rules_on(group: SecurityGroup, network: Network) -> Iterator[SecurityGroup]:
+    """One team cannot hold another's group. Its rules go with the group: they would match nothing."""
     for other in network.all(GROUP).values():
-        if other.id != group.id and any(rule.group_id == group.id for rule in other.rules):
-            raise in_use(group, f"a rule of {other.id}")
-    return Change(
-        answer={"Return": True, "GroupId": group.id}, delete=[group], unchanged=check_unused(call, group)
-    )
+        kept = tuple(rule for rule in other.rules if rule.group_id != group.id)
+        if other.id != group.id and kept != other.rules:
+            if not group.team or other.team in ("", group.team):
+                raise in_use(group, f"a rule of {other.id}")
+            yield replace(other, rules=kept)
 
 
 @acts_on(f"GroupIds GroupNames {LISTING}")

@@ -82,3 +82,33 @@ async def test_a_task_holds_its_subnet_until_it_has_stopped(tmp_path, autojump_c
         await it.aws("admin", "StopTask", task=task.id)
         await trio.sleep(5)
         await data("DeleteSubnet", SubnetId=ids["SubnetId"])
+
+
+async def test_a_team_cannot_hold_another_teams_group(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        data, zebra, admin = (client(it.app, name) for name in ("data", "zebra", "admin"))
+        group = await new_group(data, "data")
+        rule = {"IpProtocol": "-1", "UserIdGroupPairs": [{"GroupId": group}]}
+        for ec2, name in ((zebra, "zebra"), (data, "own"), (admin, "operators")):
+            other = await new_group(ec2, name)
+            await ec2("AuthorizeSecurityGroupIngress", GroupId=other, IpPermissions=[rule])
+            if ec2 is not zebra:
+                assert await code(data("DeleteSecurityGroup", GroupId=group)) == "DependencyViolation"
+                await ec2("DeleteSecurityGroup", GroupId=other)
+        # Among subnets, the id names nothing and needs no permission.
+        await client(it.app, "zebra", "elbv2")("CreateLoadBalancer", Name="zebra", Subnets=[group])
+        await it.define("zebra-net", networkMode="awsvpc")
+        await it.run("zebra", "zebra-net", networkConfiguration={"awsvpcConfiguration": {"subnets": [group]}})
+        await data("DeleteSecurityGroup", GroupId=group)
+        [left] = await listed(zebra, "SecurityGroups", {"group-name": "zebra"})
+        assert not left["IpPermissions"] and left["IpPermissionsEgress"]
+
+
+async def test_the_teams_of_one_pattern_have_one_share(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr("api.ec2.vpcs.VPC", VPC._replace(count_max=4))
+    async with shared_cluster(tmp_path) as it:
+        it.app.api.teams.set_user("previews", ("pr*",))
+        create = partial(client(it.app, "admin"), "CreateVpc", CidrBlock="10.0.0.0/16")
+        for team, expected in (("pr1", ""), ("pr2", ""), ("pr3", "VpcLimitExceeded")):
+            tag = [{"ResourceType": "vpc", "Tags": [{"Key": "synod:team", "Value": team}]}]
+            assert await code(create(TagSpecifications=tag)) == expected
