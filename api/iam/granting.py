@@ -1,29 +1,35 @@
-"""What a document gives to a role, and whether the caller may give it. PURE."""
+"""What a document gives to a role, and whether the caller may give it. PURE.
+
+All functions raise ``DocumentInvalid`` if a policy cannot be read.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import lru_cache
 
 from api.auth.policy.builtin import Builtin
 from api.auth.policy.principals import Attached, User
+from api.auth.policy.transfer import implied_denies
 from cluster.arn import Arn
 from cluster.iam import documents, reduction
 from cluster.iam.containment import EVERYTHING, Statements, covers, excess
-from cluster.iam.documents import ITEMS_MAX, DocumentInvalid, Statement
+from cluster.iam.documents import ITEMS_MAX, Statement
 
 LOG_WRITES = ("logs:createloggroup", "logs:createlogstream", "logs:putlogevents")
 """Every execution role allows these on all log groups, which no team may do."""
 NARROWED = "it writes only to the log groups that its author could write to"
+DISARMED = "it grants nothing, because its author lacked some of its permissions"
+ARNS_MAX = 1_000
+"""In the policies of a role. Each of its tasks' calls may be compared with all of them."""
+ROLE_BYTES_MAX = 128 * 1024
+"""Every API process has all roles in memory. Narrowing and notes make a policy longer than its text."""
 
 
 def granted(policy: Attached, text: str, held: Statements, builtin: Builtin) -> Attached:
-    """Return ``policy`` with the effect of a document, given by a caller who has ``held``.
-
-    Raises ``DocumentInvalid``.
-    """
+    """Return ``policy`` with the effect of a document, given by a caller who has ``held``."""
     statements, notes = reduction.reduce(json.loads(text), builtin.services)
     narrowed = tuple(part for statement in statements for part in _narrowed(statement, held))
     document = reduction.written(narrowed)
@@ -62,6 +68,22 @@ def _is_every_group(resource: str) -> bool:
     return arn is None or (arn.service == "logs" and covers(arn.resource, "log-group:*:log-stream:"))
 
 
+def disarmed(before: User, after: User, held: Statements, builtin: Builtin) -> User:
+    """Return a role that excludes tasks, without the Allows of new policies that exceed ``held``.
+
+    Configurations give wide policies to such roles, which nothing uses here, so they are not refused. But
+    they must not take effect when somebody else changes the trust policy.
+    """
+
+    def bounded(policy: Attached) -> Attached:
+        if not _own_excess(policy, before, held, builtin):
+            return policy
+        denies = (it for it in policy.statements(builtin) if not it.allows)
+        return replace(policy, document=reduction.written(denies), notes=(DISARMED, *policy.notes))
+
+    return after if after.admits_tasks else replace(after, policies=tuple(map(bounded, after.policies)))
+
+
 def refusal(before: User, after: User, held: Statements, builtin: Builtin) -> str:
     """Return why a caller who has ``held`` may not change a role so; "" if it may."""
     is_same = (before.policies, before.admits_tasks) == (after.policies, after.admits_tasks)
@@ -69,8 +91,39 @@ def refusal(before: User, after: User, held: Statements, builtin: Builtin) -> st
         return ""
     if not all(policy.is_from_iam for policy in before.policies):
         return "because an operator gave the role its policies with `synod user`"
-    try:
-        gained = excess(after.statements(builtin), held, before.statements(builtin))
-    except DocumentInvalid as error:
-        return f"because a policy of the role is invalid: {error}"
+    had = () if after.admits_tasks and not before.admits_tasks else _statements(before.policies, builtin)
+    each = (_own_excess(policy, before, held, builtin) for policy in after.policies)
+    gained = next(filter(None, each), "") or _gain(_statements(after.policies, builtin), held, had)
     return gained and f"because the role would get permissions that the caller lacks: {gained}"
+
+
+def _own_excess(policy: Attached, role: User, held: Statements, builtin: Builtin) -> str:
+    """Check a new or changed policy without the role's others, which somebody else may remove.
+
+    Only their copies of the caller's own Denies count.
+    """
+    if policy in role.policies or not policy.is_from_iam:
+        return ""
+    earlier = (it for it in role.policies if (it.name, it.managed) == (policy.name, policy.managed))
+    denies = {it for it in held if not it.allows}
+    copies = (it for it in _statements(role.policies, builtin) if it in denies)
+    return _gain((*policy.statements(builtin), *copies), held, _statements(earlier, builtin))
+
+
+def _gain(statements: Statements, held: Statements, had: Statements) -> str:
+    return excess(statements, held, (*had, *implied_denies(set(had) - set(statements))))
+
+
+def _statements(policies: Iterable[Attached], builtin: Builtin) -> Statements:
+    return tuple(it for policy in policies if policy.is_from_iam for it in policy.statements(builtin))
+
+
+def oversize(before: User, after: User, builtin: Builtin) -> str:
+    """Return which limit a role with a new policy exceeds; "" if none."""
+    if all(policy in before.policies for policy in after.policies):
+        return ""
+    statements = _statements(after.policies, builtin)
+    arns = sum(len(it.resources) + sum(len(each.patterns) for each in it.conditions) for it in statements)
+    if arns > ARNS_MAX:
+        return f"A role's policies can name {ARNS_MAX} resources in all, not {arns}."
+    return f"A role can take {ROLE_BYTES_MAX} bytes." if len(after.pack()) > ROLE_BYTES_MAX else ""

@@ -9,7 +9,7 @@ from operator import itemgetter
 
 from api.auth.policy.principals import Attached
 from api.aws import tags
-from api.aws.errors import DENIED, ApiError
+from api.aws.errors import DENIED, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.iam import roles, store, wire
 from api.iam.aws_policies import AWS_POLICIES
@@ -88,6 +88,8 @@ async def _change(call: Call, decide: Callable[[ManagedPolicy], ManagedPolicy]) 
 @acts_on("PolicyName Path PolicyDocument Description Tags(Key Value)")
 async def create_policy(call: Call) -> Json:
     name, version = call.get("PolicyName"), _new_version(call, 1)
+    if not name.isascii():  # the model's pattern admits any letter, but an ARN does not
+        raise invalid("PolicyName: use 1 to 128 ASCII letters, digits and any of +=,.@_-")
     bare = ManagedPolicy(
         name=name,
         versions=(version,),

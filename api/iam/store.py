@@ -95,9 +95,13 @@ async def save_role(call: Call, transaction: Transaction, name: str, before: Use
 
     It has a secret only while it admits tasks. Without one, no agent or API of any release derives keys.
     """
-    if why := granting.refusal(before, after, call.who.transferable(), call.builtin):
-        need = Need(f"iam:{call.operation}", call.arns.principal(f"role/{name}"))
-        raise call.who.refusal(need, call.arns.account, why)
+    with translate(DocumentInvalid, malformed, f"A policy of role {name} is invalid: {{}}"):
+        if why := granting.oversize(before, after, call.builtin):
+            raise over_limit(why)
+        after = granting.disarmed(before, after, held := call.who.transferable(), call.builtin)
+        if why := granting.refusal(before, after, held, call.builtin):
+            need = Need(f"iam:{call.operation}", call.arns.principal(f"role/{name}"))
+            raise call.who.refusal(need, call.arns.account, why)
     transaction.put(user_key(name), after.pack())
     place = role_secret_key(name)
     if not after.admits_tasks:

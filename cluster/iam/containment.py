@@ -21,6 +21,8 @@ Statements = tuple[Statement, ...]
 EVERYTHING = Statement(True, ("*",), ("*",))
 COMPARISONS_MAX = 100_000
 """Of patterns, in one check: it runs in the API's event loop."""
+COMPARISON_STEPS = 4_096
+"""A match can take as many steps as the product of two lengths. This many count as one more comparison."""
 SELF_CONTAINED = frozenset({"ecs", "iam", "logs", "secretsmanager", "sqs", "ssm"})
 """Services whose actions apply only to their own resources. Statements often mix several of them."""
 
@@ -119,17 +121,21 @@ class _Check:
 
     def _covers(self, patterns: Sequence[str], inner: str) -> bool:
         is_listed = inner in patterns
-        self._spend(1 if is_listed else len(patterns))
+        self._spend(1 if is_listed else _cost(patterns, inner))
         return is_listed or any(covers(pattern, inner) for pattern in patterns)
 
     def _meeting(self, patterns: Sequence[str], other: str) -> list[str]:
-        self._spend(len(patterns))
+        self._spend(_cost(patterns, other))
         return [pattern for pattern in patterns if may_overlap(pattern, other)]
 
     def _spend(self, comparisons: int) -> None:
         self._comparisons += comparisons
         if self._comparisons > COMPARISONS_MAX:
             raise _TooComplex
+
+
+def _cost(patterns: Sequence[str], other: str) -> int:
+    return sum(1 + len(pattern) * len(other) // COMPARISON_STEPS for pattern in patterns)
 
 
 def _is_void(action: str, resource: str) -> bool:

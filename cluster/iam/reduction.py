@@ -22,6 +22,7 @@ NOTHING = {"Statement": [{"Effect": "Deny", "Action": "none:none", "Resource": "
 _ELEMENTS = ("Sid", "Effect", "Action", "NotAction", "Resource", "NotResource", "Condition")
 _WITH_PATH = re.compile(r"(arn:[^:]*:iam:[^:]*:[^:]*:(?:role|policy)/)(.*/(.*))")
 _OF_STREAMS = re.compile(r"arn:[^:]*:logs:.*:log-stream:\**[^*].*")
+_BARE_GROUP = re.compile(r"arn:[^:]*:logs:[^:]*:[^:]*:log-group:[^:]*[^:*]")
 
 
 class Reduced(NamedTuple):
@@ -94,7 +95,8 @@ def _widened(given: Mapping[str, Any], where: str) -> tuple[Statement, list[str]
         statement = statement._replace(actions=actions)
     with or_match():
         arns = documents.read_arns(given.get("Resource", "*"), f"{where}.Resource")
-        statement = statement._replace(resources=tuple(_resource(arn, f"{where}.Resource") for arn in arns))
+        resources = (_resource(arn, f"{where}.Resource", allows=statement.allows) for arn in arns)
+        statement = statement._replace(resources=tuple(resources))
     conditions: dict[str, Condition] = {}
     for operator, key, values in documents.tests_in(given.get("Condition", {}), f"{where}.Condition"):
         if statement.actions == ("iam:passrole",) and _is_passed_to_tasks(operator, key, values):
@@ -112,10 +114,12 @@ def _is_passed_to_tasks(operator: str, key: str, values: Any) -> bool:
     return is_equality and key.lower() == "iam:passedtoservice" and TASKS in listed(values)
 
 
-def _resource(arn: str, where: str) -> str:
+def _resource(arn: str, where: str, *, allows: bool) -> str:
     """Permissions are on roles and policies by their names, and on whole log groups."""
     if _OF_STREAMS.fullmatch(arn):
         raise DocumentInvalid(f"{where}: single log streams are not supported")
+    if not allows and _BARE_GROUP.fullmatch(arn):  # Terraform's form, which no call is checked on
+        return f"{arn}:*"
     parts = _WITH_PATH.fullmatch(arn)
     if parts and not {"*", "?"}.isdisjoint(parts[2]):
         raise DocumentInvalid(f"{where}: a path with a wildcard is not supported")

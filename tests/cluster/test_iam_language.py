@@ -81,6 +81,12 @@ def test_a_check_that_is_too_large_finds_an_excess(monkeypatch):
     assert "comparisons" in excess.__wrapped__(*[(Statement(True, (it,), ("*",)),) for it in ("a:b", "a:*")])
 
 
+def test_long_patterns_count_as_many_comparisons():
+    grant = Statement(True, tuple(f"sqs:{it}" for it in range(100)), ("arn:aws:sqs:r:1:" + "a" * 2_000,))
+    slow = Statement(False, ("*",), tuple(f"arn:aws:sqs:r:1:*{'?' * 1_000}{it}" for it in range(3)))
+    assert "comparisons" in excess((grant, slow), (Statement(True, ("sqs:*",), ("*",)),))
+
+
 def reduced(effect, **parts):
     given = {"Effect": effect, "Action": "sqs:Send*", "Resource": "arn:aws:sqs:*:*:a", **parts}
     result = reduction.reduce(

@@ -30,12 +30,16 @@ def transferable(statements: Statements, teams: Sequence[str], shared: Iterable[
             yield statement._replace(actions=tuple(it for it in statement.actions if it not in FILTERED))
         else:
             yield statement
-        if _hides_parameters(statement):
-            yield Statement(False, ("ssm:getparametersbypath",), ("*",))
+    yield from implied_denies(statements)
     for cluster in shared:
         yield Statement(False, CONFINED, _startable(cluster), (Condition(CLUSTER, _inside(cluster)[:1]),))
     for team in (team for team in teams if "*" not in team):  # these ARNs imply the team's condition
         yield Statement(True, ("ecs:*",), _inside(team))
+
+
+def implied_denies(statements: Iterable[Statement]) -> Iterator[Statement]:
+    if any(map(_hides_parameters, statements)):
+        yield Statement(False, ("ssm:getparametersbypath",), ("*",))
 
 
 def _hides_parameters(statement: Statement) -> bool:

@@ -194,7 +194,7 @@ async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
         on_policy = partial(team, PolicyArn=await team.policy(deny(FOREIGN)))
         await on_policy("AttachRolePolicy", RoleName="web")
         await on_policy("CreatePolicyVersion", LACKS, PolicyDocument=document(FOREIGN), SetAsDefault=True)
-        await team.put(FOREIGN)  # the Deny cancels it
+        await boss.put(FOREIGN)  # the Deny cancels it
         await on_policy("CreatePolicyVersion", PolicyDocument=document(OWN))
         await on_policy("SetDefaultPolicyVersion", LACKS, VersionId="v2")
         await on_policy("DetachRolePolicy", LACKS, RoleName="web")
@@ -210,11 +210,55 @@ async def test_a_role_that_tasks_cannot_assume_has_no_keys_and_no_permissions(ca
         await team.role()
         assert await team.journal.get(role_secret_key("web"))
         await team("UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=EVENTS)
-        await team.put(FOREIGN)
+        await boss.put(FOREIGN)
         await team("UpdateAssumeRolePolicy", LACKS, RoleName="web", PolicyDocument=TASKS)
         assert not await team.journal.get(role_secret_key("web"))
         await boss("UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=TASKS)
         assert await team.journal.get(role_secret_key("web"))
+
+
+async def test_restoring_a_roles_trust_gives_it_nothing_that_a_team_added_meanwhile(callers):
+    async with callers() as (boss, team):
+        await boss.role()
+        await boss.put(FOREIGN)
+        await boss.put(deny(FOREIGN), name="guard")
+        on_role = partial(team, RoleName="web")
+        await on_role("UpdateAssumeRolePolicy", PolicyDocument=EVENTS)
+        await on_role("AttachRolePolicy", PolicyArn="arn:aws:iam::aws:policy/AdministratorAccess")
+        await team.put(OWN, name="own")
+        await on_role("DeleteRolePolicy", LACKS, PolicyName="guard")
+        await boss("UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=TASKS)
+        assert await team.role_may("sqs:SendMessage", "web-jobs")
+        assert not await team.role_may("sqs:DeleteQueue", "db-jobs")
+        [note] = (await operator.TABLE.get(boss.journal, "web")).notes
+        assert "AdministratorAccess: it grants nothing" in note
+
+
+@pytest.mark.parametrize("temporary", [FOREIGN, deny(allow(["*"]))])
+async def test_a_policy_cannot_rest_on_another_that_an_administrator_will_remove(callers, temporary):
+    async with callers(deny(OWN)) as (boss, team):
+        await boss.role()
+        await boss.put(temporary)
+        await team.put(FOREIGN, name="copy", fails=LACKS)
+        await team.put(temporary, deny(OWN))  # a policy keeps what it had
+        await team.put(allow(["sqs:*"], arn("sqs", "web-*")), name="own")
+
+
+async def test_removing_a_deny_does_not_uncover_a_parameter_in_a_path(callers):
+    async with callers() as (boss, team):
+        await boss.role()
+        await boss.put(allow(["ssm:GetParametersByPath"], arn("ssm", "parameter/db")))
+        await boss.put(deny(allow(["ssm:GetParameter"], arn("ssm", "parameter/db/key"))), name="guard")
+        await team.put(OWN, name="own")
+        await team("DeleteRolePolicy", LACKS, RoleName="web", PolicyName="guard")
+
+
+async def test_a_deny_applies_to_a_log_group_as_terraform_names_it(callers):
+    async with callers() as (boss, _):
+        await boss.role()
+        await boss.put(allow(["logs:*"]), deny(allow(["logs:*"], arn("logs", "log-group:audit"))))
+        assert not await boss.role_may("logs:DeleteLogGroup", "log-group:audit:log-stream:")
+        assert await boss.role_may("logs:DeleteLogGroup", "log-group:audit2:log-stream:")
 
 
 async def test_a_role_is_passed_only_by_those_who_have_its_permissions(callers):
@@ -310,3 +354,17 @@ async def test_limits(callers, monkeypatch):
         await team.put(large := {**OWN, "Sid": "a" * 6_200})
         await team.put(large, name="second", fails="LimitExceeded")
         await team("CreatePolicy", "6144 characters", PolicyName="web-2", PolicyDocument=document(large))
+
+
+async def test_a_short_policy_cannot_make_a_huge_role(callers, monkeypatch):
+    async with callers() as (_, team):
+        await team.role()
+        writes = [allow(["logs:PutLogEvents"])]
+        await team.put(*writes * 100, fails="1000 resources")
+        monkeypatch.setattr(granting, "ROLE_BYTES_MAX", 5_000)
+        await team.put(*writes * 10, fails="5000 bytes")
+
+
+async def test_a_policy_needs_a_name_that_an_arn_can_hold(callers):
+    async with callers() as (_, team):
+        await team("CreatePolicy", "PolicyName: ", PolicyName="web-é", PolicyDocument=document(OWN))
