@@ -10,6 +10,7 @@ from typing import Any, Final
 from cluster import keys
 from cluster.admission import is_providers
 from cluster.codec import Record, RecordInvalid
+from cluster.messages.records import SQS
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import Cluster, ContainerInstance, DefinitionStatus, ServiceTask, Task, TaskDefinition
 from cluster.records.pools import MACHINE_ATTRIBUTE
@@ -86,6 +87,9 @@ class Roles:
         if who.role is Role.BALANCER:
             why = access.why_not_certificate(name, reason, read)
         return why and f"{caller} may not open secrets ({_shown(name)}): {why}"
+
+    def is_routine(self, caller: Caller, name: bytes) -> bool:
+        return caller.identity is not None and caller.identity.role is Role.API and name.startswith(SQS)
 
     def may_offer(self, caller: Caller, offers: Sequence[Any], read: Read) -> str:
         who = caller.identity

@@ -36,7 +36,7 @@ NOBODY = Caller()
 
 
 class Policy(Protocol):
-    """What callers may do. Each method returns why not, in words that name who, what, and which role would
+    """What callers may do. A ``may_`` returns why not, in words that name who, what, and which role would
     do; empty: it may. Words in parentheses name the one case: what differs by them alone is of one kind."""
 
     def may_offer(self, caller: Caller, offers: Sequence[Any], read: Read) -> str:
@@ -57,6 +57,10 @@ class Policy(Protocol):
 
     def may_open(self, caller: Caller, name: bytes, reason: bytes, read: Read) -> str:
         """Whether it may see what is sealed at the key ``name``. ``reason``: the key of what needs it."""
+        ...
+
+    def is_routine(self, caller: Caller, name: bytes) -> bool:
+        """True if it decrypts such values so often that they would push all else out of the audit log."""
         ...
 
 

@@ -62,6 +62,8 @@ class Guard:
                 return
             for why in self._about(self._policy, caller, method, request):
                 self._ask(caller, why)
+            if method is methods.OPEN and self._policy.is_routine(caller, request.name):
+                return
         if caller.identity is not None and method.name in AUDITED:
             about = {"key": request.name.decode("utf-8", "replace")} if method is methods.OPEN else {}
             self._audit.write("call", caller, what=method.name, **about)

@@ -265,6 +265,16 @@ def test_a_secrets_deny_holds_on_every_path(secured: Secured) -> None:
     assert manager.get_secret_value(SecretId=name)["SecretString"] == MARKER
 
 
+def test_encrypted_messages_do_not_fill_the_nodes_audit_log(secured: Secured) -> None:
+    sqs = secured.client("sqs", secured.team)
+    url = sqs.create_queue(QueueName="default-work", Attributes={"SqsManagedSseEnabled": "true"})["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody=MARKER)
+    assert sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"][0]["Body"] == MARKER
+    entries = [entry for log in secured.home.glob("cluster/**/audit/audit.log") for entry in audited(log)]
+    decrypted = {entry["key"].partition("/")[0] for entry in entries if entry.get("what") == "Open"}
+    assert "identity" in decrypted and "sqs" not in decrypted
+
+
 def test_a_team_puts_log_events_over_tls(secured: Secured) -> None:
     logs, stream = secured.client("logs", secured.team), {"logGroupName": "default/app", "logStreamName": "s"}
     logs.create_log_group(logGroupName="default/app")
