@@ -110,13 +110,14 @@ def _deployment(
 
 
 def brought_by(view: ServiceView, record: Deployment) -> dict[str, Any]:
-    """Return the settings that a deployment had. ECS omits Service Connect if it is off."""
+    """Return the settings that a deployment had. A disabled Service Connect shows until it is removed."""
     brought = record.extra or (view.service.to_map() if record == view.service.primary else {})
     connect = brought.get("serviceConnectConfiguration")
     is_connected = isinstance(connect, Mapping) and connect.get("enabled")
+    is_current = connect == view.service.extra.get("serviceConnectConfiguration")
     return {
         "networkConfiguration": network(brought.get("networkConfiguration")),
-        "serviceConnectConfiguration": connect if is_connected else None,
+        "serviceConnectConfiguration": connect if is_connected or is_current else None,
         "platformVersion": brought.get("platformVersion"),
     }
 

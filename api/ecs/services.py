@@ -14,7 +14,7 @@ from api.ecs.balancing import check_groups
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
 from api.ecs.find import SERVICES, cluster_of, definition_of, only_teams, require_cluster, tags_of
-from api.ecs.names import check_names
+from api.ecs.names import CONNECT, check_names
 from api.ecs.network import check_launch, has_port, launch_type_of
 from api.ecs.present import ZONE
 from api.ecs.run_task import (
@@ -73,6 +73,8 @@ BROUGHT = (
     "platformVersion",
 )
 """Of these, what each deployment shows as it had it."""
+_NO_CONNECT = {"enabled": False}
+"""In UpdateService, this removes the configuration: Terraform sends it when the block is deleted."""
 
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
@@ -283,6 +285,8 @@ def _changed(
         raise invalid("The daemon scheduling strategy does not support desiredCount.")
     name = before.task_definition if given is None else definition_of(state, call.arns, given).name
     new = _updated(call, {**before.to_map(), "taskDefinition": name})
+    if call.get(CONNECT) == _NO_CONNECT:
+        new = replace(new, extra={key: value for key, value in new.extra.items() if key != CONNECT})
     if new.capacity_provider_strategy != before.capacity_provider_strategy:
         _check_pools(call, state, new)
         if new.capacity_provider_strategy:
@@ -317,6 +321,7 @@ def _deployed(service: Service) -> list[Any]:
     """Return what cannot change without a new deployment."""
     fields = service.to_map()
     fields["networkConfiguration"] = present.network(fields.get("networkConfiguration"))
+    fields.setdefault(CONNECT, _NO_CONNECT)
     names = "taskDefinition", "loadBalancers", "serviceRegistries", "capacityProviderStrategy", *BROUGHT
     return [fields.get(name) for name in names]
 

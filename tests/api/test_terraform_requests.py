@@ -73,3 +73,23 @@ async def test_stickiness_that_is_off_keeps_its_duration(aws):
     await elb("CreateListener", LoadBalancerArn=arn, Protocol="HTTP", Port=80, DefaultActions=[action])
     [listener] = (await elb("DescribeListeners", LoadBalancerArn=arn))["Listeners"]
     assert listener["DefaultActions"][0]["ForwardConfig"] == forward
+
+
+async def test_a_disabled_service_connect_shows_until_its_block_is_removed(aws):
+    ecs, off, named = aws("ecs"), {"enabled": False}, {"enabled": False, "namespace": "n"}
+    await ecs("CreateCluster", clusterName="c")
+    container = {"name": "main", "image": "any", "memory": 8}
+    await ecs("RegisterTaskDefinition", family="web", containerDefinitions=[container])
+
+    async def primary(operation, connect, **params):
+        answer = await ecs(operation, cluster="c", serviceConnectConfiguration=connect, **params)
+        deployment = answer["service"]["deployments"][0]
+        return deployment["id"], deployment.get("serviceConnectConfiguration")
+
+    first, shown = await primary(
+        "CreateService", off, serviceName="web", taskDefinition="web", desiredCount=0
+    )
+    assert shown == off
+    assert await primary("UpdateService", off, service="web") == (first, None)
+    for sent, expected in ((named, named), (off, None), (off, None)):
+        assert (await primary("UpdateService", sent, service="web"))[1] == expected
