@@ -70,10 +70,19 @@ class LogReader(trio.abc.AsyncResource):
             raise LogsAway(f"the server at {address} is not an agent") from error
 
     async def kept(
-        self, state: ClusterState, group: str = "", prefix: str = "", *, pushed_too: bool = False
+        self,
+        state: ClusterState,
+        group: str = "",
+        prefix: str = "",
+        *,
+        pushed_too: bool = False,
+        answered: set[tuple[str, str]] | None = None,
     ) -> list[tuple[InstanceView, Kept]]:
         """Return the streams that agents store, wherever they are: of a group ("": of all), with names
-        that begin with ``prefix``. What an agent has that is away is not among them."""
+        that begin with ``prefix``. What an agent has that is away is not among them.
+
+        ``answered`` gets the cluster and id of each instance that listed its pushed events.
+        """
         found: list[tuple[InstanceView, Kept]] = []
         limit = trio.CapacityLimiter(ASKED_AT_ONCE)
         query = {"group": group, "prefix": prefix}
@@ -84,6 +93,8 @@ class LogReader(trio.abc.AsyncResource):
                     response = await self._agents.get(instance, path, {**query, "instance": instance.id})
                 if response.status_code == httpx.codes.OK:
                     found.extend((instance, Kept.from_map(each)) for each in response.json()["streams"])
+                    if answered is not None and path == PUSHED_PATH:
+                        answered.add((instance.cluster, instance.id))
 
         async with trio.open_nursery() as nursery:
             for cluster in state.cluster_names():

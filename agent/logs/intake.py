@@ -86,7 +86,8 @@ class Intake:
         await repeat(partial(self.sweep, journal), SWEEP_S, (JournalError, OSError), report)
 
     async def sweep(self, journal: Journal) -> None:
-        """Remove the parts that no stream lists. A part is listed before its first event is sent."""
+        """Remove empty parts, and those that no stream lists. One is listed before it gets an event."""
+        await trio.to_thread.run_sync(self.parts.prune)
         stored = [stream.about for stream in self.parts.streams()]
         for start in range(0, len(stored), STREAMS_A_READ):
             some = stored[start : start + STREAMS_A_READ]

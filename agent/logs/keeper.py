@@ -23,9 +23,9 @@ from agent.logs.archive import ARCHIVE, Kept
 from agent.logs.collect import Batches, Collector, Source
 from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
-from agent.logs.pushed import PUSHED, Parts
+from agent.logs.pushed import Parts
 from agent.logs.retention import Limits, Retention
-from agent.logs.store import BLOCK_BYTES, SEGMENT_BYTES, STORE, About, Key, Store, Stream
+from agent.logs.store import BLOCK_BYTES, PUSHED, SEGMENT_BYTES, STORE, About, Key, Store, Stream
 from agent.repeat import repeat
 from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition

@@ -18,11 +18,9 @@ from typing import NamedTuple
 from agent.logs.archive import Kept
 from agent.logs.lines import Line, Lines, Wanted, page_of
 from agent.logs.retention import Retention
-from agent.logs.store import About, Store, Stream
+from agent.logs.store import PUSHED, About, Store, Stream
 from journal.files import sync_path
 
-PUSHED = ""
-"""The container in a part's key: no task has one of that name."""
 ZONE_BYTES = 1 << 18
 PLACE_DIGITS = 56
 FIELD_MAX = 10**14
@@ -87,6 +85,15 @@ class Parts:
     def remove(self, part: str) -> None:
         with self._writing:
             self._store.remove((part, PUSHED))
+
+    def prune(self) -> None:
+        """Remove the parts that have no events left, but for the newest that say that theirs were dropped."""
+        empty = sorted((it for it in self.streams() if not it.has_lines), key=lambda it: it.last_ms)
+        kept = {*[it.key for it in empty if it.about.has_dropped][-self._retention.emptied_max :]}
+        for stream in empty:
+            with self._writing:
+                if stream.key not in kept and self._store.get(stream.key) is stream:  # else it was written to
+                    self._store.remove(stream.key)
 
     def kept(self, group: str, prefix: str) -> list[Kept]:
         """Return the parts of a group ("": of all), of the streams whose names begin with ``prefix``."""

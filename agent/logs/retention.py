@@ -7,13 +7,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from agent.logs.eviction import Holding, to_drop
-from agent.logs.store import Key, Store, Stream
+from agent.logs.store import PUSHED, Key, Store, Stream
 from cluster.records.logs import GroupRules
 
 REWRITE_MS = 3600 * 1000
 """Expired lines are hidden at once, and leave the disk within this time: removing them rewrites a file."""
 HEADROOM_PART = 20
 """When the limit is reached, one part in so many is freed, so that not every write has to make room."""
+PUSHED_PART = 2
+"""Pushed events go first while they take over one part in so many: they can come from any team's groups."""
 EMPTIED_MAX = 1000
 """Streams of removed tasks that are kept only to say that all their lines were dropped."""
 EMPTIED_MIN, LIMIT_BYTES_PER_EMPTIED = 16, 64 * 1024
@@ -36,6 +38,7 @@ class Retention:
     def __init__(self, store: Store, limits: Limits) -> None:
         self.rules: Mapping[str, GroupRules] = {}
         """By group, as last read from the journal. Nothing expires in a group that is not here."""
+        self.emptied_max = min(EMPTIED_MAX, max(EMPTIED_MIN, limits.bytes_max // LIMIT_BYTES_PER_EMPTIED))
         self._store = store
         self._limits = limits
         self._making_room = threading.Lock()
@@ -63,8 +66,7 @@ class Retention:
                 emptied.append(stream)
             elif stream.has_lines and stream.segments[0].first_ms < overdue_ms:
                 overdue.append((stream.key, oldest_ms))
-        kept = min(EMPTIED_MAX, max(EMPTIED_MIN, self._limits.bytes_max // LIMIT_BYTES_PER_EMPTIED))
-        gone += sorted(emptied, key=lambda stream: stream.last_ms)[:-kept]
+        gone += sorted(emptied, key=lambda stream: stream.last_ms)[: -self.emptied_max]
         for stream in gone:
             self._store.remove(stream.key)
         for key, oldest_ms in overdue:  # last, because it writes: a full disk may refuse that
@@ -79,7 +81,11 @@ class Retention:
             if stream and not (stream.about.group and limits.bytes_max):
                 self._drop([stream], stream.size - limits.plain_bytes_max)
             elif self._store.size > limits.bytes_max > 0:
-                excess = self._store.size - limits.bytes_max + limits.bytes_max // HEADROOM_PART
+                goal = limits.bytes_max - limits.bytes_max // HEADROOM_PART
+                pushed = [each for each in self._store.streams() if each.about.container == PUSHED]
+                over_share = sum(each.size for each in pushed) - goal // PUSHED_PART
+                self._drop(pushed, min(over_share, self._store.size - goal))
+                excess = self._store.size - goal
                 self._drop([each for each in self._store.streams() if each.about.group], excess)
 
     def _drop(self, streams: Sequence[Stream], excess: int) -> None:

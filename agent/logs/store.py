@@ -32,6 +32,8 @@ _ABOUT = "stream.json"
 
 Key = tuple[str, str]
 """(task, container)."""
+PUSHED = ""
+"""The container in the key of pushed events (``agent.logs.pushed``): no task has one of that name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

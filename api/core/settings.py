@@ -46,7 +46,9 @@ class ApiSettings:
     """How long a container instance that was registered through the API, with no agent of Synod's behind
     it, counts as connected without a word from it (DiscoverPollEndpoint, Submit…, registering again)."""
 
-    body_bytes_max: int = 4 * 1024 * 1024
+    body_bytes_max: int = 1024 * 1024
+    log_events_bytes_max: int = 4 * 1024 * 1024
+    """The body of PutLogEvents: JSON's escapes make it larger than its batch."""
     connections_max: int = 1_024
     """Open at once. A further one replaces an idle one; if all are busy its request gets 503."""
     event_readers_max: int = 10_000

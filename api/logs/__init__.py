@@ -23,17 +23,17 @@ HANDLERS = handlers_in(events, groups, policies, writing)
 
 
 def _on_group(call: Call[Arns]) -> Iterator[Need]:
-    """Reading is permitted by whole groups."""
-    resource = f"log-group:{groups.name_of(call)}:log-stream:"
-    yield Need(f"logs:{call.operation}", call.arns.arn("logs", resource))
+    """Reading is permitted by whole groups, but can be denied by stream."""
+    yield groups.need_on(call)
+    if (stream := call.get("logStreamName")) and call.who.is_denied(need := groups.need_on(call, stream)):
+        yield need
 
 
 def _on_stream(call: Call[Arns]) -> Iterator[Need]:
     """Writing may be permitted by stream. But a stream's name must not make a group fit ``*-prod``."""
-    for need in _on_group(call):
-        if any("*" in team for team in call.who.teams):
-            yield need
-        yield need._replace(resource=need.resource + call.get("logStreamName"))
+    if any("*" in team for team in call.who.teams):
+        yield groups.need_on(call)
+    yield groups.need_on(call, call.get("logStreamName"))
 
 
 def _on_policy(call: Call[Arns]) -> Iterator[Need]:

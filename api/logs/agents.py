@@ -10,8 +10,9 @@ import trio
 
 from agent.client.logs import LogReader, LogsAway
 from agent.logs.lines import Lines, Wanted, notice, page_of
-from agent.logs.pushed import PUSHED, Push, by_place, event_line
+from agent.logs.pushed import Push, by_place, event_line
 from agent.logs.serve import PUSHED_PATH
+from agent.logs.store import PUSHED
 from api.logs.homes import machine_of
 from api.logs.streams import PartView, Source
 from cluster.peers import AgentAway, Peer

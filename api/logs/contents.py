@@ -10,8 +10,8 @@ from functools import cache, partial
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
 from agent.logs.lines import Wanted
-from agent.logs.pushed import PUSHED
 from agent.logs.rules import read_rules
+from agent.logs.store import PUSHED
 from api.aws.arns import Arns
 from api.core.calls import Call
 from api.ecs.log_groups import is_foreign
@@ -76,7 +76,8 @@ class Contents:
             if (group := await GROUPS.get(api.journal, self.group)) and group.stream_count:
                 every = (await api.list(pushed_streams(self.group))).values()
                 records = [it for it in every if it.name.startswith(prefix) and it.is_in(group)]
-        listed = await reader.kept(state, self.group, prefix, pushed_too=bool(records))
+        answered: set[tuple[str, str]] = set()
+        listed = await reader.kept(state, self.group, prefix, pushed_too=bool(records), answered=answered)
         found = {each.name: each for each in self.stored(listed)}
         for stream in self._shown(streams_of(state, self.group)):
             if kept := found.get(stream.name):
@@ -84,7 +85,7 @@ class Contents:
             elif stream.name.startswith(prefix):
                 found[stream.name] = stream
         parts = {(instance.id, each.task): each for instance, each in listed}
-        found.update((record.name, pushed_stream(self.group, record, parts)) for record in records)
+        found.update((record.name, pushed_stream(self.group, record, parts, answered)) for record in records)
         return [found[name] for name in sorted(found)]
 
     async def stream(self, reader: LogReader, name: str) -> LogStream | None:

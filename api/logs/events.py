@@ -18,7 +18,7 @@ from api.aws.errors import ApiError, invalid, server
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.logs.contents import Contents
-from api.logs.groups import PAGE_MAX, name_of, not_found, reader_of, require
+from api.logs.groups import PAGE_MAX, name_of, need_on, not_found, reader_of, require
 from api.logs.patterns import matcher
 from api.logs.streams import LogStream
 from cluster.query.automaton import WORK_MAX, Budget
@@ -197,7 +197,9 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     async with reader_of(call) as reader:
         await require(call, group, reader)
         chosen = [
-            each for each in await contents.streams(reader, prefix) if names is None or each.name in names
+            each
+            for each in await contents.streams(reader, prefix)
+            if (names is None or each.name in names) and not call.who.is_denied(need_on(call, each.name))
         ]
         within = Wanted(
             since_ms=call.get("startTime", 0),

@@ -10,7 +10,8 @@ from typing import Any
 
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
-from agent.logs.pushed import PUSHED
+from agent.logs.store import PUSHED
+from api.auth.policy.needs import Need
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
@@ -57,6 +58,12 @@ def name_of(call: Call[Arns]) -> str:
 
 def _named_by(identifier: str) -> str:
     return (name_in(identifier, "logs", "log-group:") or identifier).removesuffix(":*")
+
+
+def need_on(call: Call[Arns], stream: str = "") -> Need:
+    """Return the permission for a call on its group, or on one stream of it."""
+    resource = f"log-group:{name_of(call)}:log-stream:{stream}"
+    return Need(f"logs:{call.operation}", call.arns.arn("logs", resource))
 
 
 def reader_of(call: Call[Arns]) -> LogAgents:

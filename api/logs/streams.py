@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.logs.archive import Kept
-from agent.logs.pushed import PUSHED
+from agent.logs.store import PUSHED
 from cluster.records import LastStatus
 from cluster.records.logs import RUNTIME_ID_CHARACTERS, PushedStream, group_of, stream_name
 from cluster.state import ClusterState, InstanceView, TaskView
@@ -42,13 +42,22 @@ class LogStream:
     is_pushed: bool = False
 
 
-def pushed_stream(group: str, record: PushedStream, kept: Mapping[tuple[str, str], Kept]) -> LogStream:
-    """Return a pushed stream. ``kept``: the parts that agents list, by instance and id."""
+def pushed_stream(
+    group: str,
+    record: PushedStream,
+    kept: Mapping[tuple[str, str], Kept],
+    answered: Collection[tuple[str, str]] = (),
+) -> LogStream:
+    """Return a pushed stream. ``kept``: the parts that agents list, by instance and id.
+
+    A part that is not listed by an instance that ``answered`` is empty, and no reader need ask for it.
+    """
     views = [
         PartView(
             cluster=part.cluster, instance=part.instance, id=record.part_id(part), since_ms=part.since_ms
         )
         for part in record.parts
+        if (part.instance, record.part_id(part)) in kept or (part.cluster, part.instance) not in answered
     ]
     listed = [kept[view.instance, view.id] for view in views if (view.instance, view.id) in kept]
     last_ms = max((part.ended_ms for part in listed), default=0)

@@ -43,6 +43,8 @@ class Limits:
     """Their share of the process's budget (``journal.open_files``); the overflow adds a quarter of it."""
     head_bytes_max: int = 16 * 1024
     body_bytes_max: int = 16 * 1024
+    larger_bodies: tuple[tuple[str, str, int], ...] = ()
+    """Exceptions to that: a header in lower case, its value, and the bytes for a request that has it."""
     request_timeout_s: float = 20.0
     """How long a request may take to come, and a piece of its reply to be read."""
     keep_alive_s: float = 90.0
@@ -51,6 +53,10 @@ class Limits:
     """How long requests that are being served may still take when the server is told to stop."""
     entry_timeout_s: float = 10.0
     """Where TLS is spoken: how long the first byte may take to come, and what follows to agree on it."""
+
+    def body_bytes_for(self, headers: Mapping[str, str]) -> int:
+        larger = (most for name, value, most in self.larger_bodies if headers.get(name) == value)
+        return max([self.body_bytes_max, *larger])
 
 
 Page = Callable[[Request], Reply]
@@ -172,7 +178,7 @@ class HttpServer:
             await connection.refuse(self._refusal(status, "The request is not valid HTTP/1.1."))
             return False
         except BodyTooLarge as error:
-            why = f"The body is larger than {self._limits.body_bytes_max} bytes."
+            why = f"The body is larger than {self._limits.body_bytes_for(error.head.headers)} bytes."
             await connection.refuse(self._oversized(error.head, why))
             return False
         except trio.TooSlowError:
@@ -268,16 +274,15 @@ class _Connection:
                 return None
             assert isinstance(head, h11.Request), head
             headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers}
-            body = await self._body(headers.get("content-length", "0"))
+            body = await self._body(headers.get("content-length", "0"), self._limits.body_bytes_for(headers))
         path, _, query = head.target.decode("latin-1").partition("?")
         request = Request(head.method.decode("latin-1"), path, query, headers, body or b"", self._caller)
         if body is None:
             raise BodyTooLarge(request)
         return request
 
-    async def _body(self, length: str) -> bytes | None:
+    async def _body(self, length: str, most: int) -> bytes | None:
         """None: it is too large."""
-        most = self._limits.body_bytes_max
         if len(length) > 18 or int(length) > most:  # h11 has seen to it that these are digits
             return None
         if self._h11.they_are_waiting_for_100_continue:

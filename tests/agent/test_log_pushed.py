@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from agent.logs import pushed
-from agent.logs.lines import Wanted
+from agent.logs.lines import Line, Wanted
 from agent.logs.pushed import Parts, Push
 from agent.logs.retention import Limits, Retention
-from agent.logs.store import DROPPED, Store
+from agent.logs.store import DROPPED, About, Store
 from cluster.records.logs import DAY_MS, GroupRules
 from tests.support.agent.log_keeper import process
 
@@ -72,3 +72,17 @@ async def test_a_part_has_no_task_to_go_with_and_expires_by_its_groups_retention
         await keeper.expire(machine.read_rules)
         keeper.parts.append(PART, Push("g", "s", 2 * DAY_MS, [(2 * DAY_MS, b"b")]))
         assert paged(keeper.parts, Wanted()) == [(2 * DAY_MS, b"b")]
+
+
+def test_many_small_groups_neither_evict_a_tasks_lines_nor_leave_their_directories(tmp_path):
+    store, rng = Store(tmp_path, 4096), random.Random(0)
+    retention = Retention(store, Limits(days=30, bytes_max=40_000, plain_bytes_max=1))
+    key = store.create(About(group="app", name="s", task="t", container="c", created_ms=1)).key
+    store.append(key, [line := Line(0, 9000, 1, rng.randbytes(9000))], None)
+    parts = Parts(store, retention)
+    for number in range(30):
+        parts.append(f"{number:032x}-1", Push(f"g{number}", "s", 50, [(50, b"x")]))
+    assert store.read(key, Wanted()).lines == (line,) and store.size <= 40_000
+    holding = sum(stream.has_lines for stream in store.streams())
+    parts.prune()
+    assert len(list(tmp_path.iterdir())) == holding + retention.emptied_max < 31

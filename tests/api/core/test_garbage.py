@@ -66,9 +66,11 @@ def test_every_operation_of_the_model_is_served_or_refused(served: Served) -> No
 
 
 def test_the_limits_of_a_request(served: Served) -> None:
-    answer = post(served, f"{TARGET}.ListClusters", b" " * (4 * 1024 * 1024 + 1))
+    answer = post(served, f"{TARGET}.ListClusters", b" " * (1024 * 1024 + 1))
     assert answer.status_code == 413
-    assert post(served, f"{TARGET}.ListClusters", b" " * (4 * 1024 * 1024)).status_code == 200
+    assert post(served, f"{TARGET}.ListClusters", b" " * (1024 * 1024)).status_code == 200
+    assert "logGroupName" in post(served, "Logs_20140328.PutLogEvents", b" " * (4 << 20)).text
+    assert post(served, "Logs_20140328.PutLogEvents", b" " * ((4 << 20) + 1)).status_code == 413
     with socket.create_connection(_where(served)) as stream:
         stream.sendall(b"POST / HTTP/1.1\r\nHost: x\r\n" + b"A: " + b"a" * 100_000)
         said = stream.recv(4096)

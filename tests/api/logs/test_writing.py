@@ -12,6 +12,7 @@ import trio
 
 from agent.logs.intake import Intake
 from agent.logs.serve import PUSHED_PATH, answering
+from agent.logs.store import Store
 from agent.serve.listener import LIMITS
 from api.auth.gate import OPEN
 from api.auth.policy.principals import Attached, Principal
@@ -166,6 +167,34 @@ async def test_deleted_and_expired_events_do_not_come_back(tmp_path):
         await logs.call("DeleteLogGroup", **GROUP)
         await intake.sweep(logs.here.journal)
         assert not intake.parts.streams()
+
+
+async def test_a_stream_whose_events_have_expired_costs_no_directory_and_no_request(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        machine = await logs.machine("a")
+        await logs.put(1)
+        [part] = machine.intake.parts.streams()
+        Store(part.folder.parent).expire(part.key, NOW + 2)
+        machine.intake = replace(machine.intake, parts=opened(part.folder.parent))
+        await machine.intake.sweep(logs.here.journal)
+        assert (await logs.call("FilterLogEvents", **GROUP))["searchedLogStreams"] == []
+        assert not part.folder.exists()
+        await logs.put(3)
+        assert await logs.get() == await logs.filter() == "3"
+
+
+async def test_a_deny_on_a_stream_holds_for_reading(tmp_path, monkeypatch):
+    async with with_stream(tmp_path) as logs:
+        await logs.machine("a")
+        await logs.call("CreateLogStream", **GROUP, logStreamName="open")
+        await logs.put(1)
+        await logs.put(2, logStreamName="open")
+        rules = {"Allow": "*", "Deny": f"{ARN}:log-stream:s*"}
+        statements = [{"Effect": it, "Action": "logs:*", "Resource": arn} for it, arn in rules.items()]
+        call_with(monkeypatch, {"Statement": statements})
+        assert await logs.filter() == "2"
+        with pytest.raises(Failed, match="AccessDenied"):
+            await logs.get()
 
 
 async def test_racing_processes_keep_the_limit_of_streams(tmp_path, autojump_clock, monkeypatch):
