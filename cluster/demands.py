@@ -180,6 +180,8 @@ class _EnforcesGroups(Demand):
 
 SECURITY_GROUPS = _EnforcesGroups("synod.security-groups", None)
 _ABOVE_GROUPS = frozenset({"ALL", "NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_MODULE"})
+_IN_KERNEL = frozenset({"", "runc", "crun", "nvidia"})
+"""OCI runtimes that are known to use the machine's network stack, unlike gVisor and Kata."""
 
 
 def escape_from_groups(definition: TaskDefinition) -> str:
@@ -191,6 +193,8 @@ def escape_from_groups(definition: TaskDefinition) -> str:
     for container in definition.container_definitions:
         if container.privileged:
             return f"privileged (container {container.name})"
+        if (runtime := container.options.oci_runtime) not in _IN_KERNEL:
+            return f"OCI runtime {runtime[:60]} (container {container.name})"
         linux = container.linux_parameters
         for capability in linux.capabilities.add if linux and linux.capabilities else ():
             if capability.upper().removeprefix("CAP_") in _ABOVE_GROUPS:

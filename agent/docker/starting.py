@@ -153,6 +153,8 @@ class Starter:
         if found is None and local.task.image_volumes_of:
             local = await self._with_image_volumes(local, name, image)
         await held.enter_async_context(self.pauses.hold(local))
+        if local.task.security_groups and fetching.has_downloads(local):
+            await self.announce(local, name)  # its fetcher is the first to run in that network
         container_id = (
             found["Id"]
             if found is not None

@@ -106,6 +106,8 @@ def _deploying(
     primary = Deployment(
         id=new.id, task_definition=definition, created_at=now, updated_at=now, image_digests=digests
     )
+    if before.primary:  # UpdateService may have given it security groups
+        primary = replace(primary, membership=before.primary.membership, extra=before.primary.extra)
     constraint = PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=query)
     service = replace(
         before,

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from api.auth.policy.builtin import Json, Permissions, allow
+from api.auth.policy.charging import OWNER, on_owned
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError
 from api.core.calls import Call
@@ -14,8 +15,6 @@ from api.ec2.network import GROUP, SUBNET, TYPES, VPC, Network
 from cluster.records.shares import TEAM_TAG
 from cluster.records.vpcs import NetworkResource, Vpc
 
-OWNER = "synod:owner"
-"""A condition key: the team that owns a resource, as the ARN of the cluster of that name."""
 _CREATED = {f"Create{of.record.__name__}": of for of in TYPES}
 
 
@@ -25,7 +24,7 @@ def needs(call: Call[Any]) -> Iterator[Need]:
         yield Need(action)
         return
 
-    on = partial(_need, call, action)
+    on = partial(on_owned, call.arns, action)
     if of := _CREATED.get(call.operation):
         yield on(call.arns.arn("ec2", f"{of.name}/*"), creating_team(call))
     # Of what does not exist, a team is told so by the handler.
@@ -48,11 +47,10 @@ def to_join(call: Call[Any], groups: Sequence[str], subnets: Sequence[str]) -> I
     network = Network(call)
     joined: list[NetworkResource] = [it for name in groups if (it := network.all(GROUP).get(name))]
     joined += [each for name in subnets if (each := network.all(SUBNET).get(name)) and each.cidr_block]
-    return (_need(call, "ec2:CreateNetworkInterface", network.arn(record), record.team) for record in joined)
-
-
-def _need(call: Call[Any], action: str, resource: str, team: str) -> Need:
-    return Need(action, resource, {OWNER: call.arns.arn("ecs", f"cluster/{team}")} if team else {})
+    return (
+        on_owned(call.arns, "ec2:CreateNetworkInterface", network.arn(record), record.team)
+        for record in joined
+    )
 
 
 def _lookups(call: Call[Any], network: Network) -> Iterator[Callable[[], NetworkResource]]:

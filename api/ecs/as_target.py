@@ -23,6 +23,7 @@ from api.ecs.security_groups import PARAMETER
 from api.ecs.strategies import items_of
 from cluster.records import QueuedRun
 from cluster.records.events import Rule, TargetPayer
+from cluster.records.memberships import Membership
 
 ECS_PARAMETERS = """
     TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
@@ -49,21 +50,27 @@ _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 
 
 def run_of(
-    call: calls.Call[Any], target: Mapping[str, Any], started_by: str, rule: Rule | None = None
+    call: calls.Call[Any],
+    target: Mapping[str, Any],
+    started_by: str,
+    rule: Rule | None = None,
+    earlier: Membership | None = None,
 ) -> tuple[str, QueuedRun]:
     """Return the cluster of a target (``Arn``, ``EcsParameters``, ``Input``), and what to queue there.
 
     A task definition without a revision stays without one. A target of a stored ``rule`` is charged as
-    when it was put, whoever the caller is. Raises ``ApiError``.
+    when it was put, whoever the caller is. ``earlier``: of the target that this one replaces.
+    Raises ``ApiError``.
     """
     try:
         run = _as_run_task(call, target)
         cluster = cluster_of(run)
-        payer, stored = None, TargetPayer()
+        payer = None
         if rule is not None:
-            stored = rule.payers.get(target["Id"], stored)
+            stored = rule.payers.get(target["Id"], TargetPayer())
+            earlier = stored.membership
             payer = stored_payer(call.state, cluster, stored.team, stored.confined)
-        _, task = wanted_task(run, call.state, payer, stored.membership)
+        _, task = wanted_task(run, call.state, payer, earlier)
         if warning := call.warnings.pop(PARAMETER, ""):
             call.warnings["EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups"] = warning
         if not 1 <= run.get("count", 1) <= COUNT_MAX:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from api.auth.policy.charging import on_owned
 from api.auth.policy.needs import Need
-from api.auth.policy.tenants import TEAM
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from cluster.demands import escape_from_groups
@@ -57,7 +57,7 @@ def to_join(call: Call) -> Iterator[Need]:
         for each in ids:
             at = call.state.records(kind).get(each)
             if (team := at.record.team if at else "") not in owners:
-                yield Need(USE, call.arns.arn("ec2", f"{noun}/{each}"), {TEAM: team} if team else {})
+                yield on_owned(call.arns, USE, call.arns.arn("ec2", f"{noun}/{each}"), team)
 
 
 def _named(network: Mapping[str, Any] | None) -> tuple[list[str], list[str]]:

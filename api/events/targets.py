@@ -48,10 +48,11 @@ async def put_targets(call: Call) -> Mapping[str, Any]:
     given = answer(shape, call.limited("Targets", TARGETS_A_CALL_MAX))  # without nulls
     if len({target["Id"] for target in given}) < len(given):
         raise invalid("Targets must have distinct Ids.")
+    before = await store.RULE_TABLE.get(call.api.journal, store.rule_name(call))
     good, payers, failed = {}, {}, []
     for index, target in enumerate(given):
         try:
-            payer = _check(call, target)
+            payer = _check(call, target, before.payers.get(target["Id"]) if before else None)
         except (ValueError, ApiError) as error:
             why = error.message.removeprefix("Target: ") if isinstance(error, ApiError) else error
             raise invalid(f"Targets[{index}]: {why}") from None
@@ -83,7 +84,7 @@ def foreign_member(target: Mapping[str, Any]) -> str:
     return min((name for name in target if name not in _COMMON and name != own), default="")
 
 
-def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
+def _check(call: Call, target: Mapping[str, Any], before: TargetPayer | None) -> TargetPayer:
     """Return who is charged for what it starts. Raises ``ValueError`` or ``ApiError``."""
     sink, name = sink_of(target["Arn"])
     if sink is None:
@@ -97,7 +98,7 @@ def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
         raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
     inputs.check(target)
     if sink is Sink.TASK:
-        _, run = run_of(call, target, "")
+        _, run = run_of(call, target, "", earlier=before.membership if before else None)
         if (at := call.state.definition(run.task_definition)) and at.record.job_digest:
             raise ValueError(
                 f"Task definition {at.record.name} is a job's, and is deleted when no job needs it:"

@@ -163,7 +163,10 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     (group, name), target, now = name_of(call), call.get("Target"), call.now()
     filled, started_by = target_of(call), f"schedule/{_stored_name(call)}"
     message = queues.message_of(filled)
-    cluster, run = (keys.DEFAULT_CLUSTER, None) if message else run_of(call, filled, started_by)
+    earlier = before.run.membership if before and before.run else None
+    cluster, run = (
+        (keys.DEFAULT_CLUSTER, None) if message else run_of(call, filled, started_by, earlier=earlier)
+    )
     expression = call.get("ScheduleExpression")
     dates = call.given("StartDate", "EndDate")
     heeded = {} if expression.startswith("at(") else dates

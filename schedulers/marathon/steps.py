@@ -76,6 +76,7 @@ def with_version(
         updated_at=now,
         launch_type=service.launch_type,
         load_balancers=service.load_balancers,
+        membership=before.primary.membership if before.primary else None,
         extra=before.primary.extra if before.primary else {},
     )
     return replace(service, deployments=(latest, *still_needed(state, view)))

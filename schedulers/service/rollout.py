@@ -338,12 +338,16 @@ class Progress:
         self.broke = True
         others = tuple(d for d in self.service.deployments if d.id != back.id)
         again = replace(back, rolls_back=current.id, updated_at=self._now)
+        extra = {name: it for name, it in self.service.extra.items() if name != "networkConfiguration"}
+        if network := back.extra.get("networkConfiguration"):  # the next release takes its groups from it
+            extra["networkConfiguration"] = network
         self.service = replace(
             self.service,
             deployments=(again, *others),
             task_definition=back.task_definition,
             load_balancers=back.load_balancers,
             capacity_provider_strategy=back.capacity_provider_strategy,
+            extra=extra,
         )
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED

@@ -1,20 +1,29 @@
 """Every way to start a task carries its security groups. tests/agent/enclosed/groups.py has the packets."""
 
+import random
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
+from agent.decide.model import ContainerState, Phase
+from api.auth.policy.builtin import allow
+from api.auth.policy.principals import Attached
+from api.blox.environments import deploy
 from api.ecs.waiting import enqueuing
 from cluster.confinement import CONFINES
 from cluster.demands import SECURITY_GROUPS
 from cluster.feasible import need_of
 from cluster.kinds import Kind
-from cluster.records import QueuedRun
+from cluster.records import QueuedRun, Service
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
+from cluster.records.environments import Environment, Release
+from cluster.records.marathon import AppVersion, Verb
 from cluster.records.memberships import Membership
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet
 from journal.offers import Delete, Offer, Put
 from schedulers.job.demand import need_of_run
+from schedulers.marathon.steps import with_version
 from schedulers.placement import Request
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
@@ -33,9 +42,9 @@ def target(*groups):
 
 
 @asynccontextmanager
-async def cluster(path, why_not=""):
+async def cluster(path, why_not="", **more):
     """Only the third agent knows of security groups."""
-    async with shared_cluster(path) as it:
+    async with shared_cluster(path, **more) as it:
         owners = {"data": "data", "zebra": "zebra", **dict.fromkeys("abcd", "")}
         records = {Kind.SECURITY_GROUP.key(n): SecurityGroup(id=n, name=n, team=t) for n, t in owners.items()}
         records[Kind.SUBNET.key("s")] = Subnet(
@@ -43,7 +52,8 @@ async def cluster(path, why_not=""):
         )
         await it.here.journal.offer(Offer(tuple(Put(key, each.pack()) for key, each in records.items())))
         attrs = {SECURITY_GROUPS.attribute: why_not, CONFINES: "docker"}
-        agent = (await it.here.start_agent(memory_runtime(), "c", attrs=attrs)).agent
+        it.runtime = memory_runtime()
+        agent = (await it.here.start_agent(it.runtime, "c", attrs=attrs)).agent
         agent.confines, it.able = "docker", agent.instance
         await it.here.until_connected(3)
         await it.define("data-vpc", "data", networkMode="awsvpc")
@@ -96,6 +106,10 @@ async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path, auto
         with pytest.raises(Refused, match="cannot restrict a task with capability NET_ADMIN"):
             await it.aws("admin", "UpdateService", service="s", taskDefinition="vpn")
         await it.run("admin", "vpn", **network("sg-1"))
+        labels = {OPTIONS_LABEL: ContainerOptions(oci_runtime="runsc").label()}
+        await it.define("gvisor", container={"dockerLabels": labels}, networkMode="awsvpc")
+        with pytest.raises(Refused, match="cannot restrict a task with OCI runtime runsc"):
+            await it.run("admin", "gvisor", **network("a"))
 
 
 async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_path, autojump_clock):
@@ -114,27 +128,69 @@ async def test_each_deployment_has_its_own_groups_and_keeps_a_deleted_one(tmp_pa
         assert await deployed("UpdateService", service="s", forceNewDeployment=True) == {(it.able, "b")}
 
 
-async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path, autojump_clock):
+async def test_a_release_after_a_rollback_has_the_groups_that_were_restored(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
+        it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
+        breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
+        service = {"serviceName": "s", "taskDefinition": "data-vpc", "desiredCount": 3}
+        await it.aws("admin", "CreateService", **service, **network("a"), deploymentConfiguration=breaker)
+        await trio.sleep(10)
+        await it.aws("admin", "UpdateService", service="s", **network("b"))
+        await it.until(lambda state: state.service(CLUSTER, "s").service.primary.rolls_back)
+        shown = (await it.aws("admin", "UpdateService", service="s", forceNewDeployment=True))["service"]
+        assert shown["networkConfiguration"]["awsvpcConfiguration"]["securityGroups"] == ["a"]
+        assert it.state.service(CLUSTER, "s").service.primary.membership.groups == ("a",)
+
+
+async def test_marathon_and_blox_keep_the_groups_of_a_service(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        daemon = {"serviceName": "blox-e", "schedulingStrategy": "DAEMON", "clientToken": "id"}
+        await it.aws("admin", "CreateService", **daemon, taskDefinition="data-vpc", **network("a"))
+        view = it.state.service(CLUSTER, "blox-e")
+        same = {"task_definition": "data-vpc:1", "minimum_healthy_percent": 0}
+        version = AppVersion(version=1, config_version=1, instances=1, maximum_percent=100, **same)
+        restarted = with_version(it.state, view, version, Verb.RESTART, 1.0, random.Random(2))
+        environment = Environment(name="e", id="id", cluster=CLUSTER, token="t", release=Release(**same))
+        [put] = deploy(it.state, environment, "d", 1.0).of_service.mutations
+        before = view.service.primary
+        for new in (restarted.primary, Service.unpack(put.value).primary):
+            assert new.id != before.id
+            assert (new.membership, new.extra) == (Membership(groups=("a",)), before.extra)
+
+
+@pytest.mark.parametrize("is_put_again", [False, True])
+async def test_schedules_and_rules_keep_their_groups_even_if_deleted(tmp_path, autojump_clock, is_put_again):
     async with cluster(tmp_path) as it:
         when = {"Name": "s", "ScheduleExpression": "rate(1 minute)"}
-        await it.aws(
-            "admin",
-            "scheduler:CreateSchedule",
-            **when,
-            FlexibleTimeWindow={"Mode": "OFF"},
-            Target=target("a"),
-        )
+        schedule = {**when, "FlexibleTimeWindow": {"Mode": "OFF"}, "Target": target("a")}
+        await it.aws("admin", "scheduler:CreateSchedule", **schedule)
+        await delete(it, "a")
+        if is_put_again:
+            await it.aws("admin", "scheduler:UpdateSchedule", **schedule)
         await it.aws("admin", "events:PutRule", **when)
         await it.aws("admin", "events:PutRule", Name="e", EventPattern='{"source": ["x"]}')
         for rule, group in ("sb", "ec"):
             await it.aws("admin", "events:PutTargets", Rule=rule, Targets=[{"Id": "t", **target(group)}])
             await delete(it, group)
+            if is_put_again:
+                await it.aws("admin", "events:PutTargets", Rule=rule, Targets=[{"Id": "t", **target(group)}])
         await it.aws(
             "admin", "events:PutEvents", Entries=[{"Source": "x", "DetailType": "t", "Detail": "{}"}]
         )
         await trio.sleep(65)
         started = {(view.instance, *view.task.security_groups) for view in it.state.tasks(CLUSTER)}
         assert started == {(it.able, group) for group in "abc"}
+
+
+async def test_a_policy_lends_groups_by_their_owner(tmp_path, autojump_clock):
+    condition = {"ArnLike": {"synod:owner": "arn:aws:ecs:*:*:cluster/zebra"}}
+    statement = {**allow(["ec2:CreateNetworkInterface"]), "Condition": condition}
+    lent = Attached(name="own", document={"Version": "2012-10-17", "Statement": [statement]})
+    async with cluster(tmp_path, others={"guest": [Attached(name="team", clusters=("data",)), lent]}) as it:
+        await it.run("guest", "data-vpc", **network("zebra", subnet="s"))
+        with pytest.raises(Refused, match="ec2:CreateNetworkInterface"):
+            await it.run("guest", "data-vpc", **network("a"))
 
 
 async def test_a_team_joins_only_its_own_groups_and_subnets(tmp_path, autojump_clock):

@@ -16,6 +16,7 @@ from cluster.records import (
     Tag,
     TaskDefinition,
 )
+from cluster.records.memberships import Membership
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.versions import move, with_version
 from cluster.state import ClusterState
@@ -65,6 +66,13 @@ def test_a_service_is_deployed_anew_when_its_secret_was_exchanged_and_not_again(
     new, old = service.deployments
     assert (new.task_definition, new.created_at, old.id) == ("web:1", 300.0, "ecs-svc/1")
     assert found(service, exchanged) == []
+
+
+def test_the_new_deployment_keeps_its_security_groups() -> None:
+    exchanged = with_version(DB, SecretVersion(id="two", stages=("AWSCURRENT",), created_at=250.0))
+    primary = replace(SERVICE.deployments[0], membership=Membership(groups=("a",)))
+    (service,) = found(replace(SERVICE, deployments=(primary,)), exchanged)
+    assert service.deployments[0].membership == primary.membership
 
 
 def test_a_clock_that_lags_does_not_deploy_for_ever() -> None:

@@ -29,6 +29,8 @@ from cluster.state import ClusterState
 
 CHARGE_ANY = "synod:ChargeTeam"
 """The permission to charge work to a team that one is not a member of."""
+OWNER = "synod:owner"
+"""A condition key: the team that owns a resource, as the ARN of the cluster of that name."""
 UNFINISHED_JOBS_MAX = 10_000
 """Of a tenant in a cluster. Every scheduler and API process has them all in memory."""
 _DEPLOYMENT = "ecs-svc/"
@@ -141,6 +143,11 @@ def on_work(arns: Arns, action: str, cluster: str, team: str, name: str = "*") -
     context = {CLUSTER: arns.arn("ecs", f"cluster/{cluster}"), TEAM: team}
     resource = "*" if action.startswith("ecs:List") else arns.arn("ecs", f"task/{cluster}/{name}")
     return Need(action, resource, context)
+
+
+def on_owned(arns: Arns, action: str, resource: str, team: str) -> Need:
+    """Return the need to act on a resource whose record names its team; "" is the operator."""
+    return Need(action, resource, {OWNER: arns.arn("ecs", f"cluster/{team}")} if team else {})
 
 
 def on_new_family(arns: Arns, cluster: str, family: str) -> Need:

@@ -23,6 +23,7 @@ from cluster.feed import share
 from cluster.kinds import Kind
 from cluster.ops import stop_task
 from cluster.records import Balancer, HealthCheck, HealthStatus, task_of
+from cluster.records.definitions import Download, MesosSandbox
 from cluster.records.memberships import Membership
 from cluster.records.vpcs import DEFAULT_VPC, EVERYWHERE, SecurityGroup, SecurityGroupRule, Subnet
 from journal.client import connect
@@ -89,10 +90,10 @@ class Stage(ExitStack):
                 await self.feed.reached(self.feed.revision + 1)
         return found
 
-    async def place(self, name, machine, *groups, subnets=(), **container):
+    async def place(self, name, machine, *groups, subnets=(), sandbox=None, **container):
         definition = defined(name, SERVES)
         main = replace(definition.container_definitions[0], **container)
-        definition = replace(definition, container_definitions=(main,))
+        definition = replace(definition, container_definitions=(main,), mesos_sandbox=sandbox)
         [instance] = await self.until(lambda state: state.instances_with(CLUSTER, "machine", str(machine)))
         await self.put(keys.task_definition(definition.name), definition)
         membership = Membership(groups=groups, subnets=subnets) if groups or subnets else None
@@ -181,14 +182,15 @@ async def there_is_no_way_around(it):
         await it.place(f"first{machine}", machine, "db", command=first)
         await it.place(f"allowed{machine}", machine, "web", command=first)
     await it.place("privileged", 3, "db", privileged=True)
+    missing = MesosSandbox(downloads=(Download(uri="/missing"),))  # groups come before the fetcher, too
+    await it.place("fetching", 3, "db", privileged=True, sandbox=missing)
     for machine in (1, 3):
         assert (await it.container(f"first{machine}", lambda _: False)).exit_code == 1
         assert (await it.container(f"allowed{machine}", lambda _: False)).exit_code == 0
         status = await trio.Path(f"/proc/{(await it.running(f'db{machine}')).pid}/status").read_text()
         assert not int(status.partition("CapBnd:")[2].split()[0], 16) & 0x3000, "NET_ADMIN and NET_RAW"
-    assert (
-        "cannot restrict a task with privileged" in (await it.container("privileged", lambda _: False)).reason
-    )
+    for name in ("privileged", "fetching"):
+        assert "cannot restrict a task with privileged" in (await it.container(name, lambda _: False)).reason
 
     await it.group("db", {"group_id": "web"}, {"cidr_ipv6": "::/0"}, {"group_id": "web", "egress": True})
     await it.group("web", OUT, {"group_id": "db"})
