@@ -46,16 +46,16 @@ class Peer:
     address: str
     pid: int = 0
 
-    async def socket(self, *kind):
+    async def socket(self, *kind, within_s=SILENCE_S):
         made = await within(self.namespace, partial(socket.socket, *kind))
-        made.settimeout(SILENCE_S)
+        made.settimeout(within_s)
         return made
 
     async def run(self, *command):
         return await within(self.namespace, partial(run, *command))
 
-    async def reaches(self, other, port=8080):
-        with await self.socket() as client:
+    async def reaches(self, other, port=8080, within_s=SILENCE_S):
+        with await self.socket(within_s=within_s) as client:
             return client.connect_ex((other.address, port)) == 0
 
     async def comes_to_reach(self, other, expected=True):
@@ -156,7 +156,8 @@ async def only_members_connect(it):
         ]
         await web.comes_to_reach(db)
         assert not await other.reaches(db)
-        assert await web.reaches(other) and not await db.reaches(other), "db has no outbound rule"
+        assert await web.reaches(other, within_s=DEADLINE_S)
+        assert not await db.reaches(other), "db has no outbound rule"
     with await db.socket() as listener:
         listener.listen()
         assert not await web.reaches(db, listener.getsockname()[1])
@@ -177,10 +178,10 @@ async def the_agents_services_still_work(it):
 
 async def there_is_no_way_around(it):
     db, web, other = [await it.running(name) for name in ("db1", "web1", "other1")]
-    first = ("sh", "-c", f"busybox nc -w 1 {other.address} 8080 -e true")
+    first, patient = (("sh", "-c", f"busybox nc -w {s} {other.address} 8080 -e true") for s in (1, 60))
     for machine in (1, 3):
         await it.place(f"first{machine}", machine, "db", command=first)
-        await it.place(f"allowed{machine}", machine, "web", command=first)
+        await it.place(f"allowed{machine}", machine, "web", command=patient)
     await it.place("privileged", 3, "db", privileged=True)
     missing = MesosSandbox(downloads=(Download(uri="/missing"),))  # groups come before the fetcher, too
     await it.place("fetching", 3, "db", privileged=True, sandbox=missing)
@@ -197,9 +198,12 @@ async def there_is_no_way_around(it):
     await db.comes_to_reach(web)
     assert not await db.reaches(other)
 
-    async def is_delivered(sender, source, receiver, target, family=socket.AF_INET):
+    async def is_delivered(sender, source, receiver, target, family=socket.AF_INET, within_s=SILENCE_S):
         kind = family, socket.SOCK_DGRAM
-        with await sender.socket(*kind) as sending, await receiver.socket(*kind) as receiving:
+        with (
+            await sender.socket(*kind) as sending,
+            await receiver.socket(*kind, within_s=within_s) as receiving,
+        ):
             receiving.bind((target, 0))
             sending.bind((source, 0))
             sending.sendto(b"x", receiving.getsockname())
@@ -209,7 +213,8 @@ async def there_is_no_way_around(it):
     assert not await is_delivered(other, web.address, db, db.address)
     await other.run("ip", "neigh", "flush", "all")  # so that it claims the address by ARP, too
     assert not await is_delivered(other, web.address, db, db.address)
-    assert await is_delivered(web, web.address, db, db.address) and await web.reaches(db)
+    assert await is_delivered(web, web.address, db, db.address, within_s=DEADLINE_S)
+    assert await web.reaches(db, within_s=DEADLINE_S)
     await other.run("ip", "addr", "del", f"{web.address}/32", "dev", "lo")
     for number, peer in enumerate((other, db), 1):
         await peer.run("ip", "addr", "add", f"fd00::{number}/64", "dev", "sytn0", "nodad")
@@ -226,6 +231,8 @@ async def balancers_subnets_and_addresses_are_sources(it):
     assert not await near.reaches(db)
     listener, client = it.enter_context(await db.socket()), it.enter_context(await web.socket())
     listener.listen()
+    client.settimeout(DEADLINE_S)
+    listener.settimeout(DEADLINE_S)
     client.connect((db.address, listener.getsockname()[1]))
     accepted = it.enter_context(listener.accept()[0])
     accepted.settimeout(SILENCE_S)
@@ -249,7 +256,7 @@ async def rules_outlive_the_agent_and_fail_closed(it, machines):
         machines.processes[f"agent-{machine}"].kill()
         machines.processes[f"agent-{machine}"].wait()
         run(*machines.inside(machine), "nft", "flush", "ruleset")
-        assert await web.reaches(db) and not await other.reaches(db)
+        assert await web.reaches(db, within_s=DEADLINE_S) and not await other.reaches(db)
         key = Kind.SECURITY_GROUP.key("db")
         await it.journal.offer(Offer((Delete(key) if machine == 1 else Put(key, b"?"),)))
         machines.start_agent(machine, f"10.5.{machine}.0/24", *options)
