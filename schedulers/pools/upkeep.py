@@ -51,7 +51,9 @@ class Upkeep:
             is_registered = (
                 member.instance is not None and member.instance.status is not InstanceStatus.INACTIVE
             )
-            if machine.state is MachineState.REQUESTED:
+            if machine.is_missing and member.is_connected:
+                changes.note_missing(member, is_missing=False)
+            elif machine.state is MachineState.REQUESTED:
                 self._await(member, machine)
             elif machine.state is MachineState.UNKNOWN:
                 self._adopt(member, machine, is_registered)
@@ -81,7 +83,7 @@ class Upkeep:
         alive = member.instance.alive if member.instance and is_registered else None
         if alive and alive.record.connected_at >= marked_at(mark_of(self._pool.status.history)):
             if self._is_due(max(alive.record.connected_at, machine.since) + REPORT_S):
-                self._changes.move(member, MachineState.JOINED, error="", is_missing=False)
+                self._changes.move(member, MachineState.JOINED, error="")
                 self._changes.decide(Act.JOIN, [member.name], "its agent has connected to this journal")
         elif machine.is_missing and not is_registered:
             self._changes.forget(member)

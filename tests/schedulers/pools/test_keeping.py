@@ -92,6 +92,18 @@ def test_a_machine_that_its_provider_has_lost_makes_way_and_is_not_stopped():
     assert not w.record(lost).is_missing
 
 
+def test_a_missing_machine_counts_again_once_its_agent_is_back():
+    w = with_machines(1, maximum=1)
+    [lost] = w.requests
+    w.disconnect(lost)
+    w.lists()
+    w.connect(lost)
+    for number in range(10):
+        w.submit(f"j{number}", w.step(run={"capacity_provider_strategy": items("p")}))
+    w.run(BOOT_S + 1)
+    assert w.requests == [lost] and not w.record(lost).is_missing
+
+
 def test_a_lost_machine_is_not_replaced_for_a_task_that_nothing_restarts():
     w = with_machines(1)
     w.must(placing(w, w.requests[0]))
