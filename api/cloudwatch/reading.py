@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -99,8 +98,8 @@ async def get_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
     _charge(call, STEPS_A_CHARACTER * min(characters, queries.CHARACTERS_MAX))
     asked = forms.read_queries(call.get("MetricDataQueries"), "MetricDataQueries")
     part = call.page(most=DATA_POINTS_MAX)
-    start, end = _times(call, period_s := min(query.period_s or 60 for query in asked))
-    _charge(call, min(queries.operations(asked) * math.ceil((end - start) / period_s), STEPS_MAX))
+    start, end = _times(call, min(query.period_s or 60 for query in asked))
+    _charge(call, min(queries.cost(asked, end - start), STEPS_MAX))
     with translate(queries.QueryInvalid, partial(ApiError, "ValidationError"), "{}."):
         async with reader_of(call.api) as reader:
             answers = await queries.answer(reader, asked, start, end)

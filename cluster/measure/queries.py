@@ -22,6 +22,7 @@ __all__ = [
     "Answers",
     "QueryInvalid",
     "answer",
+    "cost",
     "cost_problem",
     "operations",
     "period_problem",
@@ -73,6 +74,12 @@ def problem(queries: Sequence[MetricQuery]) -> str | None:
 def operations(queries: Sequence[MetricQuery]) -> int:
     """Return about how many points expressions read and compute a period. Raises ``QueryInvalid``."""
     return _plan(queries, 60)[1]
+
+
+def cost(queries: Sequence[MetricQuery], seconds: float) -> int:
+    """Return about how many points expressions read and compute over a time. Raises ``QueryInvalid``."""
+    steps, count = _plan(queries, 60)
+    return count * math.ceil(seconds / min(step.period_s for step in steps))
 
 
 def cost_problem(queries: Sequence[MetricQuery], periods: int, every_s: float) -> str | None:

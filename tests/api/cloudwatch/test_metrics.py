@@ -318,6 +318,16 @@ async def test_metric_math_has_a_rate(tmp_path, autojump_clock, monkeypatch) -> 
         await get(MetricDataQueries=math)
 
 
+async def test_math_is_charged_by_the_period_of_its_inputs(tmp_path, autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("api.cloudwatch.reading.STEPS_BURST", 2_000)
+    hourly = stat("m")
+    hourly["MetricStat"]["Period"] = 3_600
+    math = [hourly, {"Id": "e", "Expression": "m + 1"}]
+    async with watched(tmp_path) as (_, watch):
+        for _ in range(3):
+            await watch.call("GetMetricData", StartTime=NOW - DAY, EndTime=NOW, MetricDataQueries=math)
+
+
 async def test_pages_of_data_have_each_point_once(tmp_path, autojump_clock) -> None:
     async with watched(tmp_path) as (_, watch):
         for name in "ab":
