@@ -12,6 +12,7 @@ from typing import NamedTuple
 from cluster.fallback import worth_keeping
 from cluster.lifecycle import progress_of
 from cluster.records import RolloutState, Service
+from cluster.records.services import UNABLE
 from cluster.records.shares import charge_of
 from cluster.state import ClusterState, ServiceView
 from schedulers.service.bounds import minimum_healthy
@@ -54,12 +55,20 @@ def affordable(state: ClusterState, view: ServiceView) -> Affordable:
 
 
 def blocks_deployment(state: ClusterState, view: ServiceView) -> bool:
-    """Say whether a service may neither start a task, for its quota, nor stop one, for its minimum."""
+    """Say whether a service may neither start a task, for quota or room, nor stop one, for its minimum."""
     service = view.service
     quota, each = state.quota(view.cluster, service.team), _charge(state, service.task_definition)
-    if quota is None or not each or quota.record.allows(each):
+    if (quota is None or not each or quota.record.allows(each)) and not _has_lacked_room(view):
         return False
     return state.counts(view.cluster, group=service.group).live <= _minimum(service)
+
+
+def _has_lacked_room(view: ServiceView) -> bool:
+    """The scheduler seldom repeats that event, so it need not be the latest."""
+    if (primary := view.service.primary) is None:
+        return False
+    since = primary.updated_at if primary.rolls_back else primary.created_at
+    return any(UNABLE in event.message for event in view.rollout.events if event.created_at >= since)
 
 
 def _rollback(state: ClusterState, view: ServiceView) -> _Rollback | None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from cluster.fallback import worth_keeping
+from cluster.kinds import Kind
 from cluster.records import (
     Deployment,
     DesiredStatus,
@@ -230,12 +231,14 @@ def with_room_to_scale(state: ClusterState, view: ServiceView, goal: Goal, membe
 
     Rounding must not leave a deployment without room. Nor must tasks that are still stopping hold up the next
     scale-out: outside deployments, they count only against the maximum of the highest count.
+    A Marathon app gets the former too: its percent may be from when it scaled, or had another count.
     """
-    if (of := scaled(state, view.cluster, view.name)) is None:
+    of, app = scaled(state, view.cluster, view.name), state.records(Kind.APP, view.cluster).get(view.name)
+    if of is None and not (app and app.record.service_created_at == view.service.created_at):
         return goal
     percent = view.service.maximum_percent
     maximum = max(goal.maximum, goal.minimum + 1) if percent > 100 else goal.maximum
-    if all(member.deployment == goal.primary for member in members):
+    if of and all(member.deployment == goal.primary for member in members):
         stopping = sum(not member.active for member in members)
         maximum = max(maximum, min(maximum + stopping, maximum_live(of.scaling.maximum, percent)))
     return replace(goal, maximum=maximum)

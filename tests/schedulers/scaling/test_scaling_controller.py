@@ -306,6 +306,10 @@ async def test_a_new_version_of_a_marathon_app_leaves_the_count_to_scaling(tmp_p
         assert (await marathon.service("web")).desired_count == 3
         await marathon.deployed("PUT", "apps/web", {"instances": 4})
         assert (await marathon.service("web")).desired_count == 4
+        await register("DeregisterScalableTarget", **target)
+        await marathon.ecs("UpdateService", cluster=CLUSTER, service="web", forceNewDeployment=True)
+        await trio.sleep(30)
+        assert len((await marathon.service("web")).deployments) == 1, "101 % is still room for one task"
 
 
 async def test_a_scale_in_frees_a_deployment_at_the_quota(tmp_path, autojump_clock):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from cluster.scaling import new_scaling, put_scaling
+from cluster.scaling import new_scaling, put_scaling, scaled
+from schedulers.scaling.facts import Observed, facts_of
 from tests.schedulers.service_world import CLUSTER, ServiceWorld, within_bounds
 
 
@@ -26,6 +27,19 @@ def test_draining_tasks_count_only_against_the_maximum_of_the_highest_count(perc
         world.update(desired=desired)
         world.run(20)
     assert len(world.tasks()) == live
+
+
+def test_a_deployment_that_ran_out_of_machines_halfway_holds_no_scale_in():
+    def holds():
+        return facts_of(world.truth, scaled(world.truth, CLUSTER, "web"), Observed()).is_deploying
+
+    world = scaling_up_to(10, desired=3)
+    deployment = world.update(definition=world.define(cpu=1500))
+    world.run_until(holds, 100)
+    world.run(100)
+    assert world.state_of(deployment) == "IN_PROGRESS" and not holds()
+    world.update(desired=2)
+    world.run_until(lambda: world.state_of(deployment) == "COMPLETED", 300)
 
 
 def test_rounding_leaves_a_deployment_room_for_one_task():
