@@ -94,6 +94,7 @@ def refusal(before: User, after: User, held: Statements, builtin: Builtin) -> st
     had = () if after.admits_tasks and not before.admits_tasks else _statements(before.policies, builtin)
     each = (_own_excess(policy, before, held, builtin) for policy in after.policies)
     gained = next(filter(None, each), "") or _gain(_statements(after.policies, builtin), held, had)
+    gained = gained or _uncovered(before, after, held, builtin)
     return gained and f"because the role would get permissions that the caller lacks: {gained}"
 
 
@@ -108,6 +109,17 @@ def _own_excess(policy: Attached, role: User, held: Statements, builtin: Builtin
     denies = {it for it in held if not it.allows}
     copies = (it for it in _statements(role.policies, builtin) if it in denies)
     return _gain((*policy.statements(builtin), *copies), held, _statements(earlier, builtin))
+
+
+def _uncovered(before: User, after: User, held: Statements, builtin: Builtin) -> str:
+    """Check the removal of a Deny without the Denies of other policies, which somebody else may remove."""
+    had, has = _statements(before.policies, builtin), _statements(after.policies, builtin)
+    if all(it.allows for it in set(had) - set(has)):
+        return ""
+    others = _statements((it for it in after.policies if it in before.policies), builtin)
+    denies = {it for it in others if not it.allows} - set(held)
+    had, has = (tuple(it for it in side if it not in denies) for side in (had, has))
+    return _gain(has, held, had)
 
 
 def _gain(statements: Statements, held: Statements, had: Statements) -> str:

@@ -115,8 +115,8 @@ def _is_passed_to_tasks(operator: str, key: str, values: Any) -> bool:
 
 
 def _resource(arn: str, where: str, *, allows: bool) -> str:
-    """Permissions are on roles and policies by their names, and on whole log groups."""
-    if _OF_STREAMS.fullmatch(arn):
+    """Permissions are on roles and policies by their names. Earlier releases miss a Deny of a stream."""
+    if not allows and _OF_STREAMS.fullmatch(arn):
         raise DocumentInvalid(f"{where}: single log streams are not supported")
     if not allows and _BARE_GROUP.fullmatch(arn):  # Terraform's form, which no call is checked on
         return f"{arn}:*"

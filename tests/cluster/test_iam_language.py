@@ -104,7 +104,6 @@ def reduced(effect, **parts):
         {"Resource": "arn:aws:sqs:*:*:${aws:username}"},
         {"Resource": "arn:aws:sqs:*"},
         {"Resource": "arn:aws:iam::1:role/apps/*"},
-        {"Resource": "arn:aws:logs:*:*:log-group:a:log-stream:b*"},
         {"Condition": {"Bool": {"aws:MultiFactorAuthPresent": True}}},
         {"Condition": {"ArnLike": {"aws:SourceArn": "*"}}},
         {"Condition": {"ArnLike": {"ecs:cluster": "*"}, "ArnEquals": {"ecs:cluster": CLUSTERS[1]}}},
@@ -116,6 +115,11 @@ def test_what_cannot_be_evaluated_fails_closed(parts):
     need = Need("sqs:SendMessage", "arn:aws:sqs:r:1:a", {"ecs:cluster": CLUSTERS[0]})
     assert judge(deny.statements, need) is Verdict.DENIED and deny.notes[0].startswith("Statement[0].")
     assert judge(deny.statements, Need("ecs:ListClusters")) is Verdict.SILENT
+
+
+def test_a_deny_of_some_streams_fails_closed():
+    deny = reduced("Deny", Resource="arn:aws:logs:*:*:log-group:a:log-stream:b*")
+    assert deny.statements[0].resources == ("*",) and deny.notes[0].startswith("Statement[0].")
 
 
 def test_other_services_are_dropped_from_an_allow():

@@ -253,6 +253,27 @@ async def test_removing_a_deny_does_not_uncover_a_parameter_in_a_path(callers):
         await team("DeleteRolePolicy", LACKS, RoleName="web", PolicyName="guard")
 
 
+async def test_a_deny_cannot_be_removed_under_a_broader_one(callers):
+    async with callers() as (boss, team):
+        await boss.role()
+        await boss.put(FOREIGN, OWN)
+        await boss.put(deny(FOREIGN), deny(OWN), name="guard")
+        await boss.put(deny(allow(["*"])), name="freeze")
+        await team("DeleteRolePolicy", LACKS, RoleName="web", PolicyName="guard")
+        await team.put(deny(OWN), name="guard", fails=LACKS)
+        await team.put(deny(FOREIGN), name="guard")
+
+
+async def test_a_role_can_be_allowed_some_streams(callers):
+    async with callers() as (_, team):
+        await team.role()
+        write = "logs:PutLogEvents"
+        await team.put(allow([write], arn("logs", "log-group:/ecs/db:log-stream:app-*")), fails=LACKS)
+        await team.put(allow([write], arn("logs", "log-group:/ecs/web:log-stream:app-*")))
+        for stream, may in (("app-1", True), ("other", False), ("", False)):
+            assert await team.role_may(write, f"log-group:/ecs/web:log-stream:{stream}") == may
+
+
 async def test_a_deny_applies_to_a_log_group_as_terraform_names_it(callers):
     async with callers() as (boss, _):
         await boss.role()
