@@ -85,10 +85,10 @@ def _without_rules_on(group: SecurityGroup, network: Network) -> Iterator[Securi
 @acts_on(f"GroupIds GroupNames {LISTING}")
 async def describe_security_groups(call: Call[Any]) -> Answer:
     network = Network(call)
-    named = [
-        network.group({"GroupName": name}).id for name in call.limited("GroupNames", GROUP.count_max, least=0)
-    ]
-    groups = chosen(network.visible(GROUP), [*call.get("GroupIds", []), *named], GROUP.missing)
+    names = call.limited("GroupNames", GROUP.count_max, least=0)
+    asked = {it: it for it in call.get("GroupIds", [])}
+    asked |= {network.group({"GroupName": name}).id: name for name in names}
+    groups = chosen(network.visible(GROUP), asked, lambda it: GROUP.missing(asked[it]))
     return listing(call, "SecurityGroups", groups, partial(_shown, call, network), _FILTERS)
 
 

@@ -33,7 +33,8 @@ def membership_for(
     ``earlier``: of the same service or target. A group that was enforced stays so after its deletion.
     """
     named, subnets = _named(network)
-    membership = membership_of(state, named, subnets, {it for each in earlier if each for it in each.groups})
+    enforced = {it for each in earlier if each for it in each.groups}
+    membership = membership_of(state, named, subnets[:1], enforced)
     groups = membership.groups if membership else ()
     if unknown := [it for it in named if it not in groups]:
         call.warnings[PARAMETER] = f"is not enforced: {unknown[0][:60]!r} names no security group here"
@@ -61,6 +62,6 @@ def to_join(call: Call) -> Iterator[Need]:
 
 
 def _named(network: Mapping[str, Any] | None) -> tuple[list[str], list[str]]:
-    """Return the groups, and the subnet that tasks are launched in: the first."""
+    """Return the groups and the subnets. Tasks are launched in the first, but keep all from deletion."""
     vpc = (network or {}).get("awsvpcConfiguration") or {}
-    return list(vpc.get("securityGroups") or ()), list(vpc.get("subnets") or ())[:1]
+    return list(vpc.get("securityGroups") or ()), list(vpc.get("subnets") or ())

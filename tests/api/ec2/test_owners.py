@@ -11,7 +11,7 @@ from cluster.records.vpcs import DEFAULT_VPC
 from tests.api.virtual import Failed
 from tests.support.api.callers import model_of, sample
 from tests.support.api.ec2 import client, code, listed, new_group, new_network
-from tests.support.api.tenants import shared_cluster
+from tests.support.api.tenants import Refused, shared_cluster
 
 
 async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_path, autojump_clock):
@@ -102,6 +102,21 @@ async def test_a_team_cannot_hold_another_teams_group(tmp_path, autojump_clock):
         await data("DeleteSecurityGroup", GroupId=group)
         [left] = await listed(zebra, "SecurityGroups", {"group-name": "zebra"})
         assert not left["IpPermissions"] and left["IpPermissionsEgress"]
+
+
+async def test_a_team_cannot_hold_another_teams_subnet(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        vpc = {"subnets": ["any", (await new_network(client(it.app, "data")))["SubnetId"]]}
+        await it.define("zebra-net", networkMode="awsvpc")
+        with pytest.raises(Refused, match="ec2:CreateNetworkInterface"):
+            await it.run("zebra", "zebra-net", networkConfiguration={"awsvpcConfiguration": vpc})
+
+
+async def test_a_lookup_by_name_does_not_show_another_teams_id(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        await new_group(client(it.app, "data"), "db")
+        with pytest.raises(Failed, match="'db' does not exist"):
+            await client(it.app, "zebra")("DescribeSecurityGroups", GroupNames=["db"])
 
 
 async def test_the_teams_of_one_pattern_have_one_share(tmp_path, autojump_clock, monkeypatch):
