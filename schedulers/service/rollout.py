@@ -347,6 +347,7 @@ class Progress:
             task_definition=back.task_definition,
             load_balancers=back.load_balancers,
             capacity_provider_strategy=back.capacity_provider_strategy,
+            platform_version=str(back.extra.get("platformVersion") or ""),
             extra=extra,
         )
         known = self._deployments[back.id]

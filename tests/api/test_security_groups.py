@@ -134,10 +134,12 @@ async def test_a_release_after_a_rollback_has_the_groups_that_were_restored(tmp_
         it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
         breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
         service = {"serviceName": "s", "taskDefinition": "data-vpc", "desiredCount": 3}
+        service["platformVersion"] = "1.3.0"
         await it.aws("admin", "CreateService", **service, **network("a"), deploymentConfiguration=breaker)
         await trio.sleep(10)
-        await it.aws("admin", "UpdateService", service="s", **network("b"))
+        await it.aws("admin", "UpdateService", service="s", **network("b"), platformVersion="1.4.0")
         await it.until(lambda state: state.service(CLUSTER, "s").service.primary.rolls_back)
+        assert it.state.service(CLUSTER, "s").service.platform_version == "1.3.0"
         shown = (await it.aws("admin", "UpdateService", service="s", forceNewDeployment=True))["service"]
         assert shown["networkConfiguration"]["awsvpcConfiguration"]["securityGroups"] == ["a"]
         assert it.state.service(CLUSTER, "s").service.primary.membership.groups == ("a",)
