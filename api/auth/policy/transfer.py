@@ -21,6 +21,8 @@ FILTERED = (
 """Every team has these, but its members are not shown other tenants' definitions or other teams' networks."""
 CONFINED = ("ecs:runtask", "ecs:starttask", "ecs:createservice", "ecs:updateservice")
 """What a tenant starts is charged to it and confined, whichever policy allows it."""
+BY_STREAM = ("logs:createlogstream", "logs:deletelogstream", "logs:putlogevents")
+"""Their ARNs end in a name that the caller chooses, so it could make any group fit a team like ``*-prod``."""
 
 
 def transferable(statements: Statements, teams: Sequence[str], shared: Iterable[str]) -> Iterator[Statement]:
@@ -31,6 +33,8 @@ def transferable(statements: Statements, teams: Sequence[str], shared: Iterable[
         else:
             yield statement
     yield from implied_denies(statements)
+    if any("*" in team.rstrip("*") for team in teams):
+        yield Statement(False, BY_STREAM, ("*",))
     for cluster in shared:
         yield Statement(False, CONFINED, _startable(cluster), (Condition(CLUSTER, _inside(cluster)[:1]),))
     for team in (team for team in teams if "*" not in team):  # these ARNs imply the team's condition

@@ -20,6 +20,8 @@ from api.aws.errors import ApiError
 from api.logs import batches, homes, writing
 from api.services import BUILTIN
 from cluster import keys, offers
+from cluster.iam.containment import excess
+from cluster.iam.documents import Statement
 from cluster.records import Alive, Cluster, ContainerInstance, attributes, resources
 from cluster.records.logs import DAY_MS
 from cluster.records.pools import MACHINE_ATTRIBUTE
@@ -248,6 +250,16 @@ async def test_writing_is_permitted_by_stream_and_by_team(tmp_path, autojump_clo
         await logs.call("CreateLogStream", logGroupName="a-prod", logStreamName="s")
         with pytest.raises(Failed, match="AccessDenied"):
             await logs.call("CreateLogStream", **GROUP, logStreamName="a-prod")
+
+
+@pytest.mark.parametrize(
+    ("team", "resource", "is_given"),
+    [("*-prod", "*-prod", False), ("*-prod", "g:log-stream:a-prod", False), ("web*", "web1:*", True)],
+)
+def test_a_role_gets_no_other_teams_group_by_a_streams_name(team, resource, is_given):
+    member = Principal("ann", Attached(name="team", clusters=(team,)).statements(BUILTIN), teams=(team,))
+    wanted = Statement(True, ("logs:putlogevents",), (f"arn:aws:logs:*:*:log-group:{resource}",))
+    assert (not excess((wanted,), member.transferable())) is is_given
 
 
 async def test_resource_policies_are_stored_and_a_deny_is_refused(tmp_path, autojump_clock):
