@@ -37,12 +37,25 @@ def membership_for(
     membership = membership_of(state, named, subnets[:1], enforced)
     groups = membership.groups if membership else ()
     if unknown := [it for it in named if it not in groups]:
+        _refuse_misnamed(call, state, unknown)
         call.warnings[PARAMETER] = f"is not enforced: {unknown[0][:60]!r} names no security group here"
     if len(groups) > GROUPS_MAX:
         raise invalid(f"securityGroups can have at most {GROUPS_MAX} groups, got {len(groups)}.")
     if groups and definition and (escape := escape_from_groups(definition)):
         raise invalid(f"Security groups cannot restrict a task with {escape}. Remove that, or the groups.")
     return membership
+
+
+def _refuse_misnamed(call: Call, state: ClusterState, unknown: list[str]) -> None:
+    """Stored only, a group's ARN or name would leave open a task that was meant to be restricted.
+
+    Only the caller's own names count, or a team could make others' calls fail by naming a group.
+    """
+    given = {it.rpartition(":security-group/")[2] for it in unknown}
+    for group in (at.record for at in state.records(Kind.SECURITY_GROUP).values()):
+        is_own = call.who.is_member(group.team) if group.team else not call.who.teams
+        if group.id in given or (is_own and group.name in given):
+            raise invalid(f"securityGroups has the name or ARN of a group. Use its id, {group.id}.")
 
 
 def to_join(call: Call) -> Iterator[Need]:

@@ -81,6 +81,19 @@ async def test_a_task_gets_what_exists_and_goes_where_that_is_enforced(tmp_path,
         assert SECURITY_GROUPS in need_of_run(QueuedRun.unpack(put.value), definition, "").demands
 
 
+async def test_a_groups_name_or_arn_is_not_taken_for_an_unknown_id(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        for group in (
+            SecurityGroup(id="sg-1", name="db"),
+            SecurityGroup(id="sg-2", name="any", team="zebra"),
+        ):
+            await it.here.journal.put(Kind.SECURITY_GROUP.key(group.id), group.pack())
+        for given in ("db", "arn:aws:ec2:us-east-1:123456789012:security-group/sg-1"):
+            with pytest.raises(Refused, match="Use its id, sg-1"):
+                await it.run("admin", "data-vpc", **network(given))
+        assert (await it.run("admin", "data-vpc", **network("any"))).task.membership is None
+
+
 async def test_what_cannot_be_enforced_is_refused_with_the_reason(tmp_path, autojump_clock):
     async with cluster(tmp_path, "its agent does not run as root") as it:
         failures = (await it.aws("admin", "RunTask", taskDefinition="data-vpc", **network("a")))["failures"]
