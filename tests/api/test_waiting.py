@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 
 import trio
@@ -40,4 +41,5 @@ async def test_a_silent_node_is_not_waited_for_once_another_knows_a_scheduler(au
     session = SimpleNamespace(
         journal=SimpleNamespace(endpoints=("silent", "well"), status=status), wall=float
     )
+    session.statuses_until = partial(Session.statuses_until, session)
     assert (await Session.no_scheduler(session), trio.current_time()) == ("", 0)

@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import random
-from pathlib import Path
 
 import pytest
 import structlog
@@ -133,20 +132,21 @@ async def test_the_file_stays_small_and_a_restart_loses_nothing(
     monkeypatch.setattr(recorder, "APPENDED_BYTES_MIN", 100)
     await recording(3_001)
     assert (tmp_path / FILE).stat().st_size < 20_000
+    assert not (tmp_path / FILE).stat().st_mode & 0o077
     assert await samples_of(await recording(10)) == 601, "but for the one sample that failed"
 
 
 async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(
     recording, autojump_clock, monkeypatch, tmp_path
 ):
-    opening = Path.open
+    opening = recorder._open_privately
 
-    def full_for_a_while(path, mode="r", *more, **options):
-        if mode in ("wb", "ab") and 20 < trio.current_time() < 200:
+    def full_for_a_while(path, flags):
+        if 20 < trio.current_time() < 200:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return opening(path, mode, *more, **options)
+        return opening(path, flags)
 
-    monkeypatch.setattr(Path, "open", full_for_a_while)
+    monkeypatch.setattr(recorder, "_open_privately", full_for_a_while)
     with capture_logs() as logged:
         assert await samples_of(await recording(301)) == 60
     assert [each["event"] for each in logged] == ["usage.unsaved"]
