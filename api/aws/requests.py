@@ -190,6 +190,8 @@ def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
         return _unsupported(*rest_call(request, scope), status=405 if request.method == "HEAD" else 400)
     model = next((each for each in named if each.protocols & {"rest-json", "rest-xml"}), None)
     if model is None:
+        if request.path != "/" and is_from_sdk(request):  # a REST service that signs with the same name
+            return _unsupported(REST_JSON, not_supported(scope, f"{request.method} {request.path}"))
         why = "The request names no operation: X-Amz-Target, or Action and Version, is missing."
         return Asked(JSON if named[0].target_prefix else QUERY, named[0], problem=unknown_operation(why))
     protocol = REST_XML if "rest-xml" in model.protocols else REST_JSON
