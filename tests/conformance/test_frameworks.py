@@ -157,7 +157,10 @@ def test_traefik_routes_through_an_update_without_a_failed_request(site):
         stack.callback(traefik.kill)
 
         def get():
-            reply = http.get(f"http://127.0.0.1:{port}/", headers={"host": "shop-web"})
+            try:
+                reply = http.get(f"http://127.0.0.1:{port}/", headers={"host": "shop-web"})
+            except httpx.ConnectError:
+                return 0, "Traefik does not listen"
             return reply.status_code, reply.text.partition(" ")[0]
 
         def load():
