@@ -202,10 +202,11 @@ class Tail(Generic[E]):
                     if wanted.keys:
                         message = message._replace(commits=wanted.of(message.commits))
                     if message.last >= message.first:
-                        self._position = message.last
                         self._router.saw(message.last)
                         self._advanced_at = trio.current_time()
+                        # After a pause of this process, ``silence`` may be over already, and cancel the send.
                         await self._send.send(message)
+                        self._position = message.last
                     else:
                         await self._check_idle(endpoint)
                     silence.deadline = trio.current_time() + config.tail_silence_max_s

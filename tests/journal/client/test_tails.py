@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -15,7 +16,7 @@ from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.types import Revision
 from journal.versions import Record
 
-from .fake import FakeCluster, client
+from .fake import FakeCluster, FakeConnection, client
 
 
 async def collect(journal: Journal, after: int, until: int, prefixes: Sequence[bytes] = ()) -> list[int]:
@@ -59,6 +60,35 @@ async def test_a_tail_from_now_on(autojump_clock: object) -> None:
             assert nothing.cancelled_caught, "idle tails are silent"
             await write(journal, 9, 9)
             assert (await tail.__anext__()).commits[0].revision == 9
+
+
+async def test_a_process_that_is_paused_as_a_message_arrives_does_not_lose_it(autojump_clock, monkeypatch):
+    real, pauses = FakeConnection.tail, [3_600]
+
+    class Paused:
+        def __init__(self, messages):
+            self.messages = aiter(messages)
+
+        def __aiter__(self):
+            return self
+
+        async def __anext__(self):
+            message = await anext(self.messages)
+            if pauses and message.commits:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(pauses.pop())
+                    await write(journal, 4, 4)
+            return message
+
+    @asynccontextmanager
+    async def tail(*arguments, **options):
+        async with real(*arguments, **options) as messages:
+            yield Paused(messages)
+
+    monkeypatch.setattr(FakeConnection, "tail", tail)
+    async with client(FakeCluster()) as journal:
+        await write(journal, 1, 3)
+        assert await collect(journal, 0, 4) == [1, 2, 3, 4]
 
 
 async def test_a_tail_resumes_after_every_failure(autojump_clock: object) -> None:
