@@ -217,7 +217,13 @@ class ControlChaos:
 
     def create(self, service: str, tasks: int | None) -> None:
         wanted = {"desiredCount": tasks} if tasks is not None else {"schedulingStrategy": "DAEMON"}
-        self._call("create_service", serviceName=service, taskDefinition=self.define(service), **wanted)
+        self._call(
+            "create_service",
+            serviceName=service,
+            taskDefinition=self.define(service),
+            availabilityZoneRebalancing="DISABLED",  # so that only updates and scaling may stop a task
+            **wanted,
+        )
 
     def update(self) -> None:
         """Ask for something new; where the API is down, ask again later."""
