@@ -90,9 +90,9 @@ class Scheduler:
         return Changes(self)
 
     async def _changed(self) -> None:
-        wake_at, self._wake_at = self._wake_at, float("inf")
-        with trio.move_on_after(max(0.0, wake_at - self._wall())):
+        with trio.move_on_after(max(0.0, self._wake_at - self._wall())):
             await self._feed.step()
+        self._wake_at = float("inf")  # only now, as the caller may cancel the wait
 
     def definition(self, name: str) -> TaskDefinition:
         """Return ``family:revision``, or the newest of a family. Raises ``DefinitionMissing``."""

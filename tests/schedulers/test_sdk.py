@@ -112,6 +112,28 @@ async def test_a_slot_whose_tasks_fail_waits_longer_each_time(
         assert waits[0] < 2 and waits[-1] > 4 * waits[0], waits
 
 
+async def test_a_cancelled_wait_does_not_lose_the_end_of_a_backoff(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, follow(here.journal) as feed:
+        await here.start_agent(runtime := memory_runtime())
+        await here.until_connected()
+        definition = await here.define(cpu=10)
+        await feed.reached(await here.journal.revision())
+        scheduler = Scheduler("mine", here.journal, feed, wall=trio.current_time)
+        while scheduler.is_free("one"):
+            assert not await scheduler.fill("one", definition)
+            task = scheduler.tasks()["one"].id
+            await here.until_status(task, "RUNNING")
+            runtime.finish(task, "main", exit_code=1)
+            await feed.until(lambda _: not scheduler.tasks())
+        changes = scheduler.changes()
+        with trio.move_on_after(0.1):
+            async for _ in changes:
+                assert not scheduler.is_free("one")
+        with trio.fail_after(5):
+            await anext(changes)
+        assert scheduler.is_free("one")
+
+
 async def test_what_cannot_be_done_is_said(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with world(tmp_path) as here:
         agent = await here.start_agent(memory_runtime(), cpu=100, attrs={"rack": "r1"})
