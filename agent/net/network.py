@@ -179,6 +179,8 @@ class TaskNetwork:
             async with self._lock:
                 if _exists(self._network.name):
                     await trio.to_thread.run_sync(self._mend_nat_table)
+                else:  # Docker gave all addresses, but ``repair`` and ``clear`` look for the bridge
+                    await trio.to_thread.run_sync(self._mend)
 
     async def repair(self) -> None:
         """Restore what somebody removed, once there is a bridge. Raises ``OSError``."""

@@ -19,7 +19,7 @@ from agent.decide.nat import NAT_TTL_MAX, Untranslated
 from agent.decide.network import name_of
 from agent.docker.api import DockerApi
 from agent.net.namespaces import within
-from agent.net.network import TaskNetwork, address_of
+from agent.net.network import TaskNetwork, address_of, clear
 from agent.process.names import nameservers
 from balancer.clients import alias_file
 from balancer.config import config_of
@@ -479,6 +479,17 @@ async def test_nat_lowers_the_ttl_only_towards_members_wherever_their_address_is
             sender.sendto(b"x", receiver.getsockname())
             [(_, _, ttl)] = receiver.recvmsg(1, 64)[1]
             assert int.from_bytes(ttl, sys.byteorder) == expected
+
+
+async def test_the_ttl_rule_is_there_although_docker_gives_all_addresses(tmp_path):
+    network, table = TaskNetwork.open(tmp_path, "engine", "", get_logger()), f"table ip {name_of('engine')}"
+    await network.keep_sources(Untranslated(frozenset({OUTSIDE})))
+    assert OUTSIDE in run("nft", f"list {table}")
+    run("nft", f"delete {table}")
+    await network.repair()
+    assert OUTSIDE in run("nft", f"list {table}")
+    clear("engine")
+    assert table not in run("nft", "list tables")
 
 
 async def test_an_alias_holds_a_new_member_until_it_is_published(tmp_path, monkeypatch):
