@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
 
 from agent.logs.multiline import pattern_of
+from api.auth.policy.builtin import log_prefixes
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError
@@ -18,9 +19,6 @@ from cluster.query.pattern import PatternInvalid, PatternMalformed
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS, group_of
 
-PREFIXES = ("", "/ecs/", "/aws/ecs/")
-"""What may come before a team's name in the names of its log groups."""
-
 
 def is_named_after(team: str, name: str, prefixes: Collection[str] = ("",)) -> bool:
     return any(
@@ -28,12 +26,16 @@ def is_named_after(team: str, name: str, prefixes: Collection[str] = ("",)) -> b
     )
 
 
+def owns(team: str, group: str) -> bool:
+    return is_named_after(team, group, log_prefixes(team))
+
+
 def other_owner(teams: Collection[str], group: str, cluster: str) -> str:
     """Return the team that owns a group, unless that is the team of ``cluster``; else "".
 
     A team with a wildcard, such as ``*``, does not open the groups of more specific teams to each other.
     """
-    owners = sorted(team for team in teams if is_named_after(team, group, PREFIXES))
+    owners = sorted(team for team in teams if owns(team, group))
     if not owners or cluster in owners:
         return ""
     longest = max(len(team.replace("*", "")) for team in owners)

@@ -43,9 +43,9 @@ def _needs(call: Call) -> Iterator[Need]:
     )
     if call.operation == "AttachRolePolicy" and not is_of_aws:  # else anybody could block its deletion
         yield Need("iam:GetPolicy", policy)
-    if call.get("PermissionsBoundary"):  # an administrator's boundary is for all teams
+    if call.get("PermissionsBoundary"):  # likewise, and a simulation would show what it allows
         is_of_aws, _, name = read_policy_arn(call.get("PermissionsBoundary"), "PermissionsBoundary")
-        if not is_of_aws and call.api.teams.owner(name):
+        if not is_of_aws:
             yield Need("iam:GetPolicy", call.arns.principal(f"policy/{name}"))
 
 

@@ -41,7 +41,7 @@ _OF_SERVICES = {
     ),
     "AWSBatchServiceEventTargetRole": ("Call SubmitJob", "batch:SubmitJob"),
     "AmazonEC2SpotFleetTaggingRole": ("Nothing here", "ec2:RequestSpotInstances"),
-    "AWSBatchServiceRole": ("Run jobs' tasks", f"ecs:Describe* ecs:List* ecs:StopTask {_RUN} {_LOG}"),
+    "AWSBatchServiceRole": ("Write jobs' logs: Batch needs no role to run them", _LOG),
 }
 _GENERAL = {
     "AdministratorAccess": ("Everything", "*"),

@@ -8,18 +8,19 @@ Pushed events (``writing``, ``batches``) are with agents too, which ``homes`` ch
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from api.auth.policy.builtin import Permissions
+from api.auth.policy.builtin import Json, Permissions, allow, log_prefixes, named_after
 from api.auth.policy.needs import Need, by_action
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.cloudwatch.rights import to_put
 from api.core.calls import Background, Call, Service
-from api.ecs import log_groups
 from api.logs import counter, events, filters, groups, policies, writing
 from cluster import keys
+from cluster.iam.containment import excess
+from cluster.iam.documents import Statement
 
 HANDLERS = handlers_in(events, filters, groups, policies, writing)
 
@@ -43,7 +44,13 @@ def _on_policy(call: Call[Arns]) -> Iterator[Need]:
 
 
 def _to_filter(call: Call[Arns]) -> Iterator[Need]:
+    """The counts of a pattern tell what lines contain, so the caller must be allowed to search them all."""
     yield from _on_group(call)
+    yield (search := groups.need_on(call)._replace(action="logs:FilterLogEvents"))
+    wanted = Statement(True, (search.action.lower(),), (f"{search.resource}*",))
+    denies = (it for it in call.who.statements if not it.allows and it.unless is None)
+    if excess((wanted,), (wanted, *denies)):
+        raise call.who.refusal(search, call.arns.account, "with an explicit deny of some of its streams")
     yield from (to_put(call.arns, it["metricNamespace"]) for it in call.get("metricTransformations", ()))
 
 
@@ -52,6 +59,10 @@ def _to_list_filters(call: Call[Arns]) -> Iterator[Need]:
     names = [call.get("logGroupName")] if call.get("logGroupName") else ["*", *call.who.teams]
     needs = [groups.need_on(call, group=name) for name in names]
     yield next(filter(call.who.may, needs), needs[0])
+
+
+def _team(team: str, _others: Sequence[str]) -> Iterator[Json]:
+    yield allow(["logs:*"], *named_after(team, "logs", [f"log-group:{it}" for it in log_prefixes(team)]))
 
 
 NAMES = {
@@ -64,7 +75,7 @@ NAMES = {
 PERMISSIONS = Permissions(
     read=("logs:Describe*", "logs:List*", "logs:FilterLogEvents", "logs:GetLogEvents", "logs:Test*"),
     shared=["logs:DescribeLogGroups", "logs:ListLogGroups", "logs:TestMetricFilter"],
-    named={"logs:*": [f"log-group:{prefix}" for prefix in log_groups.PREFIXES]},
+    team=_team,
 )
 
 SERVICE = Service(

@@ -11,13 +11,13 @@ from typing import Any
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
 from agent.logs.store import PUSHED
+from api.auth.policy.builtin import LOG_PREFIXES
 from api.auth.policy.needs import Need
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Api, Call
-from api.ecs.log_groups import PREFIXES
 from api.logs.agents import LogAgents
 from api.logs.contents import GROUPS, Contents, pushed_streams, read_groups
 from api.logs.streams import LogStream, families_of
@@ -63,7 +63,7 @@ def _named_by(identifier: str) -> str:
 
 def owner_of(api: Api, group: str) -> str:
     """Return the team that a group is named after; "": none."""
-    return api.teams.owner(min(map(group.removeprefix, PREFIXES), key=len))
+    return api.teams.owner(min(map(group.removeprefix, LOG_PREFIXES), key=len))
 
 
 def need_on(call: Call[Arns], stream: str = "", *, group: str = "") -> Need:

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from api.ecs.log_groups import PREFIXES, is_foreign, is_named_after
+from api.ecs.log_groups import is_foreign, owns
 from cluster.kinds import digest
 from cluster.records import InstanceStatus
 from cluster.records.logs import PushedStream, StreamPart
@@ -24,7 +24,7 @@ def machine_of(state: ClusterState, cluster: str, instance: str) -> InstanceView
 
 def may_store(teams: Collection[str], group: str, cluster: str, tenants: Collection[str]) -> bool:
     """A team can read its machines' disks, so they get only its own groups and its tenants'."""
-    if any(is_named_after(team, group, PREFIXES) for team in teams):
+    if any(owns(team, group) for team in teams):
         return not is_foreign(teams, group, cluster, tenants)
     return not any(fnmatchcase(cluster, team) for team in teams)
 

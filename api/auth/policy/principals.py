@@ -18,7 +18,7 @@ from fnmatch import fnmatchcase
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from api.auth.policy import tenants, transfer
+from api.auth.policy import advice, tenants, transfer
 from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, NO_SHARE, ApiError, invalid
@@ -250,8 +250,7 @@ class Principal(NamedTuple):
                 why += f". In this shared cluster, team {own[0]} may use only its own work"
                 why += f", and families, services and schedules named {own[0]} or {own[0]}-*"
             elif self.teams and need.resource != "*":
-                team = self.teams[0]
-                why += f". Team {team} owns its cluster and resources named {team}, {team}-* or {team}/*"
+                why += f". {advice.for_teams(self.teams, need)}"
             if cluster := self.lacks_share_for(need):
                 why += f". The caller's team {NO_SHARE} {cluster}"
             raise self.refusal(need, account, why)

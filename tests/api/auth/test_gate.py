@@ -90,7 +90,8 @@ async def test_what_one_may_not_do_is_denied_before_it_is_done() -> None:
     assert await world.ask(signed("DeleteCluster", b'{"cluster":"db"}')) == (
         f"400 AccessDeniedException: {user}ecs:DeleteCluster on resource: "
         "arn:aws:ecs:eu-west-1:123456789012:cluster/db because no identity-based policy allows the "
-        "ecs:DeleteCluster action. Team web owns its cluster and resources named web, web-* or web/*"
+        "ecs:DeleteCluster action. Team web owns only the cluster web: use that, "
+        "or ask an operator for access to db"
     )
     assert "cluster/db" in await world.ask(signed("DescribeClusters", b'{"clusters":["web","db"]}'))
     assert "synod:Reset" in await world.ask(signed(path="/_synod/reset"))

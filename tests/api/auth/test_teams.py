@@ -8,14 +8,17 @@ from itertools import permutations
 import pytest
 import trio
 
+from api.auth.policy.builtin import allow
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import Attached, Principal, User, user_key
 from api.auth.policy.teams import overlap
+from api.ecs.log_groups import owns
 from api.services import BUILTIN
 from cluster.ops import ClusterError
 from journal.offers import Offer, Put
 from synod.admin import users
 from tests.agent.world import world
+from tests.support.api.tenants import Refused, allowing, shared_cluster
 
 
 def team(*clusters):
@@ -65,3 +68,64 @@ async def test_two_operators_at_once_cannot_make_teams_overlap(tmp_path, autojum
                 nursery.start_soon(give, name)
         given = {name for name, user in (await users.TABLE.list(here.journal)).items() if user.teams}
         assert given in ({"db", "web"}, {"db", "web-staging"})
+
+
+@pytest.mark.parametrize(
+    ("name", "group", "is_owned"),
+    [
+        ("pay", "/aws/batch/pay", True),
+        ("pay", "/aws/ecs/pay/api", True),
+        ("pay", "/aws/batch/payroll", False),
+        ("job", "/aws/batch/job", False),
+        ("j*", "/aws/batch/job", False),
+        ("job", "/ecs/job", True),
+    ],
+)
+def test_a_teams_log_groups(name, group, is_owned):
+    need = Need("logs:GetLogEvents", f"arn:aws:logs:a:1:log-group:{group}:log-stream:")
+    assert Principal("x", team(name).statements(BUILTIN)).may(need) is owns(name, group) is is_owned
+
+
+async def test_a_refusal_states_the_rule_for_its_kind(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        for action, parameter, refused, advice, allowed in (
+            ("CreateCluster", "clusterName", "data-prod", "only the cluster data: use that", "data"),
+            (
+                "servicediscovery:CreateHttpNamespace",
+                "Name",
+                "data",
+                "data.internal, data.local",
+                "data.local",
+            ),
+            ("logs:CreateLogGroup", "logGroupName", "/data", "or /aws/batch/: use", "/aws/batch/data"),
+            ("sqs:CreateQueue", "QueueName", "data_q", "queues named data or data-", "data-q"),
+            ("events:CreateEventBus", "Name", "bus", "event buses.* named data", "data"),
+        ):
+            with pytest.raises(Refused, match=advice):
+                await it.aws("data", action, **{parameter: refused})
+            await it.aws("data", action, **{parameter: allowed})
+        with pytest.raises(Refused, match="Teams do not have this permission"):
+            await it.aws("data", "DeleteCapacityProvider", capacityProvider="data")
+
+
+async def test_a_metric_filter_takes_the_permission_to_search_every_stream(tmp_path, autojump_clock):
+    def without(group):
+        deny = allow(["logs:Filter*"], f"arn:aws:logs:*:*:log-group:{group}:log-stream:s") | {
+            "Effect": "Deny"
+        }
+        return [team("data"), Attached(name="deny", document={"Statement": [deny]})]
+
+    others = {"blind": [allowing("logs:Put*", "cloudwatch:*")], "partly": without("data"), "ok": without("x")}
+    metric = {"metricNamespace": "data", "metricName": "m", "metricValue": "1"}
+    params = {
+        "logGroupName": "data",
+        "filterName": "f",
+        "filterPattern": "x",
+        "metricTransformations": [metric],
+    }
+    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+        await it.aws("data", "logs:CreateLogGroup", logGroupName="data")
+        await it.aws("ok", "logs:PutMetricFilter", **params)
+        for caller in ("blind", "partly"):
+            with pytest.raises(Refused, match="logs:FilterLogEvents"):
+                await it.aws(caller, "logs:PutMetricFilter", **params)

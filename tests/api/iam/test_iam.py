@@ -432,8 +432,17 @@ def test_only_an_operators_pass_role_is_enough_for_an_operators_role(text):
     assert who.may(Need("iam:PassRole", arn("iam", "role/boss"))) is (not text)
 
 
+async def test_a_team_attaches_the_policy_of_batchs_service_role(callers):
+    async with callers() as (_, team):
+        await team.role()
+        policy = "arn:aws:iam::aws:policy/service-role/AWSBatchServiceRole"
+        await team("AttachRolePolicy", RoleName="web", PolicyArn=policy)
+        assert await team.role_may("logs:PutLogEvents", "log-group:/aws/batch/web:log-stream:s")
+        assert not await team.role_may("logs:PutLogEvents", "log-group:/aws/batch/job:log-stream:s")
+
+
 async def test_a_boundary_limits_a_role_and_grants_nothing(callers):
-    async with callers() as (boss, team):
+    async with callers(allow(["iam:GetPolicy"], "arn:aws:iam::*:policy/limit")) as (boss, team):
         limit = await boss.policy(allow(["sqs:*"], arn("sqs", "*-jobs")), deny(FOREIGN), name="limit")
         on_role, on_policy = partial(team, RoleName="web"), partial(boss, PolicyArn=limit)
         created = (await team.role(PermissionsBoundary=limit))["Role"]
@@ -466,7 +475,8 @@ async def test_a_boundary_is_not_an_attachment(callers):
     async with callers() as (boss, team):
         await operator.create(boss.journal, "dba", [replace(TEAM, clusters=("db",))], is_role=False)
         await trio.sleep(1)  # until the gate's replica has the team
-        await team.role(PermissionsBoundary=await boss.policy(OWN, name="db"), fails="iam:GetPolicy")
+        for name in ("db", "operators"):
+            await team.role(PermissionsBoundary=await boss.policy(OWN, name=name), fails="iam:GetPolicy")
         on_policy = partial(team, PolicyArn=(limit := await team.policy(OWN)))
         await team.role(PermissionsBoundary=limit)
         await on_policy("AttachRolePolicy", RoleName="web")
