@@ -3,7 +3,7 @@
 ===============  ==========================================================================
 ``definitions``  job definitions; ``containers``: their container in ECS's terms; ``sweep``
 ``queues``       job queues; ``environments``: where their jobs run; ``policies``: scheduling policies
-``submit``       from SubmitJob to a ``Job`` of one step
+``submit``       from SubmitJob to a ``Job`` of one step; ``choice``: in which environment
 ``as_target``    the same for an event rule
 ``jobs``         describing, listing and ending them; ``statuses`` and ``present``: the way back
 ``rights``       what each operation needs

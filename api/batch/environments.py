@@ -1,11 +1,13 @@
 """Compute environments. Each cluster counts as one; one that is created is a share of a cluster.
 
 Its jobs are charged to that share, whose maximum is ``maxvCpus``, or nothing while it is disabled. So the
-quota that limits a team limits them, and no scheduler knows of environments.
+quota that limits a team limits them, and no scheduler knows of environments. The share outlives a
+DeleteCluster, and the next job creates the cluster again.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -25,7 +27,7 @@ from cluster.jobs import all_jobs
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
 from cluster.offers.shares import set_share
-from cluster.records import Cluster, InstanceStatus, TaskDefinition
+from cluster.records import Cluster, ClusterStatus, InstanceStatus, TaskDefinition
 from cluster.records.batch import ComputeEnvironment, ComputeResources, share_name
 from cluster.records.memberships import Membership
 from cluster.records.shares import Share
@@ -59,6 +61,12 @@ def cluster_for(call: Call, name: str) -> str:
     return team if team and "*" not in team else share_name(name)
 
 
+def providing(state: ClusterState, cluster: str, now: float) -> Offer:
+    """Return what creates an environment's cluster, or the condition that it is still there."""
+    wanted = Cluster(cluster_name=cluster, created_at=now, for_batch=True)
+    return clusters.creation(wanted, state) or Offer((), reads=(keys.cluster(cluster),), at=state.revision)
+
+
 @_parameters
 async def create_compute_environment(call: Call) -> Json:
     name = check_new_name("computeEnvironmentName", call.get("computeEnvironmentName"))
@@ -75,8 +83,7 @@ async def create_compute_environment(call: Call) -> Json:
             raise invalid(f"Cluster {cluster} already has a share {new.share}: choose another name.")
         record = _changed(call, state, new)
         put = put_if(Kind.COMPUTE_ENVIRONMENT.key(name), 0, record, f"{call.operation} {name}")
-        creation = clusters.creation(Cluster(cluster_name=cluster, created_at=call.now()), state)
-        return offers.together(put, *filter(None, [creation]), _limiting(state, record), label=put.label)
+        return offers.together(put, providing(state, cluster, call.now()), _limiting(state, record))
 
     await call.commit(decide)
     return _named(call, name)
@@ -94,8 +101,6 @@ async def update_compute_environment(call: Call) -> Json:
         if record.is_fargate != at.record.is_fargate:
             raise invalid("computeResources.type cannot change between Fargate and EC2.")
         put = put_if(Kind.COMPUTE_ENVIRONMENT.key(name), at.revision, record, f"{call.operation} {name}")
-        if record.cluster not in find.clusters(state):
-            return put, name
         return offers.together(put, _limiting(state, record), label=put.label), name
 
     return _named(call, await call.change(decide))
@@ -163,27 +168,39 @@ async def delete_compute_environment(call: Call) -> Json:
         if queue := _queue_using(state, name):
             raise invalid(f"Compute environment {name} is used by job queue {queue}.")
         offer = delete_if(Kind.COMPUTE_ENVIRONMENT.key(name), at.revision, f"{call.operation} {name}")
-        offer = offer._replace(ranges=(prefix_range(Kind.JOB_QUEUE.key()),), at=state.revision)
-        return offers.together(offer, *_releasing(state, at.record, call.now()), label=offer.label)
+        cluster = at.record.cluster
+        ranges = prefix_range(Kind.JOB_QUEUE.key()), prefix_range(keys.within(cluster, Kind.SHARE))
+        offer = offer._replace(reads=(keys.cluster(cluster),), ranges=ranges, at=state.revision)
+        return offers.together(offer, _releasing(call, state, at.record), label=offer.label)
 
     await call.commit(decide)
     return {}
 
 
-def _releasing(state: ClusterState, record: ComputeEnvironment, now: float) -> list[Offer]:
-    """Return what deletes its own cluster, or its share of a team's. Raises ``ApiError``."""
+def _releasing(call: Call, state: ClusterState, record: ComputeEnvironment) -> Offer:
+    """Return what deletes its share, or the cluster if that exists only for it. Raises ``ApiError``."""
     cluster, share, at = record.cluster, record.share, state.cluster(record.cluster)
-    if at is None or cluster not in find.clusters(state):
-        return []
     for job in all_jobs(state, cluster):
         if job.job.team == share and not job.state.has_ended:
             raise invalid(f"Compute environment {record.name} has unfinished jobs, such as {job.id}.")
-    if not record.has_own_cluster:
-        return [Offer((Delete(Kind.SHARE.key(cluster, share)), Delete(keys.quota(cluster, share))))]
-    try:
-        return [clusters.deletion(state, at, now)]
-    except ApiError as error:
-        raise invalid(f"Cluster {cluster}: {error.message}") from None
+    if at and at.record.status is ClusterStatus.ACTIVE:
+        if record.has_own_cluster:
+            try:
+                return clusters.deletion(state, at, call.now())
+            except ApiError as error:
+                raise invalid(f"Cluster {cluster}: {error.message}") from None
+        if is_last_user(state, record):
+            with suppress(ApiError):  # the team has put other work or machines there
+                return clusters.deletion(state, at, call.now())
+    return Offer((Delete(Kind.SHARE.key(cluster, share)), Delete(keys.quota(cluster, share))))
+
+
+def is_last_user(state: ClusterState, record: ComputeEnvironment) -> bool:
+    """Whether Batch created its cluster, in which there is no other share and no schedule."""
+    at, others = state.cluster(record.cluster), state.shares(record.cluster).keys() - {record.share}
+    return (
+        bool(at and at.record.for_batch) and not others and not state.records(Kind.SCHEDULE, record.cluster)
+    )
 
 
 def _queue_using(state: ClusterState, name: str) -> str:
@@ -213,7 +230,7 @@ def _shown(call: Call, name: str) -> dict[str, Any]:
         "type": "MANAGED" if record.resources else "UNMANAGED",
         "containerOrchestrationType": "ECS",
         "state": "ENABLED" if record.enabled else "DISABLED",
-        "status": find.status(problem, enabled=record.enabled),
+        "status": "INVALID" if problem else "VALID",
         "statusReason": problem or _HEALTHY,
         "computeResources": _shown_resources(call, record),
         "tags": record.tags,

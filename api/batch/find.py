@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict
@@ -20,7 +20,6 @@ from cluster.records.batch import (
     JobQueue,
     SchedulingPolicy,
     definition_id,
-    share_name,
 )
 from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState, JobView
@@ -154,15 +153,8 @@ def environment_of(state: ClusterState, queue: JobQueue) -> ComputeEnvironment |
     return at.record if at else None
 
 
-def status(problem: str, *, enabled: bool) -> str:
-    """Terraform disables a queue or an environment, and deletes it only if it is VALID then."""
-    return "INVALID" if problem and enabled else "VALID"
-
-
 def environment_problem(state: ClusterState, record: ComputeEnvironment) -> str:
     """Return why it is INVALID; "" if it is not."""
-    if record.cluster not in clusters(state):
-        return f"its cluster {record.cluster} was deleted"
     if record.share not in state.shares(record.cluster):
         return f"its share {record.share} was deleted; update the compute environment to restore it"
     return ""
@@ -180,22 +172,3 @@ def queue_problem(state: ClusterState, queue: JobQueue) -> str:
     if queue.environment:
         return f"the record of its compute environment {queue.environment} is missing or invalid"
     return "" if queue.cluster in clusters(state) else f"its cluster {queue.cluster} was deleted"
-
-
-def best_choice(state: ClusterState, choices: Iterable[JobQueue], cpu: int) -> JobQueue:
-    """Return which of a queue's choices gets a job whose tasks each claim ``cpu``.
-
-    Load never decides the cluster: a later job could not depend on jobs in two of them.
-    """
-
-    def can_run(choice: JobQueue) -> bool:
-        share = state.shares(choice.cluster).get(share_name(choice.environment))
-        return share is None or share.record.maximum.get("cpu", cpu) >= cpu
-
-    def has_room(choice: JobQueue) -> bool:
-        quota = state.quota(choice.cluster, share_name(choice.environment))
-        return quota is None or quota.record.left("cpu") >= cpu
-
-    ranked = sorted(choices, key=lambda it: (bool(queue_problem(state, it)), not can_run(it), it.order))
-    nearby = (it for it in ranked if it.cluster == ranked[0].cluster and not queue_problem(state, it))
-    return next(filter(has_room, nearby), ranked[0])

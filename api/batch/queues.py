@@ -133,13 +133,15 @@ async def describe_job_queues(call: Call) -> Json:
 
 
 def _queue(call: Call, name: str, queue: JobQueue) -> dict[str, Any]:
-    problem = find.queue_problem(call.state, queue)
+    # Nothing restores a cluster that a queue names directly, and Terraform deletes only VALID queues.
+    needs_nothing = not queue.enabled and not any(it.environment for it in queue.choices)
+    problem = "" if needs_nothing else find.queue_problem(call.state, queue)
     return {
         "jobQueueName": name,
         "jobQueueArn": call.arns.of(QUEUE, name),
         "jobQueueType": "ECS",
         "state": "ENABLED" if queue.enabled else "DISABLED",
-        "status": find.status(problem, enabled=queue.enabled),
+        "status": "INVALID" if problem else "VALID",
         "statusReason": problem or "JobQueue Healthy",
         "priority": queue.priority,
         "schedulingPolicyArn": call.arns.of(POLICY, queue.scheduling_policy)

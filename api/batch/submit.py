@@ -14,12 +14,14 @@ from api.batch import containers, find
 from api.batch.arns import JOB, check_new_name
 from api.batch.calls import Call
 from api.batch.checks import Json, record_of, refuse, unsupported
+from api.batch.choice import best_choice
 from api.batch.definitions import NO_CONSUMABLES, ONE_CONTAINER, SETTINGS
-from api.batch.environments import membership_in
+from api.batch.environments import membership_in, providing
 from api.batch.rights import to_run_in, visible_job
 from api.ecs.log_groups import check_log_groups
 from cluster.jobs import new_job_id
 from cluster.kinds import NAME, Kind
+from cluster.offers import together
 from cluster.offers.jobs import submit_job as submitting
 from cluster.records import DefinitionStatus, NetworkMode, QueuedRun, TaskDefinition, TaskOverride
 from cluster.records.batch import (
@@ -36,7 +38,6 @@ from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
 from cluster.strategies import FARGATE
 from journal.offers import Offer
-from journal.types import Revision
 
 STEP = "main"
 ARRAY_SIZE_MIN, ARRAY_SIZE_MAX = 2, 10_000
@@ -55,8 +56,8 @@ class Wanted(NamedTuple):
     cluster: str
     id: str
     job: Job
-    unchanged: tuple[tuple[bytes, Revision], ...]
-    """The conditions of the offer."""
+    alongside: Offer
+    """To offer with it: its conditions, and the creation of its cluster if that was deleted."""
 
 
 @acts_on(
@@ -69,7 +70,7 @@ async def submit_job(call: Call) -> Json:
         wanted = wanted_job(call, state)
         check_backlog(state, wanted.cluster, wanted.job)
         offer = submitting(wanted.cluster, wanted.id, wanted.job)
-        return offer._replace(expect=(*offer.expect, *wanted.unchanged)), wanted.id
+        return together(offer, wanted.alongside), wanted.id
 
     job_id = await call.change(decide)
     return {"jobId": job_id, "jobName": call.get("jobName"), "jobArn": call.arns.of(JOB, job_id)}
@@ -97,18 +98,30 @@ def wanted_job(
         (Kind.JOB_DEFINITION.key(definition.record.id), definition.revision),
     )
     job = _job(call, job_id, queue_name, chosen, definition.record, payer)
-    return Wanted(chosen.cluster, job_id, job, unchanged)
+    alongside = Offer((), expect=unchanged)
+    if chosen.environment:
+        alongside = together(alongside, providing(state, chosen.cluster, call.now()))
+    return Wanted(chosen.cluster, job_id, job, alongside)
 
 
 def _choose(call: Call, choices: list[JobQueue], definition: JobDefinition) -> JobQueue:
     """A job stays in the cluster of those that it depends on."""
     if len(choices) == 1:
         return choices[0]
-    named = (it["jobId"] for it in call.limited("dependsOn", DEPENDENCIES_MAX, least=0) if it.get("jobId"))
-    clusters = {job.view.cluster for it in named if (job := visible_job(call, it))}
+    named = [it.get("jobId") for it in call.limited("dependsOn", DEPENDENCIES_MAX, least=0)]
+    clusters = {job.view.cluster for it in named if it and (job := visible_job(call, it))}
     task = _task_definition(call.state, definition)
     cpu = task.claim(_overrides(call, task, _settings(call, definition.settings))).cpu
-    return find.best_choice(call.state, [it for it in choices if it.cluster in clusters] or choices, cpu)
+    is_sequential = not all(named)
+    count = 1 if is_sequential else _array_size(call) or 1
+    return best_choice(call.state, [it for it in choices if it.cluster in clusters] or choices, cpu, count)
+
+
+def _array_size(call: Call) -> int | None:
+    size: int | None = call.get("arrayProperties", {}).get("size")
+    if size is not None and not ARRAY_SIZE_MIN <= size <= ARRAY_SIZE_MAX:
+        raise invalid(f"arrayProperties.size {size} is outside {ARRAY_SIZE_MIN} to {ARRAY_SIZE_MAX}.")
+    return size
 
 
 def _overrides(call: Call, task: TaskDefinition, settings: JobSettings) -> TaskOverride:
@@ -142,9 +155,7 @@ def _new_id(call: Call, name: str) -> str:
 def _job(
     call: Call, job_id: str, queue_name: str, queue: JobQueue, definition: JobDefinition, payer: Payer | None
 ) -> Job:
-    size, cluster = call.get("arrayProperties", {}).get("size"), queue.cluster
-    if size is not None and not ARRAY_SIZE_MIN <= size <= ARRAY_SIZE_MAX:
-        raise invalid(f"arrayProperties.size {size} is outside {ARRAY_SIZE_MIN} to {ARRAY_SIZE_MAX}.")
+    size, cluster = _array_size(call), queue.cluster
     dependencies = call.limited("dependsOn", DEPENDENCIES_MAX, least=0)
     submission = BatchSubmission(
         queue=queue_name,

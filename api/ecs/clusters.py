@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from api.aws.errors import translate
@@ -15,15 +14,17 @@ from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from api.ecs.strategies import listing
-from cluster import offers
+from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.fargate import other_machines
 from cluster.jobs import all_jobs
 from cluster.keys import NameInvalid, check_name
+from cluster.kinds import Kind
 from cluster.provisioning import waiting_tasks
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
+from cluster.records.shares import quota_of
 from cluster.state import At, ClusterState
-from journal.offers import Offer
+from journal.offers import Offer, Put, prefix_range
 from schedulers.pools.members import Census
 
 DESCRIBED_MAX = 100
@@ -38,7 +39,7 @@ _NO_KMS = {
 
 @acts_on(f"clusterName tags(key value) {_DEFAULTS}", stored="settings", unenforced=_NO_KMS)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
-    """Create a cluster; where there is an ACTIVE one of that name, return it as it is."""
+    """An ACTIVE cluster is returned as it is, unless Batch or an agent created it in passing."""
     name = call.get("clusterName", "default")
     with translate(NameInvalid, invalid):
         check_name(name, "cluster")
@@ -46,8 +47,28 @@ async def create_cluster(call: Call) -> Mapping[str, Any]:
     insights = effective(call, INSIGHTS)
     if not wanted.settings and insights != DEFAULTS[INSIGHTS]:
         wanted = Cluster.from_map({**wanted.to_map(), "settings": [{"name": INSIGHTS, "value": insights}]})
-    await call.commit(partial(creation, wanted))
+
+    def decide(state: ClusterState) -> Offer | None:
+        at = state.cluster(name)
+        if at is None or not _is_implicit(at.record):
+            return creation(wanted, state)
+        before = replace(at.record, for_batch=None, settings=at.record.settings or wanted.settings)
+        return _change(state, at, _record(call, before))
+
+    await call.commit(decide)
     return _shown(call, name)
+
+
+def _is_implicit(record: Cluster) -> bool:
+    is_of_agent = record == Cluster(cluster_name=record.cluster_name)
+    return record.status is ClusterStatus.ACTIVE and (record.for_batch or is_of_agent)
+
+
+def _change(state: ClusterState, at: At[Cluster], new: Cluster) -> Offer | None:
+    if new == at.record:
+        return None
+    offer = offers.change_cluster(at.record, new, at.revision)
+    return _with_providers(offer, listing(state, at.record, new))
 
 
 def creation(wanted: Cluster, state: ClusterState) -> Offer | None:
@@ -77,11 +98,7 @@ async def update_cluster(call: Call) -> Mapping[str, Any]:
 
     def decide(state: ClusterState) -> Offer | None:
         at = _require(call, cluster_of(call))
-        new = _record(call, at.record)
-        if new == at.record:
-            return None
-        offer = offers.change_cluster(at.record, new, at.revision)
-        return _with_providers(offer, listing(state, at.record, new))
+        return _change(state, at, _record(call, at.record))
 
     await call.commit(decide)
     return _shown(call, call.arns.read_cluster(call.get("cluster")))
@@ -110,10 +127,23 @@ async def delete_cluster(call: Call) -> Mapping[str, Any]:
         at = _require(call, name)
         if at.record.status is ClusterStatus.INACTIVE:
             return None
-        return deletion(state, at, call.now())
+        return offers.together(deletion(state, at, call.now()), _keeping_environments(state, name))
 
     await call.commit(decide)
     return _shown(call, name)
+
+
+def _keeping_environments(state: ClusterState, name: str) -> Offer:
+    """Return what restores the shares of compute environments, whose next job creates the cluster again.
+
+    To refuse the deletion instead would impose an order that no configuration for AWS knows of.
+    """
+    puts: list[Put] = []
+    for environment in (at.record for at in state.records(Kind.COMPUTE_ENVIRONMENT).values()):
+        if environment.cluster == name and (share := state.shares(name).get(environment.share)):
+            puts.append(Put(Kind.SHARE.key(name, environment.share), share.record.pack()))
+            puts.append(Put(keys.quota(name, environment.share), quota_of(share.record.maximum, {}).pack()))
+    return Offer(tuple(puts), ranges=(prefix_range(keys.within(name, Kind.SHARE)),), at=state.revision)
 
 
 def deletion(state: ClusterState, at: At[Cluster], now: float) -> Offer:

@@ -34,7 +34,6 @@ from journal.client import OfferRejected
 from journal.endpoints import host_port
 from journal.errors import VaultClosed
 from journal.offers import Offer
-from journal.types import Revision
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable
 
@@ -165,7 +164,7 @@ class Courier:
             wanted = job_of(call, self.target, self._payer, text, from_event=from_event)
         except ApiError as error:
             raise Undelivered(error.message, is_final=error.status < 500) from None
-        await self._submit(at, state, wanted.cluster, wanted.job, wanted.id, wanted.unchanged)
+        await self._submit(at, state, wanted.cluster, wanted.job, wanted.id, wanted.alongside)
 
     @property
     def _payer(self) -> TargetPayer:
@@ -178,7 +177,7 @@ class Courier:
         cluster: str,
         job: Job,
         job_id: str = "",
-        unchanged: tuple[tuple[bytes, Revision], ...] = (),
+        *alongside: Offer,
     ) -> None:
         """Submit a job, in the offer that takes its delivery out of the outbox."""
         source = started_by(at.record.rule)
@@ -189,12 +188,13 @@ class Courier:
         if waiting + sum(view.is_queued for view in own if view) >= RUNS_WAITING_MAX:
             raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")
         try:
-            job = replace(startable(state, cluster, job), source=source, submitted_at=self.api.wall())
+            job = startable(state, cluster, job, creates_cluster=any(it.mutations for it in alongside))
+            job = replace(job, source=source, submitted_at=self.api.wall())
         except CannotStart as error:
             raise Undelivered(str(error), is_final=True) from None
         job_id = job_id or keys.job_id(job.name, self.api.rng.randbytes(ID_DIGITS // 2).hex())
         submit = offers.submit_job(cluster, job_id, job)
-        await self.api.journal.offer(offers.together(retries.done([at]), submit, Offer((), expect=unchanged)))
+        await self.api.journal.offer(offers.together(retries.done([at]), submit, *alongside))
 
     async def _to_webhook(self, name: str, at: At[Delivery]) -> None:
         receiver = await receivers.find(self.api, name)

@@ -41,6 +41,8 @@ class Cluster(Record):
     service_connect_defaults: Mapping[str, Any] = empty_map()
     tags: tuple[Tag, ...] = ()
     created_at: float = 0.0
+    for_batch: bool | None = None
+    """Compute environments created it, and no CreateCluster has followed: it goes with the last of them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

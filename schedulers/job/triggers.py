@@ -14,7 +14,7 @@ class CannotStart(Exception):
     """What a job needs has been deleted or changed since it was stored; the text says what."""
 
 
-def startable(state: ClusterState, cluster: str, job: Job) -> Job:
+def startable(state: ClusterState, cluster: str, job: Job, *, creates_cluster: bool = False) -> Job:
     """Return the job with the latest revision of each family that it names. Raises ``CannotStart``."""
     steps = []
     for step in job.steps:
@@ -26,6 +26,10 @@ def startable(state: ClusterState, cluster: str, job: Job) -> Job:
         if step.run.confined and (why := tenant_refusal(definition.record, job.team, state.shares(cluster))):
             raise CannotStart(f"task definition {definition.record.name}: team {job.team} cannot use {why}")
         steps.append(replace(step, run=replace(step.run, task_definition=definition.record.name)))
-    if (at := state.cluster(cluster)) and at.record.status is not ClusterStatus.ACTIVE:
+    if (
+        (at := state.cluster(cluster))
+        and at.record.status is not ClusterStatus.ACTIVE
+        and not creates_cluster
+    ):
         raise CannotStart(f"cluster {cluster} is deleted")
     return replace(job, steps=tuple(steps))

@@ -94,8 +94,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def key(cluster: Path) -> dict[str, str]:
-    """The variables that a CI system is given."""
-    printed = synod(cluster, "user", "create", "ci", "--admin", "--no-profile")
+    return key_of(cluster, "ci", "--admin")
+
+
+def key_of(cluster: Path, *user: str) -> dict[str, str]:
+    """Return the variables that a CI system is given."""
+    printed = synod(cluster, "user", "create", *user, "--no-profile")
     variables = dict(word.split("=", 1) for word in shlex.split(printed, comments=True) if word != "export")
     assert variables["AWS_ENDPOINT_URL"].startswith("https://")
     return variables

@@ -1,5 +1,7 @@
 """Compute environments, on virtual time. tests/conformance runs a job on a machine that is started for it."""
 
+from itertools import permutations
+
 import pytest
 import trio
 
@@ -82,23 +84,74 @@ async def test_what_is_refused(tmp_path, autojump_clock):
                 await batch(operation, **params)
 
 
-async def test_it_is_invalid_without_its_cluster_and_can_be_deleted(tmp_path, autojump_clock):
+async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
+        await it.quota("zebra", cluster="e_Batch")
+        await it.aws("admin", "DeleteCluster", cluster="e_Batch")
+        assert it.state.shares("e_Batch").keys() == {"e_Batch"}
+        assert it.state.quota("e_Batch", "e_Batch").record.left("cpu") == 1024
+        job = await submit(it, "admin", "q", "e")
+        with pytest.raises(Refused, match="jobs are unfinished"):
+            await it.aws("admin", "DeleteCluster", cluster="e_Batch")
+        await it.aws("admin", "batch:TerminateJob", jobId=job, reason="x")
+        await trio.sleep(10)
+        await it.aws("admin", "DeleteCluster", cluster="e_Batch")
+        queue = await it.aws("admin", "batch:UpdateJobQueue", jobQueue="q")
+        target = {"BatchParameters": {"JobDefinition": "q", "JobName": "j"}}
+        assert not await rule(it, "admin", "r", queue["jobQueueArn"], **target)
+        await cause_event(it, "admin")
+        assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("ACTIVE", 2)
+
+
+async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(tmp_path, autojump_clock):
+    given = {
+        "tags": [{"key": "a", "value": "1"}],
+        "settings": [{"name": "containerInsights", "value": "enhanced"}],
+    }
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+
+        async def toggle(name, exists):
+            if name == "data" and exists:
+                assert it.state.cluster(name).record.status == "ACTIVE"
+                assert (await it.aws("data", "DeleteCluster", cluster=name))["cluster"][
+                    "status"
+                ] == "INACTIVE"
+            elif name == "data":
+                shown = (await it.aws("data", "CreateCluster", clusterName=name, **given))["cluster"]
+                assert shown == shown | given
+            elif exists:
+                shown = await it.aws("data", "batch:DescribeComputeEnvironments", computeEnvironments=[name])
+                assert shown["computeEnvironments"][0]["status"] == "VALID"
+                await it.aws("data", f"batch:{DELETE}", computeEnvironment=name)
+            else:
+                await it.aws("data", f"batch:{CREATE}", **managed(name), state="DISABLED")
+
+        for order in sorted(set(permutations(["data", "data-a", "data-b"] * 2))):
+            for number, name in enumerate(order):
+                await toggle(name, name in order[:number])
+            assert it.state.cluster("data").record.status == "INACTIVE", order
+            assert not it.state.shares("data") and not it.state.records(Kind.QUOTA, "data"), order
+
+        await toggle("data-a", False)
+        await it.aws(
+            "data", "CreateService", cluster="data", serviceName="s", taskDefinition="data-f", desiredCount=0
+        )
+        await toggle("data-a", True)
+        assert it.state.cluster("data").record.status == "ACTIVE"
+        for tags in (given["tags"], [{"key": "a", "value": "2"}]):  # agents created this one
+            shown = await it.aws("owner", "CreateCluster", clusterName=CLUSTER, tags=tags)
+            assert shown["cluster"]["tags"] == given["tags"]
+
+
+async def test_a_queue_that_names_a_deleted_cluster_is_invalid_until_disabled(tmp_path, autojump_clock):
     async with serving(tmp_path) as (_, batch):
-        await batch(CREATE, **managed(kind="EC2"))
-        await batch("UpdateJobQueue", jobQueue="q", **on("e"))
-        await Client(batch.app, "ecs")("DeleteCluster", cluster="e_Batch")
-        assert (await described(batch))["e"]["status"] == "INVALID"
-        with pytest.raises(Failed, match="its cluster e_Batch was deleted"):
-            await batch.submit()
+        await Client(batch.app, "ecs")("CreateCluster", clusterName="c")
+        await batch("UpdateJobQueue", jobQueue="q", **on("c"))
+        await Client(batch.app, "ecs")("DeleteCluster", cluster="c")
         for state, status in (("ENABLED", "INVALID"), ("DISABLED", "VALID")):
             await batch("UpdateJobQueue", jobQueue="q", state=state)
-            [queue] = (await batch("DescribeJobQueues", jobQueues=["q"]))["jobQueues"]
-            assert (queue["status"], queue["statusReason"]) == (status, "its cluster e_Batch was deleted")
-        await batch("DeleteJobQueue", jobQueue="q")
-        await batch(UPDATE, computeEnvironment="e", state="DISABLED")
-        assert (await described(batch))["e"]["status"] == "VALID"
-        await batch(DELETE, computeEnvironment="e")
-        assert not batch.state.shares("e_Batch")
+            assert (await batch("DescribeJobQueues", jobQueues=["q"]))["jobQueues"][0]["status"] == status
 
 
 async def test_fargate_jobs_are_in_its_security_groups(tmp_path, autojump_clock):
@@ -165,7 +218,7 @@ async def test_a_team_has_its_own_and_keeps_its_quota_in_the_operators(tmp_path,
 
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
         await it.aws("data", f"batch:{DELETE}", computeEnvironment="data-e")
-        assert it.state.cluster("data").record.status == "ACTIVE"
+        assert it.state.cluster("data").record.status == "INACTIVE"
         assert not it.state.shares("data") and not it.state.quota("data", "data-e_Batch")
 
         await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
@@ -223,6 +276,26 @@ async def test_a_full_environment_overflows_within_its_cluster(tmp_path, autojum
             await it.aws("admin", "batch:SubmitJob", **job)
             await trio.sleep(10)
         assert (it.state.counts(CLUSTER).live, len(it.state.jobs(CLUSTER))) == (4, 5)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "expected"),
+    [([1] * 12, "aabbbbbabbab"), ([2, 1], "ab"), ([4, 1], "ba"), ([100, 1, 1, 1], "baaa")],
+)
+async def test_waiting_jobs_and_children_count_as_load(
+    tmp_path, autojump_clock, monkeypatch, sizes, expected
+):
+    monkeypatch.setattr("api.batch.choice.JOBS_WEIGHED_MAX", 3)
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        for name, vcpus in (("data-a", 1), ("data-b", 2)):
+            await it.aws("data", f"batch:{CREATE}", **managed(name, "EC2", maxvCpus=vcpus))
+        await submit(it, "data", "data", "data")
+        await it.aws("data", "batch:UpdateJobQueue", jobQueue="data", **in_order("data-a", "data-b"))
+        job = {"jobName": "j", "jobQueue": "data", "jobDefinition": "data"}
+        for size, letter in zip(sizes, expected, strict=True):
+            array = {"arrayProperties": {"size": size}} if size > 1 else {}
+            submitted = await it.aws("data", "batch:SubmitJob", **job, **array)
+            assert it.state.job("data", submitted["jobId"]).job.team == f"data-{letter}_Batch"
 
 
 async def test_a_rule_uses_the_environments_that_its_target_was_checked_for(tmp_path, autojump_clock):
