@@ -103,6 +103,7 @@ from cluster.measure.shapes import USE
 from cluster.peers import own_address
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
+from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from journal.client import Journal
 from journal.collector import calm_the_collector
@@ -521,6 +522,7 @@ def registration_of(
     size = size or measure()
     cpu = size.cpu if options.cpu is None else options.cpu
     memory = size.memory if options.memory is None else options.memory
+    dns = DnsMode.OFF if options.dns == OFF else DnsMode.UNPRIVILEGED if os.geteuid() else DnsMode.ON
     given = {
         **(machine_attributes() if known is None else known),
         "os": "linux",
@@ -530,6 +532,7 @@ def registration_of(
         PROBES.attribute: "",
         OPTIONS.attribute: "",
         HOOKS.attribute: "",
+        DNS_ATTRIBUTE: dns.value,
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},
         **options.attributes,
     }

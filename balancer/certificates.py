@@ -13,6 +13,7 @@ from balancer.config import certificate_file
 from balancer.haproxy import Haproxy, HaproxyError
 from cluster import keys
 from cluster.records import Listener
+from cluster.records.balancing import certificate_trouble
 from cluster.secrets import store
 from cluster.secrets.policies import BALANCER
 from cluster.secrets.references import SecretMissing, text_of
@@ -66,10 +67,10 @@ class Certificates:
                 await self._install(name, await self._fetch(name, wanted[name]))
                 self.troubles.pop(name, None)
             except (Unusable, SecretMissing) as error:
-                self.troubles[name] = f"certificate {name}: {error}"
+                self.troubles[name] = certificate_trouble(name, str(error))
             except (VaultClosed, PermissionDenied) as error:
                 # Either may end without any secret changing: a listener went, and another one names it.
-                self.troubles[name] = f"certificate {name}: {error}"
+                self.troubles[name] = certificate_trouble(name, str(error))
                 continue
             fresh.add(name)
 

@@ -25,6 +25,7 @@ from cluster.records.balancing import (
     DENY_IPV6_ATTRIBUTE,
     DROP_INVALID_ATTRIBUTE,
     TCP_PROTOCOLS,
+    TLS_13_ONLY,
     TLS_PROTOCOLS,
     number_in,
 )
@@ -122,7 +123,7 @@ def certificate_file(name: str) -> str:
 def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
     options = ""
     if listener.protocol in TLS_PROTOCOLS:
-        options += f" ssl ssl-min-ver {'TLSv1.3' if 'TLS13-1-3' in listener.ssl_policy else 'TLSv1.2'}"
+        options += f" ssl ssl-min-ver {'TLSv1.3' if TLS_13_ONLY in listener.ssl_policy else 'TLSv1.2'}"
         options += "".join(f" crt {certificate_file(name)}" for name in listener.certificates)
         protocols = ALPN_POLICIES.get(listener.alpn_policy) if is_tcp(listener) else "h2,http/1.1"
         options += f" alpn {protocols}" if protocols else ""

@@ -13,7 +13,15 @@ from typing import NamedTuple
 from cluster import targets
 from cluster.lifecycle import awaited, left_to_run
 from cluster.records import HealthStatus, LastStatus, RolloutState, ServiceStatus, TargetState
-from cluster.records.services import FAILED_HEALTH_CHECKS, SCALED, STAYS, STUCK, UNABLE, DeploymentRollout
+from cluster.records.services import (
+    FAILED_HEALTH_CHECKS,
+    SCALED,
+    STAYS,
+    STUCK,
+    UNABLE,
+    WARNING,
+    DeploymentRollout,
+)
 from cluster.state import ClusterState, InstanceView, Phase, ServiceView, TaskView
 
 
@@ -216,7 +224,7 @@ def _failure(
 def _waiting(view: ServiceView, missing: int, missing_of_newest: int) -> Health | None:
     """A rolling update lacks new tasks by design: it waits only if the scheduler's last event says so."""
     events = (each.message.removeprefix(f"(service {view.name}) ") for each in view.rollout.events)
-    event = next((each for each in events if not each.startswith((SCALED, STAYS))), "")
+    event = next((each for each in events if not each.startswith((SCALED, STAYS, WARNING))), "")
     if missing_of_newest > 0 and event.startswith((UNABLE, STUCK)):
         return Health(State.WAITING, event.removeprefix("was "), unplaced=missing_of_newest)
     return (

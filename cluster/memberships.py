@@ -19,13 +19,13 @@ def membership_of(
     """Return those of these ids that name something. ``enforced``: groups that count even if deleted."""
     created = state.records(Kind.SUBNET)
     membership = Membership(
-        groups=tuple(sorted({it for it in groups if it in enforced or _is_group(state, it)})),
+        groups=tuple(sorted({it for it in groups if it in enforced or is_group(state, it)})),
         subnets=tuple(sorted({it for it in subnets if it in created and created[it].record.cidr_block})),
     )
     return membership if membership.ids else None
 
 
-def _is_group(state: ClusterState, group: str) -> bool:
+def is_group(state: ClusterState, group: str) -> bool:
     if group == DEFAULT_GROUP.id or group in state.records(Kind.SECURITY_GROUP):
         return True
     return bool(NAME.fullmatch(group)) and Kind.SECURITY_GROUP.key(group) in state.invalid

@@ -12,6 +12,7 @@ from cluster.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.names import registries_of
 from cluster.records import Deployment, Service
 from cluster.state import ClusterState
+from cluster.targets import group_of_arn, has_group
 
 REGISTRIES = "serviceRegistries"
 _CONNECT = "serviceConnectConfiguration"
@@ -84,5 +85,25 @@ def without_lost_names(
             extra[_CONNECT] = replace(connect, services=tuple(ports)).to_map()
     if not reasons:
         return restored, []
-    restored = replace(restored, extra=extra)
-    return replace(restored, deployments=(as_deployed(restored), *restored.deployments[1:])), reasons
+    return _into_primary(replace(restored, extra=extra)), reasons
+
+
+def without_lost_groups(state: ClusterState, failed: Service, restored: Service) -> tuple[Service, list[str]]:
+    """Return a rolled-back service without the target groups that were deleted, and the reasons.
+
+    The failed release's groups for the same container and port take their place.
+    """
+    entries, present = restored.load_balancers, failed.load_balancers
+    changed = (it for it in entries if it.target_group_arn and it not in present)
+    gone = [it for it in changed if not has_group(state, it.target_group_arn)]
+    if not gone or not state.balancers:  # without any, target groups are only stored
+        return restored, []
+    ports = {(it.container_name, it.container_port) for it in gone}
+    kept = [it for it in entries if it not in gone]
+    kept += [it for it in present if it not in entries and (it.container_name, it.container_port) in ports]
+    reasons = [f"target group {group_of_arn(it.target_group_arn)} no longer exists" for it in gone]
+    return _into_primary(replace(restored, load_balancers=tuple(kept))), reasons
+
+
+def _into_primary(service: Service) -> Service:
+    return replace(service, deployments=(as_deployed(service), *service.deployments[1:]))

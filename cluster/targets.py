@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import NamedTuple
 
+from cluster.kinds import NAME, Kind
 from cluster.records import (
     Action,
     InstanceStatus,
@@ -45,6 +46,14 @@ def group_of_arn(arn: str) -> str:
     """Return the name in a target group's ARN: ``…:targetgroup/NAME/ID``."""
     parts = arn.rpartition(":")[2].split("/")
     return parts[1] if len(parts) == 3 and parts[0] == "targetgroup" else ""
+
+
+def has_group(state: ClusterState, arn: str) -> bool:
+    """Say whether a target group exists, even if it is invalid. A later one of the same name is another."""
+    name = group_of_arn(arn)
+    if at := state.target_groups.get(name):
+        return arn.endswith(f"/{at.record.id}")
+    return bool(NAME.fullmatch(name)) and Kind.TARGET_GROUP.key(name) in state.invalid
 
 
 def entries_of(service: Service) -> tuple[LoadBalancer, ...]:

@@ -26,6 +26,8 @@ UNSIGNED = "MissingAuthenticationTokenException"
 UNSUPPORTED = "UnsupportedOperationException"
 
 # Kinds of INVALID for which some services have a code of their own.
+BAD_GROUP = "bad security group"
+BAD_SUBNET = "bad subnet"
 BAD_TAG = "bad tag"
 BAD_TOKEN = "bad token"
 DUPLICATE_TAG = "duplicate tag"

@@ -21,7 +21,7 @@ from api.batch.calls import Call, among, as_ecs, check_room
 from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.containers import UNITS_PER_VCPU
 from api.ecs import clusters
-from api.ecs.security_groups import PARAMETER, membership_for
+from api.ecs.security_groups import PARAMETER, check_references, membership_for
 from cluster import keys, offers
 from cluster.jobs import all_jobs
 from cluster.kinds import Kind
@@ -116,6 +116,9 @@ def _changed(call: Call, state: ClusterState, before: ComputeEnvironment) -> Com
         record = replace(record, enabled=call.get("state") == "ENABLED")
     if given := call.get("computeResources"):
         record = replace(record, resources=_resources(before, given))
+        if record.is_fargate:
+            named = given.get("securityGroupIds") or (), given.get("subnets") or ()
+            check_references(call, state, "securityGroupIds", *named)
         record = replace(record, membership=membership_in(call, state, record))
         if given.get("securityGroupIds") and not record.is_fargate:
             call.warnings[_GROUPS] = "is not enforced: security groups restrict only Fargate jobs"

@@ -38,6 +38,7 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
         **_described(state, view),
         "tasks": [task.id for task in state.service_tasks(cluster, name)],
         "events": [{"at": event.created_at, "message": event.message} for event in view.rollout.events],
+        "warnings": [] if is_inactive(view) else list(view.rollout.warnings),
         "scaling": scaling_shown(state, cluster, name),
     }
 

@@ -54,6 +54,7 @@ from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
 from cluster.update import Contended, SetAside
+from cluster.upgrades import needs_upgrade, with_advice
 from journal.errors import JournalError, SpaceFull, VaultClosed
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock
@@ -278,6 +279,8 @@ class App:
         except SpaceFull as error:
             raise server(f"The journal is full: {error}") from None
         except JournalError as error:
+            if needs_upgrade(error):
+                raise invalid(f"The journal did not accept the change: {with_advice(error)}") from None
             raise server(f"The journal is unavailable: {error}") from None
         except Exception as error:
             self.api.log.error("api.bug", request=request_id, exc_info=error)

@@ -27,6 +27,7 @@ from api.core.settings import ApiSettings
 from cluster import update
 from cluster.controller import Controller
 from cluster.state import ClusterState
+from cluster.upgrades import needs_upgrade, with_advice
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
 from journal.offers import Offer
@@ -162,7 +163,9 @@ class Call(Generic[A]):
         except update.Contended:
             raise contended() from None
         except JournalError as error:
-            raise server(f"The journal did not accept the change: {error}") from None
+            # Terraform retries a 5xx for many minutes before it shows it. A delivery should be retried.
+            failure = invalid if needs_upgrade(error) and not self.is_delivery else server
+            raise failure(f"The journal did not accept the change: {with_advice(error)}") from None
 
     async def commit(self, decide: Callable[[ClusterState], Offer | None]) -> None:
         """As ``change``, where ``decide`` returns only the offer."""

@@ -68,7 +68,7 @@ def run_of(
         payer = None
         if rule is not None:
             stored = rule.payers.get(target["Id"], TargetPayer())
-            earlier = stored.membership
+            run, earlier = replace(run, is_delivery=True), stored.membership
             payer = stored_payer(call.state, cluster, stored.team, stored.confined)
         _, task = wanted_task(run, call.state, payer, earlier)
         if warning := call.warnings.pop(PARAMETER, ""):

@@ -40,6 +40,8 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
             raise invalid(f"serviceRegistries: Cloud Map has no service {entry.registry_arn[:200]!r}.")
     if connect:
         _check_ports(connect, at.record)
+        if before and (connect_of(before), before.confined) == (connect, service.confined):
+            return
         _check_aliases(state, cluster, service, connect)
         if _are_names_used(state) and any(port.extra.get("tls") for port in connect.services):
             raise unsupported(f"{CONNECT}: tls is not supported here; connections are forwarded unchanged.")

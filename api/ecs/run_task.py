@@ -34,7 +34,7 @@ from api.ecs.find import (
     tags_of,
 )
 from api.ecs.network import FARGATE, check_launch, launch_type_of
-from api.ecs.security_groups import membership_for
+from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy, items_of
 from cluster import offers, provisioning
 from cluster.codec import RecordInvalid
@@ -343,6 +343,7 @@ def wanted_task(
     payer = payer or payer_for(call, state)
     payer.check(definition, group=group, started_by=call.get("startedBy", ""))
     launch_type = launch_type_of(call.params)
+    check_network(call, state)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     task = task_of(
         definition,

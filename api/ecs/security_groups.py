@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from api.auth.policy.charging import on_owned
 from api.auth.policy.needs import Need
-from api.aws.errors import invalid
+from api.aws.errors import BAD_GROUP, BAD_SUBNET, invalid
 from api.core.calls import Call as AnyCall
 from api.ecs.calls import Call
 from cluster.demands import escape_from_groups
@@ -15,6 +15,7 @@ from cluster.kinds import Kind
 from cluster.memberships import membership_of
 from cluster.records import TaskDefinition
 from cluster.records.memberships import Membership
+from cluster.records.vpcs import DEFAULT_GROUP, DEFAULT_VPC
 from cluster.state import ClusterState
 
 GROUPS_MAX = 5
@@ -37,35 +38,69 @@ def membership_for(
     enforced = {it for each in earlier if each for it in each.groups}
     membership = membership_of(state, named, subnets[:1], enforced)
     groups = membership.groups if membership else ()
-    check_groups(call, state, PARAMETER, named, groups)
+    check_groups(call, PARAMETER, named, groups)
     if groups and definition and (escape := escape_from_groups(definition)):
         raise invalid(f"Security groups cannot restrict a task with {escape}. Remove that, or the groups.")
     return membership
 
 
-def check_groups(
-    call: AnyCall[Any], state: ClusterState, parameter: str, named: Iterable[str], groups: tuple[str, ...]
-) -> None:
+def check_groups(call: AnyCall[Any], parameter: str, named: Iterable[str], groups: tuple[str, ...]) -> None:
     """Warn of ids that are not among the ``groups`` that exist. Raises ``ApiError``."""
     name = parameter.rpartition(".")[2]
     if unknown := [it for it in named if it not in groups]:
-        if not call.is_delivery:
-            _refuse_misnamed(call, state, name, unknown)
         call.warnings[parameter] = f"is not enforced: {unknown[0][:60]!r} names no security group here"
     if len(groups) > GROUPS_MAX:
         raise invalid(f"{name} can have at most {GROUPS_MAX} groups, got {len(groups)}.")
 
 
-def _refuse_misnamed(call: AnyCall[Any], state: ClusterState, name: str, unknown: list[str]) -> None:
+def check_network(call: Call, state: ClusterState) -> None:
+    """Refuse mistakes in the call's own ``networkConfiguration``, never in one that was stored earlier."""
+    if not call.is_delivery:
+        check_references(call, state, "securityGroups", *_named(call.get("networkConfiguration")))
+
+
+def check_references(
+    call: AnyCall[Any], state: ClusterState, name: str, groups: Sequence[str], subnets: Sequence[str]
+) -> None:
+    """Raise ``ApiError`` for a misnamed group, and for ids that do not fit a VPC that was created here.
+
+    Elsewhere an unknown subnet is only stored, as in release 0.2.0, which had no VPCs.
+    ``name``: of the parameter that has the groups.
+    """
+    known_subnets, known_groups = state.records(Kind.SUBNET), state.records(Kind.SECURITY_GROUP)
+    of_subnets = {it: known_subnets[it].record.vpc_id for it in subnets if it in known_subnets}
+    of_groups = {it: known_groups[it].record.vpc_id for it in groups if it in known_groups}
+    if DEFAULT_GROUP.id in groups:
+        of_groups[DEFAULT_GROUP.id] = DEFAULT_VPC
+    owners = (of_subnets | of_groups).items()
+    first, vpc = next(((name, its) for name, its in owners if its != DEFAULT_VPC), ("", ""))
+    if unknown := [it for it in groups if it not in of_groups]:
+        _refuse_misnamed(call, state, name, unknown, vpc)
+    if not vpc:
+        return
+    for subnet in subnets:
+        if of_subnets.get(subnet) != vpc:
+            why = f"The subnet ID {subnet[:60]!r} does not exist in {vpc}, the VPC of {first}."
+            raise invalid(why, BAD_SUBNET)
+    for group, other in of_groups.items():
+        if other != vpc:
+            raise invalid(f"Security group {group} belongs to {other}, but {first} to {vpc}.", BAD_GROUP)
+
+
+def _refuse_misnamed(
+    call: AnyCall[Any], state: ClusterState, name: str, unknown: list[str], vpc: str
+) -> None:
     """Stored only, a group's ARN or name would leave open a task that was meant to be restricted.
 
-    Only the caller's own names count, or a team could make others' calls fail by naming a group.
+    Only the caller's own names count, or a team could make others' calls fail by naming a group. For an
+    administrator, so do all names in ``vpc``, the created VPC that the call uses.
     """
     given = {it.rpartition(":security-group/")[2] for it in unknown}
     for group in (at.record for at in state.records(Kind.SECURITY_GROUP).values()):
         is_own = call.who.is_member(group.team) if group.team else not call.who.teams
-        if group.id in given or (is_own and group.name in given):
-            raise invalid(f"{name} has the name or ARN of a group. Use its id, {group.id}.")
+        counts = is_own or (group.vpc_id == vpc and not call.who.teams)
+        if group.id in given or (counts and group.name in given):
+            raise invalid(f"{name} has the name or ARN of a group. Use its id, {group.id}.", BAD_GROUP)
 
 
 def to_join(call: Call) -> Iterator[Need]:

@@ -28,7 +28,7 @@ from api.ecs.run_task import (
     strategy_of,
     warn_of_image,
 )
-from api.ecs.security_groups import membership_for
+from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
@@ -152,6 +152,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         raise invalid("desiredCount is required for a REPLICA service.")
     launch_type = launch_type_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
+    check_network(call, state)
     payer = payer_for(call, state)
     payer.check(definition)
     warn_of_image(call, state, definition)
@@ -287,6 +288,8 @@ def _changed(
         _check_pools(call, state, new)
         if new.capacity_provider_strategy:
             new = replace(new, launch_type=launch_type_of(call.params))
+    if new.extra.get("networkConfiguration") != before.extra.get("networkConfiguration"):
+        check_network(call, state)
     is_deployed = _deployed(new) != _deployed(before)
     if is_deployed and new.team in call.who.tenant_of(view.cluster):
         new = replace(new, confined=True)  # even if an operator created it

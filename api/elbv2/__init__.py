@@ -30,5 +30,10 @@ SERVICE = Service(
     arns=Arns,
     permissions=rights.PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, rights.needs),
-    errors={errors.DUPLICATE_TAG: "DuplicateTagKeys", errors.TOO_MANY_TAGS: "TooManyTags"},
+    errors={
+        errors.BAD_GROUP: "InvalidSecurityGroup",
+        errors.BAD_SUBNET: "InvalidSubnet",
+        errors.DUPLICATE_TAG: "DuplicateTagKeys",
+        errors.TOO_MANY_TAGS: "TooManyTags",
+    },
 )

@@ -10,7 +10,7 @@ from string import ascii_lowercase
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.ec2.network import SUBNET, Network
-from api.ecs.security_groups import check_groups
+from api.ecs.security_groups import check_groups, check_references
 from api.elbv2.lookup import (
     Answer,
     Call,
@@ -29,6 +29,7 @@ from api.elbv2.lookup import (
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
+from cluster.kinds import Kind
 from cluster.memberships import membership_of
 from cluster.records import (
     Balancer,
@@ -72,7 +73,9 @@ def create_load_balancer(call: Call) -> Decision:
 def _with_network(call: Call, balancer: Balancer) -> Balancer:
     ids = call.get("SecurityGroups", ())
     membership = membership_of(call.state, ids, ())
-    check_groups(call, call.state, "SecurityGroups", ids, membership.groups if membership else ())
+    kept = [it for it in balancer.subnets if ids and it in call.state.records(Kind.SUBNET)]
+    check_references(call, call.state, "SecurityGroups", ids, subnets_in(call) or kept[:1])
+    check_groups(call, "SecurityGroups", ids, membership.groups if membership else ())
     return replace(
         balancer,
         subnets=tuple(subnets_in(call) or balancer.subnets),

@@ -28,6 +28,7 @@ from api.elbv2.lookup import (
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
+from cluster.memberships import membership_of
 from cluster.records import (
     Listener,
 )
@@ -35,6 +36,7 @@ from cluster.records.balancing import (
     ALPN_POLICIES,
     TCP_PROTOCOLS,
     TLS_PROTOCOLS,
+    is_ssl_policy,
 )
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
@@ -127,13 +129,26 @@ async def check_certificates(call: Call) -> None:
         raise ApiError("CertificateNotFound", f"Certificate '{name[:300]}' not found: {how}")
 
 
-def _changed(call: Call, old: Listener) -> Listener:
-    if call.get("MutualAuthentication", {}).get("Mode", "off") != "off":
-        raise not_served("MutualAuthentication")
-    if re.search("-(FS|FIPS|Res|PQ)-", call.get("SslPolicy", "")):
+def _check_ssl_policy(call: Call, old: Listener) -> None:
+    """Release 0.2.0 took any name, so one is refused only beside groups or subnets that were created here."""
+    policy = call.get("SslPolicy", "")
+    if policy and not is_ssl_policy(policy):
+        at = call.state.balancers.get(old.balancer)
+        is_strict = at and membership_of(call.state, at.record.security_groups, at.record.subnets)
+        if is_strict and policy != old.ssl_policy:
+            why = f"SSL policy '{policy[:100]}' not found; example: ELBSecurityPolicy-TLS13-1-2-2021-06"
+            raise ApiError("SSLPolicyNotFound", why)
+        call.warnings["SslPolicy"] = "is unknown: TLS 1.2 and later are accepted"
+    elif re.search("-(FS|FIPS|Res|PQ)-", policy):
         call.warnings["SslPolicy"] = (
             "is not enforced beyond its TLS version; a TLS13-1-3 policy limits ciphers"
         )
+
+
+def _changed(call: Call, old: Listener) -> Listener:
+    if call.get("MutualAuthentication", {}).get("Mode", "off") != "off":
+        raise not_served("MutualAuthentication")
+    _check_ssl_policy(call, old)
     protocol, actions = call.get("Protocol", old.protocol), call.get("DefaultActions")
     kept = old.certificates if protocol in TLS_PROTOCOLS else ()
     return replace(

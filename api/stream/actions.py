@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME
-from cluster.records.services import SCALED, STAYS
+from cluster.records.services import SCALED, STAYS, WARNING
 from schedulers.service.events import STUCK, UNABLE, UNHEALTHY
 
 PLACEMENT_FAILURE = "SERVICE_TASK_PLACEMENT_FAILURE"
@@ -35,6 +35,7 @@ _ACTIONS = (
     (STUCK, "WARN", "SERVICE_DEPLOYMENT_BLOCKED"),
     # ECS has nothing like it.
     ("could not move a task", "WARN", "SERVICE_REBALANCING_FAILED"),
+    (WARNING, "WARN", "SERVICE_CONFIGURATION_WARNING"),
 )
 _REASONS = (
     (r"needs \d+ CPU units|no readable capacity", "RESOURCE:CPU"),

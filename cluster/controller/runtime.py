@@ -21,6 +21,7 @@ from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
 from cluster.invalid import logging_invalid
+from cluster.upgrades import with_advice
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.commits import Commit
 from journal.errors import JournalError, Overloaded, Unavailable
@@ -325,7 +326,8 @@ class Worker:
         if isinstance(cause, Rejected):
             return Failure(f"its offers keep being rejected: {cause}", is_transient=True, receipt=cause)
         if isinstance(cause, (Expired, JournalError)):
-            return Failure(str(cause), isinstance(cause, (Expired, Unavailable, Overloaded, OfferUnknown)))
+            is_transient = isinstance(cause, (Expired, Unavailable, Overloaded, OfferUnknown))
+            return Failure(with_advice(cause), is_transient)
         self._runtime.log.debug("controller.raised", key=shown(key), exc_info=cause)
         return Failure(f"{type(cause).__name__}: {cause}")
 

@@ -44,6 +44,9 @@ RESPONSE_HEADERS = {
     )
 }
 """By a listener's attribute, the header that it sets."""
+TLS_13_ONLY = "TLS13-1-3"
+"""An ``SslPolicy`` that contains this refuses TLS 1.2."""
+_SSL_POLICY = re.compile(r"ELBSecurityPolicy(-(TLS|TLS13|FS)-1-[0-2](-[A-Z]\w+)*|-FS)?-20\d\d-\d\d")
 ALPN_POLICIES = {
     "HTTP1Only": "http/1.1,http/1.0",
     "HTTP2Only": "h2",
@@ -296,3 +299,13 @@ class SeenTargets(Record):
     has_own_address: bool = False
     """Whether the task has a network of its own, so that its ports are not its machine's."""
     targets: tuple[SeenTarget, ...] = ()
+
+
+def is_ssl_policy(name: str) -> bool:
+    """AWS keeps adding policies, so this checks only the form of a name and its TLS version."""
+    return TLS_13_ONLY in name or _SSL_POLICY.fullmatch(name) is not None
+
+
+def certificate_trouble(name: str, why: str = "") -> str:
+    """Return one of ``BalancerProcess.troubles``; without ``why``, how it begins."""
+    return f"certificate {name}: {why}"

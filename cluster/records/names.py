@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from ipaddress import IPv4Address
 
 from cluster.codec import Record, empty_map
@@ -17,8 +18,18 @@ from cluster.keys import uuid_of
 from cluster.records.common import HealthStatus, Tag
 
 TTL_S_MAX = 2**31 - 1
+DNS_ATTRIBUTE = "synod.dns"
 PORT_MAX = 65_535
 ALIAS_NUMBERS = 1 << 22
+
+
+class DnsMode(StrEnum):
+    """The value of an instance's ``DNS_ATTRIBUTE``. Agents of release 0.2.0 report none."""
+
+    ON = "on"
+    OFF = "off"
+    UNPRIVILEGED = "unprivileged"
+    """It serves DNS, but needs root to be its tasks' resolver."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,6 +21,7 @@ EVENTS_MAX = 100
 UNABLE = "was unable to place a task"
 STUCK = "was unable to stop or start tasks during a deployment"
 SCALED, STAYS = "was scaled from", "stays at"
+WARNING = "has a warning:"
 FAILED_HEALTH_CHECKS = ("failed container health checks", "failed ELB health checks")
 """ECS's wording of events and stop reasons: the scheduler writes it, and ``cluster.health`` recognizes it."""
 
@@ -337,6 +338,8 @@ class Rollout(Record):
     """By a new task, the one in another zone whose place it takes."""
     unmoved_until: float | None = None
     """A move between zones has failed: no other begins before then."""
+    warnings: tuple[str, ...] = ()
+    """Those that were announced and still hold: see ``cluster.service_warnings``."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

@@ -26,6 +26,8 @@ _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
+_NAMED = (Kind.NAMESPACE, Kind.REGISTRY, Kind.TARGET_GROUP, Kind.BALANCER)
+"""What services' warnings depend on."""
 _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
 
 
@@ -37,6 +39,7 @@ class ServiceController(Controller):
         *_INSTANCE,
         *_VOLUME,
         *_ROOM,
+        *_NAMED,
         Kind.LISTENER,
         Kind.BALANCER_PROCESS,
         Kind.ALARM_STATE,

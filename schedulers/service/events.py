@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from cluster.records.services import FAILED_HEALTH_CHECKS
+from cluster.records.services import FAILED_HEALTH_CHECKS, WARNING
 from cluster.records.services import STUCK as STUCK
 from cluster.records.services import UNABLE as UNABLE
 
@@ -61,8 +61,12 @@ def baking(service: str, deployment: str, bake_s: float) -> str:
     return f"(service {service}) (deployment {deployment}) watches its alarms for another {bake_s:.0f} s."
 
 
-def names_not_restored(service: str, reasons: Sequence[str]) -> str:
-    return f"(service {service}) was rolled back without some of its names: {'; '.join(reasons)}."
+def warning(service: str, text: str) -> str:
+    return f"(service {service}) {WARNING} {text}."
+
+
+def not_restored(service: str, reasons: Sequence[str]) -> str:
+    return f"(service {service}) was rolled back without some of its settings: {'; '.join(reasons)}."
 
 
 def rolling_back(service: str, deployment: str) -> str:

@@ -23,6 +23,7 @@ from cluster.records import (
     ServiceStatus,
     TaskDefinition,
 )
+from cluster.service_warnings import warnings_of
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.volumes import Whereabouts, volumes_of_service
 from journal.offers import Offer
@@ -154,6 +155,7 @@ def reconcile(
         progress.fail_on_exit(tasks.members)
         alarms.watch(state, progress)
         progress.break_circuit(state, cluster)
+        progress.warn(warnings_of(state, cluster, progress.service))
         _await_others(making)
         progress.drop_superseded({member.deployment for member in tasks.members})
         if view.service.is_replica:

@@ -23,7 +23,7 @@ from cluster.records import (
     ServiceEvent,
     service_events,
 )
-from cluster.revisions import rolled_back, without_lost_names
+from cluster.revisions import rolled_back, without_lost_groups, without_lost_names
 from cluster.state import ClusterState
 from journal.clocks import is_future
 from schedulers.service import events
@@ -58,6 +58,7 @@ class Progress:
         self.counted_to = rollout.counted_to
         self.registered = rollout.registered
         self.ran_last = rollout.ran_last
+        self._warnings = rollout.warnings
         self.broke = False
         """Whether the circuit breaker gave a deployment up or rolled it back in this very step."""
         self.bake_s = 0.0
@@ -129,6 +130,7 @@ class Progress:
             outcomes=to_record((*listed, *dropped), self.of, self._before.outcomes) if listed else (),
             ran_last=self.ran_last,
             moves=self.moves,
+            warnings=self._warnings,
             unmoved_until=self.unmoved_until,
         )
 
@@ -163,6 +165,15 @@ class Progress:
                 return due
         self.tell(message)
         return None
+
+    def warn(self, warnings: tuple[str, ...]) -> None:
+        """Announce each warning when it begins to hold, and again with each new deployment."""
+        announced = self._warnings if self._before.deployment(self.primary.id) else ()
+        for warning in warnings:
+            if warning not in announced:
+                self.tell(events.warning(self.service.service_name, warning))
+                self.steady = False  # announced again: scripts look for it in the newest event
+        self._warnings = warnings
 
     def tell_unhealthy(self, tasks: Sequence[str], how: str) -> float | None:
         """Tell that these tasks fail their health checks, unless the last event of that kind named them all;
@@ -339,15 +350,16 @@ class Progress:
             back = next(baked, back)
         self.broke = True
         restored = rolled_back(self.service, back, self._now)
-        self.service, lost = without_lost_names(state, cluster, self.service, restored)
+        restored, lost_groups = without_lost_groups(state, self.service, restored)
+        self.service, lost_names = without_lost_names(state, cluster, self.service, restored)
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED
         self._update(back.id, failed_tasks=0, next_attempt_at=0.0, was_healthy=was_healthy)
         reason = ALARMED_BACK if tripped is configuration.alarms else BACK
         self._set(back.id, RolloutState.IN_PROGRESS, reason.format(id=back.id))
         self.tell(events.rolling_back(self.service.service_name, back.id))
-        if lost:
-            self.tell(events.names_not_restored(self.service.service_name, lost))
+        if lost := lost_groups + lost_names:
+            self.tell(events.not_restored(self.service.service_name, lost))
 
     def _older(self) -> list[tuple[Deployment, DeploymentRollout]]:
         return [(one, self._deployments[one.id]) for one in self.service.deployments[1:]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import click
@@ -37,7 +37,7 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     from synod.cli.common import machine_here
     from synod.doctor.gather import gather
     from synod.doctor.judge import Level, judge
-    from synod.local import finds
+    from synod.local import LocalCluster, finds
     from synod.machine.plan import ports_of
 
     if here := machine_here(folder):
@@ -47,7 +47,10 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     else:
         address, (needed, own) = "", _ports(folder)
     engine = finds.docker_socket(docker_socket)
-    findings = judge(gather(folder.absolute(), needed, set(ports), own, engine, address))
+    facts = gather(folder.absolute(), needed, set(ports), own, engine, address)
+    if facts.has_cluster:
+        facts = replace(facts, serves_dns=LocalCluster.load(folder).serves_dns)
+    findings = judge(facts)
     is_ok = all(each.level is not Level.PROBLEM for each in findings)
     lines = []
     for each in findings:

@@ -143,6 +143,8 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
     if events := result["events"][:EVENTS_SHOWN]:
         click.echo()
         table(("time", "event"), [(clock(event["at"]), event["message"]) for event in events])
+    for warning in result.get("warnings", ()):
+        warn(printable(f"warning: {warning}"))
 
 
 @service.command(epilog=examples("synod service scale web 5", "synod service scale web 0 --wait"))

@@ -58,3 +58,5 @@ class Facts:
     disk: Disk
     open_files: int
     """The hard limit: processes raise the soft one themselves."""
+    serves_dns: bool | None = None
+    """Whether the local cluster's agents have ``--dns``. None: there is no such cluster."""

@@ -44,6 +44,7 @@ def judge(facts: Facts) -> list[Finding]:
         _program("docker", facts.docker, "images are not run"),
         *([_live_restore(facts)] if facts.docker.found else []),
         _program("haproxy", facts.haproxy, "services cannot be exposed"),
+        *([] if facts.serves_dns is None else [_dns(facts.serves_dns)]),
         _cgroups(facts),
         *_firewall(facts),
         _clock(facts.is_clock_synchronized),
@@ -89,6 +90,13 @@ def _live_restore(facts: Facts) -> Finding:
         return Finding("live-restore", Level.OK, "containers survive a restart of Docker")
     fix = 'set "live-restore": true in /etc/docker/daemon.json, then: sudo systemctl reload docker'
     return Finding("live-restore", Level.WARNING, "off, so a restart of Docker stops every container", fix)
+
+
+def _dns(is_served: bool) -> Finding:
+    if is_served:
+        return Finding("dns", Level.OK, "the local cluster's agents have --dns")
+    text = "off, so Service Connect and Cloud Map names do not resolve in tasks"
+    return Finding("dns", Level.WARNING, text, "if you use them, run as root: synod up --dns 8600")
 
 
 def _cgroups(facts: Facts) -> Finding:

@@ -189,6 +189,10 @@ class ClusterPlan:
     # -- speaking to it -------------------------------------------------------------
 
     @property
+    def serves_dns(self) -> bool:
+        return bool(self._file.read().dns_port)
+
+    @property
     def tls(self) -> str:
         """Whom its processes hear: off, local or require."""
         return self._file.read().tls or "off"

@@ -48,7 +48,7 @@ async def cluster(path, why_not="", **more):
         owners = {"data": "data", "zebra": "zebra", **dict.fromkeys("abcd", "")}
         records = {Kind.SECURITY_GROUP.key(n): SecurityGroup(id=n, name=n, team=t) for n, t in owners.items()}
         records[Kind.SUBNET.key("s")] = Subnet(
-            id="s", vpc_id="v", zone="a", cidr_block="10.0.0.0/24", team="zebra"
+            id="s", vpc_id=DEFAULT_GROUP.vpc_id, zone="a", cidr_block="10.0.0.0/24", team="zebra"
         )
         await it.here.journal.offer(Offer(tuple(Put(key, each.pack()) for key, each in records.items())))
         attrs = {SECURITY_GROUPS.attribute: why_not, CONFINES: "docker"}

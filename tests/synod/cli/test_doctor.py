@@ -95,6 +95,7 @@ def test_it_passes_a_running_cluster_and_names_who_has_a_port(
 
     _, found = findings()
     assert {found[name]["level"] for name in ("ports", "docker", "live-restore", "haproxy")} == {"ok"}
+    assert found["dns"]["level"] == "warning" and "--dns" in found["dns"]["fix"]
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         code, found = findings("--port", str(port))

@@ -1,0 +1,113 @@
+"""A service's settings that were accepted, and do not have the effect that they have on AWS. PURE.
+
+They cannot be refused: programs of earlier releases give ids that exist only at AWS, and what a setting names
+may come or go later. So the service scheduler announces each as an event. A team reads those, so they name
+nothing of other owners. They avoid the word "unable", which ecs-deploy takes for a failed deployment.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from itertools import chain, islice
+
+from cluster.aliases import connect_of, namespace_of
+from cluster.kinds import Kind
+from cluster.memberships import is_group
+from cluster.names import registries_of
+from cluster.records import InstanceStatus, Listener, Service
+from cluster.records.balancing import certificate_trouble, is_ssl_policy
+from cluster.records.names import DNS_ATTRIBUTE, DnsMode, ServiceConnect, namespace_id
+from cluster.state import ClusterState
+from cluster.targets import group_of_arn, has_group
+
+WARNINGS_MAX = 10
+SHOWN_MAX = 120
+_SUBNET_ID = re.compile(r"subnet-[0-9a-f]{17}")
+"""Any such id may be a default subnet's: those have no record, and depend on the caller's region."""
+_NO_DNS = {
+    DnsMode.OFF: "runs without --dns; for a local cluster, run `synod up --dns 8600` as root and redeploy",
+    DnsMode.UNPRIVILEGED: "does not run as root",
+}
+
+
+def warnings_of(state: ClusterState, cluster: str, service: Service) -> tuple[str, ...]:
+    """Return sentences without their full stop."""
+    warnings = chain(_network(state, service), _names(state, cluster, service), _balancing(state, service))
+    return tuple(islice(dict.fromkeys(warnings), WARNINGS_MAX))
+
+
+def _network(state: ClusterState, service: Service) -> Iterator[str]:
+    membership = service.primary.membership if service.primary else None
+    for group in _ids(service, "securityGroups"):
+        if membership is None or group not in membership.groups:
+            why = "redeploy the service" if is_group(state, group) else "no group has that id"
+            yield f"security group {_quoted(group)} is not enforced: {why}"
+    for subnet in _ids(service, "subnets"):
+        if subnet not in state.records(Kind.SUBNET) and not _SUBNET_ID.fullmatch(subnet):
+            yield f"subnet {_quoted(subnet)} does not exist, and is ignored"
+
+
+def _ids(service: Service, field: str) -> list[str]:
+    value: object = service.extra
+    for name in ("networkConfiguration", "awsvpcConfiguration", field):
+        value = value.get(name) if isinstance(value, Mapping) else None
+    return [it for it in value if isinstance(it, str)] if isinstance(value, list | tuple) else []
+
+
+def _names(state: ClusterState, cluster: str, service: Service) -> Iterator[str]:
+    connect = connect_of(service)
+    needs_dns = connect is not None
+    for entry in registries_of(service):
+        if registry := state.names.registries.get(entry.registry):
+            needs_dns |= bool(registry.record.ttls)
+        else:
+            yield f"Cloud Map has no service {_quoted(entry.registry_arn)}, so no task is registered there"
+    if connect:
+        yield from _connect(state, cluster, connect)
+    for mode, why in _NO_DNS.items() if needs_dns else ():
+        views = (state.instance(cluster, it) for it in state.instance_ids_with(cluster, DNS_ATTRIBUTE, mode))
+        if any(view and view.status is not InstanceStatus.INACTIVE for view in views):
+            yield f"Service Connect and Cloud Map names do not resolve in tasks whose agent {why}"
+
+
+def _connect(state: ClusterState, cluster: str, connect: ServiceConnect) -> Iterator[str]:
+    namespace = namespace_of(state, cluster, connect)
+    if not namespace:
+        yield "Service Connect has no effect: its namespace is missing or unknown"
+        return
+    is_default = namespace == namespace_of(state, cluster, ServiceConnect())  # ECS creates that one itself
+    if not is_default and namespace_id(namespace) not in state.names.namespaces:
+        yield f"Cloud Map has no namespace {_quoted(namespace)}; Service Connect uses that name as given"
+    if any(port.extra.get("tls") for port in connect.services):
+        yield "Service Connect's tls has no effect: connections are forwarded unchanged"
+    if not state.balancer_processes and any(port.client_aliases for port in connect.services):
+        yield "its Service Connect aliases need a `synod balancer`, and none is running"
+
+
+def _balancing(state: ClusterState, service: Service) -> Iterator[str]:
+    for arn in filter(None, (entry.target_group_arn for entry in service.load_balancers)):
+        if not has_group(state, arn):
+            yield f"target group {_quoted(arn)} does not exist"
+            continue
+        group = group_of_arn(arn)
+        listeners = [at.record for at in state.listeners.values() if group in at.record.groups]
+        if not listeners:
+            yield f"no listener forwards to target group {group}"
+        for listener in sorted(listeners, key=lambda it: (it.port, it.id)):
+            yield from (f"the listener on port {listener.port} {it}" for it in _listener(state, listener))
+
+
+def _listener(state: ClusterState, listener: Listener) -> Iterator[str]:
+    if listener.ssl_policy and not is_ssl_policy(listener.ssl_policy):
+        yield "has an unknown SslPolicy, and accepts TLS 1.2 and later"
+    prefixes = tuple(map(certificate_trouble, listener.certificates))
+    if any(it.startswith(prefixes) for at in state.balancer_processes.values() for it in at.record.troubles):
+        yield "has a certificate whose secret is missing or unusable; `synod lb list` says why"
+    balancer = state.balancers.get(listener.balancer)
+    if balancer and not all(is_group(state, it) for it in balancer.record.security_groups):
+        yield "is not restricted by one of its load balancer's security groups: no group has that id"
+
+
+def _quoted(text: str) -> str:
+    return repr(text[:SHOWN_MAX])

@@ -1,0 +1,196 @@
+"""A wrong reference is refused, or announced as a service event. On virtual time."""
+
+import pytest
+import trio
+
+from agent.decide.model import ContainerState, Phase
+from cluster.kinds import Kind
+from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
+from cluster.records.balancing import certificate_trouble, is_ssl_policy
+from cluster.records.services import WARNING
+from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_id
+from journal.offers import Delete, Offer
+from tests.agent.world import CLUSTER, memory_runtime
+from tests.api.test_security_groups import cluster, network, target
+from tests.support.api.tenants import Refused
+
+ELB = "arn:aws:elasticloadbalancing:us-east-1:123456789012"
+DEFAULT_SUBNET = derived_id("subnet", "eu-west-1a")
+
+
+async def put(it, kind, name, record):
+    await it.here.journal.put(kind.key(name), record.pack())
+
+
+async def create(it, **params):
+    ports = [{"containerPort": 80, "name": "http"}, {"containerPort": 81}]
+    await it.define("d", container={"portMappings": ports}, networkMode="awsvpc")
+    service = {"serviceName": "s", "taskDefinition": "d", "desiredCount": 0, **network(subnet=DEFAULT_SUBNET)}
+    await it.aws("admin", "CreateService", **service | params)
+
+
+async def events(it, containing=WARNING):
+    await trio.sleep(10)
+    [service] = (await it.aws("admin", "DescribeServices", services=["s"]))["services"]
+    return [each["message"] for each in reversed(service["events"]) if containing in each["message"]]
+
+
+def behind(group, port=80):
+    arn = f"{ELB}:targetgroup/web/{group}"
+    return {"loadBalancers": [{"targetGroupArn": arn, "containerName": "main", "containerPort": port}]}
+
+
+async def balance(it, group, groups=(), **listener):
+    forward = (Action(forward=(ForwardTo(group="web"),)),)
+    await put(it, Kind.TARGET_GROUP, "web", TargetGroup(name="web", id=group, target_type=TargetType.IP))
+    await put(it, Kind.BALANCER, "lb", Balancer(name="lb", id="1", security_groups=groups))
+    await put(it, Kind.LISTENER, "l", Listener(id="l", balancer="lb", default_actions=forward, **listener))
+
+
+async def test_a_warning_is_announced_once_for_each_deployment_until_it_is_fixed(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await create(it, **network("a", "sg-typo", subnet="subnet-123"))
+        group, subnet = await events(it)
+        assert "group 'sg-typo' is not enforced" in group and "'subnet-123' does not exist" in subnet
+        await it.aws("admin", "UpdateService", service="s", desiredCount=1)
+        assert await events(it) == [group, subnet]
+        assert len((await it.command("admin", "DescribeService", name="s"))["warnings"]) == 2
+        await it.aws("admin", "UpdateService", service="s", forceNewDeployment=True)
+        assert await events(it) == [group, subnet] * 2
+        await it.aws("admin", "UpdateService", service="s", **network("a", subnet=DEFAULT_SUBNET))
+        assert await events(it) == [group, subnet] * 2
+        assert (await it.command("admin", "DescribeService", name="s"))["warnings"] == []
+
+
+async def test_names_and_groups_that_cannot_work_are_announced(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await it.here.start_agent(memory_runtime(), "d", attrs={"synod.dns": "off"})
+        await it.here.until_connected(4)
+        port = {
+            "portName": "http",
+            "clientAliases": [{"port": 80}],
+            "tls": {"issuerCertificateAuthority": {}},
+        }
+        connect = {"enabled": True, "namespace": "shop", "services": [port]}
+        registries = [{"registryArn": "arn:aws:servicediscovery:us-east-1:123456789012:service/srv-1"}]
+        await create(it, serviceConnectConfiguration=connect, serviceRegistries=registries, **behind("1"))
+        expected = "srv-1", "namespace 'shop'", "tls", "synod balancer", "without --dns", "web/1' does not"
+        for part, event in zip(expected, await events(it), strict=True):
+            assert part in event
+        await it.aws("admin", "servicediscovery:CreateHttpNamespace", Name="shop")
+        await trio.sleep(10)
+        assert "namespace" not in str(it.state.service(CLUSTER, "s").rollout.warnings)
+        # Now tls would be refused, but this call does not mention it.
+        await it.define(
+            "e", container={"portMappings": [{"containerPort": 80, "name": "http"}]}, networkMode="awsvpc"
+        )
+        await it.aws("admin", "UpdateService", service="s", taskDefinition="e")
+
+
+async def test_a_service_announces_what_is_wrong_with_its_listeners(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await balance(it, "1", ("a",))
+        await create(it, **behind("1"))
+        assert await events(it) == []
+        await balance(it, "1", ("sg-typo",), protocol="HTTPS", certificates=("pem",), ssl_policy="TLS13")
+        await trio.sleep(1)
+        troubles = (certificate_trouble("pem", "the secret does not exist"),)
+        await put(it, Kind.BALANCER_PROCESS, "p", BalancerProcess(troubles=troubles))
+        await trio.sleep(1)
+        await it.here.journal.offer(Offer((Delete(Kind.LISTENER.key("l")),)))
+        announced = str(await events(it))
+        for part in ("unknown SslPolicy", "security groups", "certificate", "no listener forwards"):
+            assert announced.count(part) == 1
+        assert "steady state" in (await events(it, ""))[-1]
+
+
+def test_an_ssl_policy_is_known_by_its_form():
+    known = "2016-08 FS-2018-06 FS-1-2-Res-2020-10 TLS-1-2-Ext-2018-06 TLS13-1-2-Ext0-FIPS-PQ-2025-09"
+    assert all(is_ssl_policy(f"ELBSecurityPolicy-{it}") for it in known.split())
+    assert is_ssl_policy("TLS13-1-3")
+    typos = "TLS13-13-2021-06 TLS-1-3-2021-06 TLS13-2021-06 TLS13-1-2"
+    assert not any(is_ssl_policy(f"ELBSecurityPolicy-{it}") for it in typos.split())
+
+
+async def test_in_a_created_vpc_mistakes_are_refused(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await put(it, Kind.SUBNET, "n", Subnet(id="n", vpc_id="v", zone="a", cidr_block="10.0.0.0/24"))
+        await put(it, Kind.SECURITY_GROUP, "g", SecurityGroup(id="g", name="db", vpc_id="v", team="zebra"))
+        await create(it, **network("g", "sg-typo", subnet="n"))
+        for group, subnet, why, code in (
+            ("g", "subnet-123", "does not exist in v", "InvalidSubnet"),
+            ("g", DEFAULT_SUBNET, "does not exist in v", "InvalidSubnet"),
+            ("a", "n", "group a belongs to", "InvalidSecurityGroup"),
+            (DEFAULT_GROUP.id, "n", "but n to v", "InvalidSecurityGroup"),
+            ("db", "n", "Use its id, g", "InvalidSecurityGroup"),
+        ):
+            for operation, params in {
+                "CreateService": {"serviceName": "t", "desiredCount": 0},
+                "UpdateService": {"service": "s"},
+                "RunTask": {},
+            }.items():
+                with pytest.raises(Refused, match=f"InvalidParameterException.*{why}"):
+                    await it.aws(
+                        "admin", operation, taskDefinition="d", **params, **network(group, subnet=subnet)
+                    )
+            with pytest.raises(Refused, match=why):
+                await environment(it, group, subnet)
+            with pytest.raises(Refused, match=code):
+                await it.aws(
+                    "admin", "elbv2:CreateLoadBalancer", Name="x", Subnets=[subnet], SecurityGroups=[group]
+                )
+        await balance(it, "1", ("g",))
+        with pytest.raises(Refused, match="SSLPolicyNotFound"):
+            await it.aws(
+                "admin", "elbv2:ModifyListener", ListenerArn=f"{ELB}:listener/app/lb/1/l", SslPolicy="x"
+            )
+
+
+async def environment(it, group, subnet="any"):
+    resources = {"type": "FARGATE", "maxvCpus": 1, "subnets": [subnet], "securityGroupIds": [group]}
+    params = {"computeEnvironmentName": "e", "type": "MANAGED", "computeResources": resources}
+    await it.aws("admin", "batch:CreateComputeEnvironment", **params)
+
+
+async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await create(it, **network("db"))
+        await environment(it, "db")
+        await it.aws("admin", "events:PutRule", Name="r", EventPattern='{"source": ["x"]}')
+        await it.aws("admin", "events:PutTargets", Rule="r", Targets=[{"Id": "t", **target("db")}])
+        await put(it, Kind.SECURITY_GROUP, "sg-1", SecurityGroup(id="sg-1", name="db"))
+
+        await it.aws("admin", "UpdateService", service="s", forceNewDeployment=True)
+        await it.aws("admin", "events:PutRule", Name="r", ScheduleExpression="rate(1 day)")
+        await it.aws(
+            "admin",
+            "batch:UpdateComputeEnvironment",
+            computeEnvironment="e",
+            computeResources={"maxvCpus": 2},
+        )
+        order = [{"order": 1, "computeEnvironment": "e"}]
+        await it.aws(
+            "admin", "batch:CreateJobQueue", jobQueueName="q", priority=1, computeEnvironmentOrder=order
+        )
+        size = [{"type": "VCPU", "value": "0.25"}, {"type": "MEMORY", "value": "512"}]
+        job = {"type": "container", "platformCapabilities": ["FARGATE"]}
+        job["containerProperties"] = {"image": "x", "command": ["x"], "resourceRequirements": size}
+        await it.aws("admin", "batch:RegisterJobDefinition", jobDefinitionName="j", **job)
+        await it.aws("admin", "batch:SubmitJob", jobName="j", jobQueue="q", jobDefinition="j")
+
+
+@pytest.mark.parametrize(("port", "groups"), [(80, ["2"]), (81, [])])
+async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, groups):
+    async with cluster(tmp_path) as it:
+        crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
+        it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
+        breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
+        await create(it, desiredCount=1, deploymentConfiguration=breaker, **network("a"), **behind("1"))
+        await trio.sleep(10)
+        await balance(it, "2")
+        await it.aws("admin", "UpdateService", service="s", **network("b"), **behind("2", port))
+        await it.until(lambda state: state.service(CLUSTER, "s").service.primary.rolls_back)
+        service = it.state.service(CLUSTER, "s").service
+        assert [each.target_group_arn[-1] for each in service.load_balancers] == groups
+        assert service.primary.load_balancers == service.load_balancers
+        assert await events(it, "target group web no longer exists")
