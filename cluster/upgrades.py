@@ -9,8 +9,8 @@ import re
 
 from journal.errors import PermissionDenied
 
-_REFUSED_WRITE = re.compile(r"(api|scheduler)/\S+ may not [a-z ]+ \S+ records \(.*\): .* may")
-"""Synod's own processes write only what the nodes of their release allow."""
+_REFUSED_WRITE = re.compile(r"(api|scheduler)/\S+ may not [a-z ]+ \w+/ records \(.*\): .* may")
+"""A node names a kind that it does not know by the first part of the key."""
 ADVICE = "The leader may run an earlier release: finish upgrading the nodes"
 
 

@@ -33,6 +33,7 @@ from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import SharedFeed
 from cluster.ops import ClusterError
+from cluster.upgrades import with_advice
 from journal.errors import JournalError
 from journal.http import Reply
 from journal.security.access import Access
@@ -100,7 +101,8 @@ def _failure(visit: Visit, error: BaseException) -> Json:
         error = error.exceptions[0]
     if isinstance(error, (ClusterError, JournalError)):
         classes = [each.__name__ for each in type(error).__mro__]
-        return {"classes": classes, "message": str(error), "hint": getattr(error, "hint", ""), "status": 400}
+        hint = getattr(error, "hint", "")
+        return {"classes": classes, "message": with_advice(error), "hint": hint, "status": 400}
     if not isinstance(error, ApiError):
         visit.api.log.error("api.bug", path=visit.request.path, exc_info=error)
         error = server("Internal error: see the API's log.")

@@ -279,6 +279,8 @@ def test_what_an_agent_offers_is_registered(tmp_path: Path) -> None:
     registration = registration_of(options)
     assert (registration.cpu, registration.memory, registration.named) == (100, 200, {"GPU": 2})
     assert (registration.ports, registration.attribute("rack")) == ((22, 80), "a")
+    assert registration.attribute("synod.dns") == "off"
+    assert registration_of(replace(options, dns="8600")).attribute("synod.dns") == "on"
     assert (registration.attribute("ecs.os-type"), registration.attribute("ecs.ami-id")) == ("linux", None)
     known = replace(options, attributes={"ecs.os-type": "mine"}, file_systems={"fs-1": "/mnt"})
     assert registration_of(known).attribute("ecs.os-type") == "mine", "an operator's word comes first"

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
+
+import boto3
+import pytest
+from botocore.exceptions import ClientError
 
 from journal import sync
 from journal.types import NodeId
+from synod.local.api import wait_api
 from tests.released.conftest import READY_S, Released, records
 from tests.support.mixed_cluster import Mixed
 
@@ -33,5 +39,31 @@ def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: P
             assert record is not None
             assert (record.version, record.value) == (written, b"9")
             assert records(journal, released.said["scan"]["revision"]) == released.said["scan"]["records"]
+    finally:
+        cluster.kill_all()
+
+
+def test_an_old_leaders_refusal_says_to_finish_the_upgrade(second: Released, tmp_path: Path) -> None:
+    cluster = Mixed.create(tmp_path / "mixed", nodes=1, tls="local")
+    cluster.source, cluster.old = second.source(), {"node-1"}
+    try:
+        cluster.start(agents=False)
+        cluster.wait_ready(READY_S)
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            port = probe.getsockname()[1]
+        url = f"http://{cluster.start_api(port)}"
+        wait_api(cluster, READY_S)
+        session = boto3.Session("any", "any", region_name="us-east-1")
+        ec2, logs = (session.client(name, endpoint_url=url) for name in ("ec2", "logs"))
+        logs.create_log_group(logGroupName="g")
+        for write in (
+            lambda: ec2.create_vpc(CidrBlock="10.9.0.0/16"),
+            lambda: logs.create_log_stream(logGroupName="g", logStreamName="s"),
+        ):
+            with pytest.raises(ClientError, match="finish upgrading the nodes") as refused:
+                write()
+            assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] == 400
+        ec2.close()
+        logs.close()
     finally:
         cluster.kill_all()
