@@ -12,14 +12,13 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
-from agent.docker import gpus, mesos, spec
+from agent.docker import firelens, gpus, mesos, spec
 from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
 from agent.docker.bridges import Bridges, tenant_of
 from agent.docker.confined import confined
 from agent.docker.directories import with_directories
 from agent.docker.failures import FROM_DAEMON, Failed, discard
 from agent.docker.fetch import Fetchers
-from agent.docker.firelens import routed
 from agent.docker.log_driver import LogDefaults
 from agent.docker.notes import Notes
 from agent.docker.options import with_options
@@ -116,7 +115,7 @@ class Creator:
         config = with_options(config, local, container)
         config = with_directories(config, local, self._task_folder(local.id))
         config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.address())
-        config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
+        config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)
         if self.is_confined or local.task.confined:
             config = await confined(config, self.api)
         if local.task.security_groups:  # a packet socket would send past the rules

@@ -6,9 +6,11 @@ made here, out of each container's log options. While the router is not up, no c
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +19,8 @@ from agent.decide.volumes import Unfit
 from cluster.records import ContainerDefinition, Secret
 
 DRIVER, ROUTER = "awsfirelens", "firelensConfiguration"
+FOLDER = ".firelens"
+"""In the task's folder."""
 SOCKET = "fluent.sock"
 SOCKET_CHARACTERS_MAX = 107
 RUN = "/var/run"
@@ -54,12 +58,37 @@ def routed(
     return {**config, "HostConfig": host}
 
 
+def remove_link(folder: Path) -> None:
+    """Delete what ``routed`` created outside the task's folder."""
+    with suppress(OSError):  # most tasks have none, and the directory may be read-only
+        _link(folder).unlink()
+
+
+def _link(folder: Path) -> Path:
+    """It is in a directory that only the agent's user can write, because the engine follows it as root."""
+    runtime = f"/run/user/{os.geteuid()}" if os.geteuid() else "/run"
+    return Path(runtime, f"synod-firelens-{hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]}")
+
+
+def _address(folder: Path) -> Path:
+    """Return the path of the router's socket: through a link, if its own is too long to connect to."""
+    socket, link = folder / "socket" / SOCKET, _link(folder)
+    if len(os.fsencode(socket)) <= SOCKET_CHARACTERS_MAX:
+        return socket
+    try:
+        if not link.is_symlink():
+            link.symlink_to(socket.parent)
+    except OSError as error:
+        raise Unfit(
+            f"logDriver awsfirelens: the path {socket} is too long for a socket,"
+            f" and no link can be created in {link.parent}: {error.strerror}"
+        ) from None
+    return link / SOCKET
+
+
 def _driver(local: LocalTask, container: ContainerDefinition, folder: Path) -> dict[str, str]:
-    socket = str(folder / "socket" / SOCKET)
-    if len(os.fsencode(socket)) > SOCKET_CHARACTERS_MAX:
-        raise Unfit(f"logDriver awsfirelens: the path {socket} is too long for a socket")
     return {
-        "fluentd-address": f"unix://{socket}",
+        "fluentd-address": f"unix://{_address(folder)}",
         "fluentd-async": "true",
         "fluentd-sub-second-precision": "true",
         "tag": _tag(local, container),

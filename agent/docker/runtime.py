@@ -19,7 +19,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
-from agent.docker import spec
+from agent.docker import firelens, spec
 from agent.docker.answers import network_interfaces, state_of
 from agent.docker.api import DockerApi, DockerRefused
 from agent.docker.bridges import Bridges
@@ -286,6 +286,7 @@ class DockerRuntime:
             await self.pauses.remove(local)
             for volume in spec.own_volumes(local):
                 await self._api.remove_volume(volume)
+        firelens.remove_link(self._task_folder(local.id) / firelens.FOLDER)
         if self._cgroups is not None:
             await trio.to_thread.run_sync(self._cgroups.remove, local.id)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -47,8 +48,15 @@ def configured(local: LocalTask, folder: Path, name: str) -> dict[str, Any]:
     return found
 
 
-async def test_output_reaches_the_router(docker: Dockerd, short: Path) -> None:
-    async with host(docker, short) as here:
+def links_into(folder: Path) -> list[Path]:
+    return [link for link in Path("/run").glob("synod-firelens-*") if link.resolve().is_relative_to(folder)]
+
+
+@pytest.mark.parametrize("length", [1, 100])
+async def test_output_reaches_the_router(docker: Dockerd, short: Path, length: int) -> None:
+    folder = short / ("x" * length)
+    folder.mkdir()
+    async with host(docker, folder) as here:
         script = "cat /fluent-bit/etc/fluent-bit.conf 2>/dev/null; echo hello; sleep 600"
         local = with_router(here.task("sh", "-c", script))
         here.tasks[-1] = local
@@ -57,7 +65,8 @@ async def test_output_reaches_the_router(docker: Dockerd, short: Path) -> None:
         assert (await runtime.inspect(local.id, "router")).phase is Phase.RUNNING
         # This test listens where the router's program would.
         socket = trio.socket.socket(trio.socket.AF_UNIX)
-        await socket.bind(str(short / "tasks" / local.id / ".firelens" / "socket" / "fluent.sock"))
+        (short / "run").symlink_to(folder / "tasks" / local.id / ".firelens" / "socket")
+        await socket.bind(str(short / "run" / "fluent.sock"))
         socket.listen()
         await runtime.start(local, "main")
         connection, _ = await socket.accept()
@@ -69,6 +78,10 @@ async def test_output_reaches_the_router(docker: Dockerd, short: Path) -> None:
         socket.close()
         for name in ("main", "router"):
             await runtime.signal(local.id, name, kill=True)
+            while (state := await runtime.inspect(local.id, name)).phase is Phase.RUNNING:
+                await runtime.changed(local.id, name, state)
+        await runtime.remove(local)
+        assert not links_into(folder)
 
 
 def test_a_router_is_told_where_each_container_wants_its_output(tmp_path: Path) -> None:
@@ -95,12 +108,13 @@ async def test_a_router_includes_its_configuration_from_a_bucket(tmp_path: Path)
     assert "@INCLUDE /fluent-bit/etc/external.conf\n" in (tmp_path / "router.conf").read_text()
 
 
-def test_what_cannot_be_routed_is_refused(tmp_path: Path) -> None:
+def test_what_cannot_be_routed_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     local = with_router(local_task("x", image="i"))
     alone = of_task(local, container_definitions=(local.container("main"),))
     with pytest.raises(Unfit, match="needs a container with a firelensConfiguration"):
         configured(alone, tmp_path, "main")
-    with pytest.raises(Unfit, match="too long for a socket"):
+    monkeypatch.setattr(os, "geteuid", lambda: 54_321)  # a user without a runtime directory
+    with pytest.raises(Unfit, match="too long for a socket, and no link can be created in /run/user/54321"):
         configured(local, tmp_path / ("x" * 100), "main")
     with pytest.raises(Unfit, match="neither fluentd nor fluentbit"):
         configured(with_router(local_task("x", image="i"), "syslog"), tmp_path, "router")
