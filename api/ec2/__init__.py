@@ -11,6 +11,7 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Service
 from api.ec2 import (
+    acls,
     gateways,
     groups,
     instances,
@@ -24,7 +25,9 @@ from api.ec2 import (
     zones,
 )
 
-_HANDLERS = handlers_in(gateways, groups, instances, interfaces, routes, rules, subnets, tagging, vpcs, zones)
+_HANDLERS = handlers_in(
+    acls, gateways, groups, instances, interfaces, routes, rules, subnets, tagging, vpcs, zones
+)
 
 SERVICE = Service(
     name="ec2",

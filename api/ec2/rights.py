@@ -84,8 +84,8 @@ def _of_team(team: str, _others: Sequence[str]) -> Iterator[Json]:
     yield allow(["ec2:*"], arn_like={OWNER: [f"arn:aws:ecs:*:*:cluster/{team}"]})
 
 
-_SHARED = """AvailabilityZones InternetGateways NetworkInterfaces Regions RouteTables SecurityGroups
-    SecurityGroupRules Subnets Tags VpcAttribute Vpcs"""
+_SHARED = """AvailabilityZones InternetGateways NetworkAcls NetworkInterfaces Regions RouteTables
+    SecurityGroups SecurityGroupRules Subnets Tags VpcAttribute Vpcs"""
 PERMISSIONS = Permissions(
     read=["ec2:Describe*"], shared=[f"ec2:Describe{what}" for what in _SHARED.split()], team=_of_team
 )

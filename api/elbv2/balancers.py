@@ -44,6 +44,7 @@ HOSTED_ZONE_ID = "Z00000000SYNOD"
 _NO_ADDRESSES = "a load balancer has the addresses of the machines that serve it"
 _ADDRESSES = """EnablePrefixForIpv6SourceNat
     SubnetMappings(AllocationId PrivateIPv4Address IPv6Address SourceNatIpv6Prefix)"""
+_PRIVATE_LINK = "EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic"
 _SUBNETS = "Subnets SubnetMappings.SubnetId"
 
 
@@ -81,13 +82,14 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
         subnets=tuple(subnets_in(call) or balancer.subnets),
         security_groups=tuple(call.get("SecurityGroups", balancer.security_groups)),
         ip_address_type=call.get("IpAddressType", balancer.ip_address_type),
+        private_link_rules=call.get(_PRIVATE_LINK, balancer.private_link_rules),
     )
 
 
 @acts_on(
     f"LoadBalancerArn SecurityGroups {_SUBNETS}",
-    stored="IpAddressType",
-    ignored={f"{_ADDRESSES} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_ADDRESSES},
+    stored=f"IpAddressType {_PRIVATE_LINK}",
+    ignored={_ADDRESSES: _NO_ADDRESSES},
     serves="SetIpAddressType SetSecurityGroups SetSubnets",
 )
 @changes
@@ -161,4 +163,5 @@ def _shown(call: Call, network: Network, balancer: Balancer) -> Answer:
         ],
         "SecurityGroups": list(balancer.security_groups),
         "IpAddressType": balancer.ip_address_type,
+        _PRIVATE_LINK: balancer.private_link_rules or None,
     }

@@ -31,7 +31,7 @@ N = TypeVar("N", Balancer, TargetGroup)
 
 SERVICE = "elasticloadbalancing"
 PAGE_MAX = 400
-_NOT_SETTINGS = ("id", "tags", "attributes", "created_at")
+_NOT_SETTINGS = ("id", "tags", "attributes", "private_link_rules", "created_at")
 _WANTED = tuple(prefix_range(keys.BALANCERS + kind) for kind in (b"lb/", b"listener/", b"group/"))
 
 

@@ -57,6 +57,7 @@ _GENERAL = {
         "Move traffic between target groups",
         f"{_REGISTER} {_ELB}:ModifyListener {_ELB}:ModifyRule",
     ),
+    "AmazonECSInfrastructureRolePolicyForVpcLattice": ("Nothing here", "vpc-lattice:RegisterTargets"),
     "AmazonEC2ContainerRegistryReadOnly": ("Nothing here", _PULL),
     "AmazonEC2ContainerRegistryPullOnly": ("Nothing here", _PULL),
     "AmazonS3FullAccess": ("Nothing here", "s3:*"),

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.aws.errors import DENIED, ApiError, invalid
+from api.aws.errors import DENIED, ApiError, invalid, unsupported
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.secretsmanager import lookup
@@ -30,6 +30,7 @@ FIELDS: Final = {
     "DataType": lambda parameter: parameter.latest.data_type,
 }
 BY_PATH: Final = ("Type", "KeyId", "Label")
+PUBLIC: Final = "/aws/service/"
 
 
 @acts_on("Name WithDecryption")
@@ -50,9 +51,17 @@ async def get_parameters(call: Call[Arns]) -> Mapping[str, Any]:
 
 async def _get(call: Call[Arns], name: str) -> dict[str, Any]:
     asked = read_name(name)
+    _refuse_public(asked.name)
     if asked.name.startswith(SECRETS):
         return await _secret(call, asked)
     return await _value(call, await find(call, asked))
+
+
+def _refuse_public(name: str) -> None:
+    if name.startswith(PUBLIC):
+        raise unsupported(
+            f"AWS's public parameters ({PUBLIC}...) are not supported here: use the value itself."
+        )
 
 
 async def _secret(call: Call[Arns], asked: Asked) -> dict[str, Any]:
@@ -117,6 +126,7 @@ async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
             "The parameter doesn't meet the parameter name requirements. The parameter name must begin with a"
             ' forward slash "/".'
         )
+    _refuse_public(path)
     filters = call.get("ParameterFilters", [])
     for one in filters:
         _check_key(one, BY_PATH)

@@ -247,6 +247,8 @@ class Balancer(Record):
     ip_address_type: str = "ipv4"
     subnets: tuple[str, ...] = ()
     security_groups: tuple[str, ...] = ()
+    private_link_rules: str = ""
+    """``on`` or ``off``, if it was set. Stored only: no traffic arrives by PrivateLink."""
     attributes: Mapping[str, str] = empty_map()
     tags: tuple[Tag, ...] = ()
     created_at: float = 0.0

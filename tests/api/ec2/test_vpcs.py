@@ -144,3 +144,29 @@ async def test_a_load_balancer_shows_and_holds_its_network(tmp_path, autojump_cl
         assert shown["AvailabilityZones"] == [{"SubnetId": subnet, "ZoneName": "local"}]
         assert await code(ec2("DeleteSubnet", SubnetId=subnet)) == "DependencyViolation"
         assert await code(ec2("DeleteSecurityGroup", GroupId=group)) == "DependencyViolation"
+
+
+async def test_a_vpc_has_an_acl_that_allows_everything(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        ids = await new_network(ec2)
+        [acl] = await listed(ec2, "NetworkAcls", {"default": "true", "vpc-id": ids["VpcId"]})
+        assert await listed(ec2, "NetworkAcls", NetworkAclIds=[acl["NetworkAclId"]]) == [acl]
+        assert [it["SubnetId"] for it in acl["Associations"]] == [ids["SubnetId"]]
+        assert {(it["RuleAction"], it["CidrBlock"]) for it in acl["Entries"]} == {("allow", "0.0.0.0/0")}
+        assert (
+            await code(listed(ec2, "NetworkAcls", NetworkAclIds=["acl-0"])) == "InvalidNetworkAclID.NotFound"
+        )
+
+
+async def test_a_balancers_private_link_setting_reads_back(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        elb, setting = Client(app, "elbv2"), "EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic"
+        create_or_get = partial(elb, "CreateLoadBalancer", Name="tcp", Type="network")
+        [balancer] = (await create_or_get())["LoadBalancers"]
+        assert not balancer.get(setting)
+        for given in ({setting: "on"}, {}):
+            await elb(
+                "SetSecurityGroups", LoadBalancerArn=balancer["LoadBalancerArn"], SecurityGroups=[], **given
+            )
+            assert (await create_or_get())["LoadBalancers"][0][setting] == "on"

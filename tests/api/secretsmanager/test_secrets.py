@@ -279,6 +279,8 @@ def test_parameters_are_found_by_path(store: Client) -> None:
     gone = store.delete_parameters(Names=["/path/b", "/none", "/path/a"])
     assert (gone["DeletedParameters"], gone["InvalidParameters"]) == (["/path/a", "/path/b"], ["/none"])
     assert refused(store.get_parameter, Name="/path/a")[0] == "ParameterNotFound"
+    assert "not supported" in refused(store.get_parameter, Name="/aws/service/ecs/image")[1]
+    assert "not supported" in refused(store.get_parameters_by_path, Path="/aws/service/ecs")[1]
 
 
 def test_parameters_are_filtered_by_a_plain_prefix(store: Client) -> None:
