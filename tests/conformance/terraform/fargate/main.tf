@@ -46,6 +46,7 @@ resource "aws_ecs_cluster" "shop" {
 resource "aws_ecs_cluster_capacity_providers" "none" {
   cluster_name       = aws_ecs_cluster.shop.name
   capacity_providers = []
+  depends_on         = [aws_ecs_service.web] # the module delays this, so its services come first
 }
 
 resource "aws_ssm_parameter" "title" {
@@ -78,6 +79,7 @@ resource "aws_iam_role" "task" {
 
 resource "aws_iam_policy" "execution" {
   name_prefix = "fargate-shop-"
+  description = "Pulls images and writes logs"
   policy = jsonencode({
     Version = "2012-10-17"
     Statement = [
@@ -97,6 +99,11 @@ resource "aws_security_group" "shop" {
   for_each    = toset(["balancer", "tasks"])
   name_prefix = "fargate-shop-${each.key}-"
   vpc_id      = data.aws_subnet.first.vpc_id
+  description = "For the ${each.key}"
+  tags        = { Name = "fargate-shop-${each.key}" }
+  lifecycle {
+    create_before_destroy = true
+  }
 }
 
 resource "aws_vpc_security_group_ingress_rule" "public" {
@@ -115,9 +122,9 @@ resource "aws_vpc_security_group_ingress_rule" "from_balancer" {
   to_port                      = 80
 }
 
-resource "aws_vpc_security_group_egress_rule" "all" {
-  for_each          = toset(["balancer", "tasks"])
-  security_group_id = aws_security_group.shop[each.key].id
+# The tasks have no outbound rule.
+resource "aws_vpc_security_group_egress_rule" "balancer" {
+  security_group_id = aws_security_group.shop["balancer"].id
   cidr_ipv4         = "0.0.0.0/0"
   ip_protocol       = "-1"
 }
@@ -126,6 +133,11 @@ resource "aws_lb" "shop" {
   name            = "fargate-shop"
   subnets         = data.aws_subnets.default.ids
   security_groups = [aws_security_group.shop["balancer"].id]
+
+  # The defaults of terraform-aws-modules/alb. The update lifts the protection.
+  drop_invalid_header_fields       = true
+  enable_cross_zone_load_balancing = true
+  enable_deletion_protection       = var.v == 1
 }
 
 resource "aws_lb_target_group" "shop" {
@@ -196,6 +208,9 @@ resource "aws_ecs_service" "web" {
   task_definition                    = aws_ecs_task_definition.web.arn
   launch_type                        = "FARGATE"
   desired_count                      = 1
+  scheduling_strategy                = "REPLICA"
+  enable_execute_command             = false
+  deployment_maximum_percent         = 200
   deployment_minimum_healthy_percent = 66
   enable_ecs_managed_tags            = true
   force_new_deployment               = true
