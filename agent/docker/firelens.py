@@ -23,6 +23,7 @@ FOLDER = ".firelens"
 """In the task's folder."""
 SOCKET = "fluent.sock"
 SOCKET_CHARACTERS_MAX = 107
+LINK_PREFIX = "synod-firelens-"
 RUN = "/var/run"
 """Where the router finds its socket."""
 CONFIGS = {"fluentbit": "/fluent-bit/etc/fluent-bit.conf", "fluentd": "/fluentd/etc/fluent.conf"}
@@ -67,7 +68,7 @@ def remove_link(folder: Path) -> None:
 def _link(folder: Path) -> Path:
     """It is in a directory that only the agent's user can write, because the engine follows it as root."""
     runtime = f"/run/user/{os.geteuid()}" if os.geteuid() else "/run"
-    return Path(runtime, f"synod-firelens-{hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]}")
+    return Path(runtime, LINK_PREFIX + hashlib.sha256(os.fsencode(folder)).hexdigest()[:32])
 
 
 def _address(folder: Path) -> Path:
@@ -76,6 +77,10 @@ def _address(folder: Path) -> Path:
     if len(os.fsencode(socket)) <= SOCKET_CHARACTERS_MAX:
         return socket
     try:
+        socket.parent.mkdir(parents=True, exist_ok=True)
+        for other in link.parent.glob(f"{LINK_PREFIX}*"):
+            if not other.exists():  # its agent's directory was deleted
+                other.unlink(missing_ok=True)
         if not link.is_symlink():
             link.symlink_to(socket.parent)
     except OSError as error:

@@ -16,7 +16,7 @@ import trio
 from agent.decide.model import LocalTask, Phase
 from agent.decide.reconcile import needs_more
 from agent.decide.volumes import Unfit
-from agent.docker.firelens import routed
+from agent.docker.firelens import remove_link, routed
 from agent.host.task_inputs import Giver
 from cluster.records import LogConfiguration
 from tests.dockerd import Dockerd
@@ -82,6 +82,18 @@ async def test_output_reaches_the_router(docker: Dockerd, short: Path, length: i
                 await runtime.changed(local.id, name, state)
         await runtime.remove(local)
         assert not links_into(folder)
+
+
+def test_only_links_into_deleted_directories_are_collected(tmp_path: Path) -> None:
+    local = with_router(local_task("x", image="i"))
+    deleted, kept, new = folders = [tmp_path / (letter * 100) for letter in "abc"]
+    for folder in (deleted, kept, kept):
+        configured(local, folder, "main")
+    shutil.rmtree(deleted)
+    configured(local, new, "main")
+    assert [len(links_into(folder)) for folder in folders] == [0, 1, 1]
+    for folder in folders:
+        remove_link(folder)
 
 
 def test_a_router_is_told_where_each_container_wants_its_output(tmp_path: Path) -> None:
