@@ -45,6 +45,7 @@ from agent.images.start import Fetcher, keep_images
 from agent.images.store import ImageStore
 from agent.logs.copies import Copies
 from agent.logs.engine import of_engine
+from agent.logs.handover import Handover
 from agent.logs.intake import Intake
 from agent.logs.keeper import LogKeeper
 from agent.logs.preface import with_preface
@@ -330,10 +331,18 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             )
         keeper = await _log_keeper(options, folder, agent, engine, clock.earliest, log)
         await nursery.start(keeper.run, partial(_log_rules, journal, clock))
-        logs = answering(with_executors_logs(agent, keeper.read), partial(_knows, agent, keeper), keeper.kept)
+        read_log = with_executors_logs(agent, keeper.read)
+        handover = Handover(
+            keeper=keeper,
+            read=read_log,
+            others=answering(read_log, partial(_knows, agent, keeper), keeper.kept),
+            instance=agent.instance,
+            is_secure=access is not None,
+            keeps_logs=options.kept_logs_bytes_max > 0,
+        )
         intake = Intake(
             parts=keeper.parts,
-            others=logs,
+            others=handover.respond,
             instance=agent.instance,
             is_secure=access is not None,
             keeps_logs=options.kept_logs_bytes_max > 0,

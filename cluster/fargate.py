@@ -24,8 +24,6 @@ from journal.types import Revision
 
 FARGATE_IDLE_S: Final = 60.0
 """How long a machine of the pool FARGATE stays empty before it goes."""
-FARGATE_LOGS_S: Final = 3_600.0
-"""How long the machine with the latest run's logs stays after that run, so that somebody can read them."""
 POOL: Final = CapacityProvider(
     name=FARGATE,
     idle_s=FARGATE_IDLE_S,

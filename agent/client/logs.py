@@ -11,7 +11,8 @@ from agent.client.ask import Agents
 from agent.client.reach import AgentAway
 from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted
-from agent.logs.serve import PATH, PUSHED_PATH, STREAMS_PATH
+from agent.logs.serve import MOVED_PATH, PATH, PUSHED_PATH, STREAMS_PATH
+from cluster.log_homes import homes_of, may_hold, was_released
 from cluster.state import ClusterState, InstanceView, TaskView
 from journal.security.access import Access
 
@@ -47,10 +48,8 @@ class LogReader(trio.abc.AsyncResource):
     async def read(self, state: ClusterState, view: TaskView, container: str, wanted: Wanted) -> Lines:
         """Return lines of a task's container. Raises ``LogsAway``."""
         instance = state.instance(view.cluster, view.instance)
-        if instance is None:
-            raise LogsRemoved(
-                f"container instance {view.instance} of task {view.id} is not registered any more"
-            )
+        if instance is None or was_released(instance):
+            return await self._find_moved(state, view, container, wanted)
         address = instance.record.logs
         where = f"the agent of container instance {view.instance} on {instance.record.host or 'its machine'}"
         if not address:
@@ -62,12 +61,50 @@ class LogReader(trio.abc.AsyncResource):
             raise LogsAway(f"{where} does not answer at {error}") from error
         if response.status_code == httpx.codes.NOT_FOUND:
             raise LogsRemoved(f"{where} has no logs of task {view.id} any more")
-        if response.status_code != httpx.codes.OK:
-            raise LogsAway(f"{where}: {response.text[:200].strip()}")
+        return _lines_in(response, where, address)
+
+    async def read_moved(
+        self, cluster: str, task: str, container: str, wanted: Wanted, home: InstanceView
+    ) -> Lines | None:
+        """Return lines of a log that was moved to ``home``; None if it is not there. Raises ``LogsAway``."""
+        where = f"the agent of container instance {home.id}"
+        if not home.connected:
+            raise LogsAway(f"{where} is disconnected")
+        query = {"instance": home.id, "cluster": cluster, "task": task, "container": container}
         try:
-            return Lines.from_map(response.json())
-        except (ValueError, TypeError, KeyError) as error:
-            raise LogsAway(f"the server at {address} is not an agent") from error
+            response = await self._agents.get(home, MOVED_PATH, query | wanted.to_query())
+        except AgentAway as error:
+            raise LogsAway(f"{where} does not answer at {error}") from error
+        if response.status_code in (httpx.codes.GONE, httpx.codes.NOT_FOUND):
+            return None
+        return _lines_in(response, where, home.record.logs)
+
+    async def _find_moved(self, state: ClusterState, view: TaskView, container: str, wanted: Wanted) -> Lines:
+        """Ask the likeliest machine, and then all others. Any copy will do: only whole ones are served."""
+        homes, limit = homes_of(state, view.cluster, view.id), trio.CapacityLimiter(ASKED_AT_ONCE)
+        pages: list[Lines] = []
+        failures: list[str] = []
+
+        async def ask(home: InstanceView, search: trio.CancelScope) -> None:
+            try:
+                async with limit:
+                    if page := await self.read_moved(view.cluster, view.id, container, wanted, home):
+                        pages.append(page)
+                        search.cancel()
+            except LogsAway as away:
+                failures.append(str(away))
+
+        for some in (homes[:1], homes[1:]):
+            async with trio.open_nursery() as nursery:
+                for home in some:
+                    nursery.start_soon(ask, home, nursery.cancel_scope)
+            if pages:
+                return pages[0]
+        machine = f"container instance {view.instance}" if view.instance else "the machine"
+        left = f"{machine} of task {view.id} is not registered any more"
+        if failures:
+            raise LogsAway(f"{left}; another may have its log, but {min(failures)}")
+        raise LogsRemoved(f"{left}, and no other has its log")
 
     async def kept(
         self,
@@ -99,8 +136,30 @@ class LogReader(trio.abc.AsyncResource):
         async with trio.open_nursery() as nursery:
             for cluster in state.cluster_names():
                 for instance in state.instances(cluster):
-                    if instance.record.logs:
+                    if instance.record.logs and not was_released(instance):
                         nursery.start_soon(ask, instance, STREAMS_PATH)
                         if pushed_too:
                             nursery.start_soon(ask, instance, PUSHED_PATH)
-        return sorted(found, key=lambda each: (each[1].name, each[1].ended_ms))
+        return sorted(_once_each(found), key=lambda each: (each[1].name, each[1].ended_ms))
+
+
+def _once_each(listed: list[tuple[InstanceView, Kept]]) -> list[tuple[InstanceView, Kept]]:
+    """Leave out moved logs whose original or another copy is listed, and those that are out of place."""
+    originals = [(instance, kept) for instance, kept in listed if not kept.cluster]
+    moved = {
+        (kept.cluster, kept.task, kept.container): (instance, kept)
+        for instance, kept in listed
+        if kept.cluster and may_hold(instance.cluster, kept.cluster)
+    }
+    for instance, kept in originals:
+        moved.pop((instance.cluster, kept.task, kept.container), None)
+    return [*originals, *moved.values()]
+
+
+def _lines_in(response: httpx.Response, where: str, address: str) -> Lines:
+    if response.status_code != httpx.codes.OK:
+        raise LogsAway(f"{where}: {response.text[:200].strip()}")
+    try:
+        return Lines.from_map(response.json())
+    except (ValueError, TypeError, KeyError) as error:
+        raise LogsAway(f"the server at {address} is not an agent") from error

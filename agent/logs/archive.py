@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.logs.lines import DAMAGED, Batch, Line, notice
+from agent.logs.store import Stream
 
 ARCHIVE = "streams"
 """The archive's directory in the agent's."""
@@ -43,6 +44,22 @@ class Kept:
     """Of each archived part: the place of its first line, the end of its last, and when that one came."""
     first_ms: int = 0
     """When its oldest stored line came; 0 if that is not known."""
+    cluster: str = ""
+    """That of its task, if it was moved here from another machine."""
+
+    @classmethod
+    def of(cls, stream: Stream) -> Kept:
+        about = stream.about
+        return cls(
+            group=about.group,
+            name=about.name,
+            task=about.task,
+            container=about.container,
+            created_ms=about.created_ms,
+            ended_ms=stream.last_ms or about.created_ms,
+            size=stream.size,
+            first_ms=stream.segments[0].first_ms if stream.has_lines else 0,
+        )
 
     def to_map(self) -> dict[str, Any]:
         return asdict(self)
@@ -51,6 +68,7 @@ class Kept:
     def from_map(cls, told: Mapping[str, Any]) -> Kept:
         """Raises ``ValueError``, ``TypeError`` or ``KeyError``."""
         texts = {name: str(told[name]) for name in ("group", "name", "task", "container")}
+        texts["cluster"] = str(told.get("cluster", ""))
         numbers = {name: int(told[name]) for name in ("created_ms", "ended_ms", "size")}
         parts = tuple((int(first), int(end), int(last_ms)) for first, end, last_ms in told["parts"])
         numbers["first_ms"] = int(told.get("first_ms", 0))

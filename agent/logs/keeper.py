@@ -22,10 +22,11 @@ from agent.logs import archive, files
 from agent.logs.archive import ARCHIVE, Kept
 from agent.logs.collect import Batches, Collector, Source
 from agent.logs.lines import Lines, Wanted
+from agent.logs.moved import MovedLogs
 from agent.logs.multiline import Joiner, pattern_of
 from agent.logs.pushed import Parts
 from agent.logs.retention import Limits, Retention
-from agent.logs.store import BLOCK_BYTES, PUSHED, SEGMENT_BYTES, STORE, About, Key, Store, Stream
+from agent.logs.store import BLOCK_BYTES, PUSHED, SEGMENT_BYTES, STORE, About, Key, Store
 from agent.repeat import repeat
 from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
@@ -84,6 +85,7 @@ class LogKeeper:
         self._store = Store(folder / STORE, min(SEGMENT_BYTES, max(share, BLOCK_BYTES)))
         self._retention = Retention(self._store, limits)
         self.parts = Parts(self._store, self._retention)
+        self.moved = MovedLogs(folder, limits)
         self._archived = archive.archived(folder / ARCHIVE)
         self._folder = folder
         self._engine = engine
@@ -143,13 +145,44 @@ class LogKeeper:
 
     def kept(self, group: str, prefix: str) -> list[dict[str, Any]]:
         """Return the stored streams of a group ("": of all) whose names begin with ``prefix``."""
-        found = {stream.key: _listed(stream) for stream in self._store.streams() if stream.about.group}
         return [
-            replace(kept, parts=()).to_map()
-            for kept in {**found, **self._archived}.values()
-            if kept.container != PUSHED and group in ("", kept.group) and kept.name.startswith(prefix)
-            if kept.ended_ms >= self._retention.oldest_ms(kept.group, self._now_ms())
+            kept.to_map()
+            for kept in (*self._unexpired().values(), *self.moved.kept(self._now_ms()))
+            if kept.group and group in ("", kept.group) and kept.name.startswith(prefix)
         ]
+
+    def everything(self) -> list[Kept]:
+        """Return every container's log that can be read here, whether or not it is in the store."""
+        logs = self._unexpired()
+        for task, local in self._tasks().items():
+            for container in local.definition.container_definitions:
+                state = self._states.get((task, container.name)) or ContainerState(phase=Phase.CREATED)
+                group = group_of(container)
+                unstored = Kept(
+                    group=group,
+                    name=stream_name(container, task, state.runtime_id or "") if group else "",
+                    task=task,
+                    container=container.name,
+                    created_ms=round((state.started_at or self._wall()) * 1000),
+                    ended_ms=round((state.stopped_at or local.task.created_at) * 1000),
+                )
+                logs.setdefault((task, container.name), unstored)
+        return [*logs.values(), *self.moved.kept(self._now_ms())]
+
+    def _unexpired(self) -> dict[Key, Kept]:
+        stored = {stream.key: Kept.of(stream) for stream in self._store.streams() if stream.about.group}
+        return {
+            key: replace(kept, parts=())
+            for key, kept in {**stored, **self._archived}.items()
+            if kept.container != PUSHED
+            if kept.ended_ms >= self._retention.oldest_ms(kept.group, self._now_ms())
+        }
+
+    async def read_moved(self, cluster: str, task: str, container: str, wanted: Wanted) -> Lines | None:
+        """Return a page of a log from another machine; None if it is not here. Raises ``OSError``."""
+        return await trio.to_thread.run_sync(
+            self.moved.read, cluster, task, container, wanted, self._now_ms()
+        )
 
     async def read(self, task: str, container: str, wanted: Wanted) -> Lines:
         """Return a page, which includes what was written before this call. Raises ``OSError``.
@@ -206,9 +239,10 @@ class LogKeeper:
     async def expire(self, read_rules: ReadRules) -> None:
         """Read the groups' rules, and apply all limits once. Raises ``OSError``."""
         streams = self._store.streams()
+        groups = {each.about.group for each in streams} | self.moved.groups()
         rules: Mapping[str, GroupRules] = {}  # without the journal nothing expires: they may have changed
         with trio.move_on_after(RULES_S), suppress(JournalError):
-            rules = await read_rules(sorted({each.about.group for each in streams} - {""}))
+            rules = await read_rules(sorted(groups - {""}))
         self._retention.rules = rules
         for key in {*self._cut_short, *(each.key for each in streams if not each.about.is_closed)}:
             is_gone = key[1] != PUSHED and self._definition(key) is None
@@ -218,6 +252,7 @@ class LogKeeper:
         if gone := await trio.to_thread.run_sync(self._retention.expire, self._now_ms()):
             self._log.info("logs.pruned", streams=gone)
         await trio.to_thread.run_sync(self._retention.make_room)
+        await trio.to_thread.run_sync(self.moved.expire, rules, self._now_ms())
 
     async def _tend(self, read_rules: ReadRules) -> None:
         for key in list(self._archived):
@@ -362,17 +397,3 @@ class LogKeeper:
 
 async def _at_once(_key: Key) -> None:
     pass
-
-
-def _listed(stream: Stream) -> Kept:
-    about = stream.about
-    return Kept(
-        group=about.group,
-        name=about.name,
-        task=about.task,
-        container=about.container,
-        created_ms=about.created_ms,
-        ended_ms=stream.last_ms or about.created_ms,
-        size=stream.size,
-        first_ms=stream.segments[0].first_ms if stream.has_lines else 0,
-    )

@@ -24,6 +24,8 @@ PATH = "/v1/logs"
 STREAMS_PATH = "/v1/streams"
 PUSHED_PATH, COUNTS_PATH = "/v1/pushed", "/v1/counts"
 """See ``agent.logs.intake``."""
+PARCELS_PATH, MOVED_PATH = "/v1/parcels", "/v1/moved"
+"""See ``agent.logs.handover``."""
 OFF = "off"
 JSON = "application/json"
 

@@ -4,6 +4,7 @@ Lines stay with the agent whose container wrote them, and are asked for when som
 task a stream is kept for as long as its group says. A task's stream is ``prefix/container/task-id``.
 Pushed events (``writing``, ``batches``) are with agents too, which ``homes`` chooses.
 ``unused`` deletes the streams that nobody needs. ``counter`` feeds the metrics of ``filters``.
+``mover`` takes tasks' logs off the machines that pools remove.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.cloudwatch.rights import to_put
 from api.core.calls import Background, Call, Service
-from api.logs import counter, events, filters, groups, policies, writing
+from api.logs import counter, events, filters, groups, mover, policies, writing
 from cluster import keys
 from cluster.iam.containment import excess
 from cluster.iam.documents import Statement
@@ -94,6 +95,7 @@ SERVICE = Service(
     },
     errors=NAMES,
     background=lambda api: Background(
-        [groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s)], [counter.Counter(api).run]
+        [groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s)],
+        [counter.Counter(api).run, mover.Mover(api).run],
     ),
 )

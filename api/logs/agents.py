@@ -1,4 +1,4 @@
-"""Asks agents for tasks' lines, and for the parts of pushed streams (``agent.logs.intake``)."""
+"""Asks agents for tasks' lines, for the parts of pushed streams, and to hand over logs."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ import msgpack
 import trio
 
 from agent.client.logs import LogReader, LogsAway
+from agent.logs.archive import Kept
 from agent.logs.counting import CountRequest, Counts
 from agent.logs.lines import Lines, Wanted, notice, page_of
 from agent.logs.pushed import Push, by_place, event_line
-from agent.logs.serve import COUNTS_PATH, PUSHED_PATH
+from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PARCELS_PATH, PUSHED_PATH
 from agent.logs.store import PUSHED
 from api.logs.homes import machine_of
 from api.logs.streams import PartView, Source
@@ -22,6 +23,10 @@ from cluster.state import ClusterState, InstanceView, TaskView
 from journal.security.identity import Role
 
 PROBE_S_MAX = 3.0
+
+
+class AgentTooOld(LogsAway):
+    """The agent does not know the request."""
 
 
 class LogAgents(LogReader):
@@ -76,6 +81,20 @@ class LogAgents(LogReader):
             raise LogsAway(f"the server at {instance.record.logs} is not an agent")
         return counts
 
+    async def everything(self, instance: InstanceView) -> list[Kept]:
+        response = await self._ask(instance, {}, path=PARCELS_PATH)
+        try:
+            return [Kept.from_map(each) for each in response.json()["streams"]]
+        except (ValueError, TypeError, KeyError) as error:
+            raise LogsAway(f"the server at {instance.record.logs} is not an agent") from error
+
+    async def parcel(self, instance: InstanceView, kept: Kept) -> bytes:
+        query = {"cluster": kept.cluster, "task": kept.task, "container": kept.container}
+        return (await self._ask(instance, query, path=PARCELS_PATH)).content
+
+    async def deliver(self, instance: InstanceView, kept: Kept, parcel: bytes) -> None:
+        await self._ask(instance, {}, msgpack.packb((kept.to_map(), parcel)), MOVED_PATH)
+
     async def _ask(
         self,
         instance: InstanceView,
@@ -90,7 +109,7 @@ class LogAgents(LogReader):
         except AgentAway as error:
             raise LogsAway(f"{where} does not answer at {error}") from error
         if response.status_code == httpx.codes.NOT_FOUND:
-            raise LogsAway(f"{where} is of an earlier release")
+            raise AgentTooOld(f"{where} is of an earlier release")
         if response.status_code != httpx.codes.OK:
             raise LogsAway(f"{where}: {response.text[:200].strip()}")
         return response

@@ -84,7 +84,11 @@ class Contents:
 
     def stored(self, kept: Iterable[tuple[InstanceView, Kept]]) -> list[LogStream]:
         """Return those of the agents' streams that it shows."""
-        return self._shown(kept_stream(instance, each) for instance, each in kept if each.container != PUSHED)
+        return self._shown(
+            kept_stream(instance, each)
+            for instance, each in kept
+            if each.container != PUSHED and not self._is_foreign(instance.cluster)
+        )
 
     async def streams(self, reader: LogReader, prefix: str = "") -> list[LogStream]:
         """Return its streams whose names begin with ``prefix``, in the order of names."""

@@ -9,7 +9,7 @@ Values get the time of the count, not of the line: an alarm may have judged the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -75,13 +75,24 @@ class Counter:
         self._turns.clear()
         async with LogAgents(MACHINE_S_MAX, api.access) as agents, trio.open_nursery() as nursery:
             for cluster in state.cluster_names():
-                teams, tenants = api.teams.names(), state.shares(cluster)
-                allowed = {group for group in filters if not is_foreign(teams, group, cluster, tenants)}
+                allowed = self._allowed(filters, cluster)
                 for machine in state.instances(cluster):
                     if allowed and machine.connected and machine.record.logs:
                         nursery.start_soon(self._count_on, agents, machine, allowed)
         for problem in sorted(self.problems - before):
             self._warn(reason=problem)
+
+    async def count_last(self, agents: LogAgents, machine: InstanceView) -> None:
+        """Count on a machine that may be gone before the next round. Raises ``JournalError``."""
+        groups, _ = await read_groups(self._api.journal)
+        if allowed := self._allowed((name for name, it in groups.items() if it.filters), machine.cluster):
+            await self._count_on(agents, machine, allowed)
+        for problem in sorted(self.problems):
+            self._warn(reason=problem)
+
+    def _allowed(self, groups: Iterable[str], cluster: str) -> set[str]:
+        teams, tenants = self._api.teams.names(), self._api.live.state.shares(cluster)
+        return {group for group in groups if not is_foreign(teams, group, cluster, tenants)}
 
     def _oldest_ms(self) -> int:
         return max(0, round(self._api.wall() * 1000) - AGE_MS_MAX)

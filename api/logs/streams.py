@@ -77,6 +77,8 @@ def pushed_stream(
 def kept_stream(instance: InstanceView, kept: Kept) -> LogStream:
     """Return a stream as its agent lists it. If its task runs, the end is only that of what is stored."""
     view = TaskView(cluster=instance.cluster, instance=instance.id, id=kept.task)
+    if kept.cluster:  # its own machine is gone
+        view = TaskView(cluster=kept.cluster, instance="", id=kept.task)
     times = kept.created_ms / 1000, kept.ended_ms / 1000
     return LogStream(
         kept.group,

@@ -1,4 +1,4 @@
-"""What a provider reports of a pool's machines. PURE."""
+"""What providers and the API report of a pool's machines. PURE."""
 
 from __future__ import annotations
 
@@ -27,6 +27,11 @@ def machine_started(cluster: str, pool: str, at: At[Machine], now: float) -> Off
 def machine_failed(cluster: str, pool: str, at: At[Machine], error: str) -> Offer:
     """Report that the program has failed. The controller gives up a REQUESTED machine that has an error."""
     return change_machine(cluster, pool, at, replace(at.record, error=error[:ERROR_CHARACTERS_MAX]))
+
+
+def logs_moved(cluster: str, pool: str, at: At[Machine], loss: str) -> Offer:
+    """Report that a machine need not wait for its logs any longer. ``loss``: why some were not moved."""
+    return change_machine(cluster, pool, at, replace(at.record, log_loss=loss[:ERROR_CHARACTERS_MAX]))
 
 
 def machine_stopped(cluster: str, pool: str, at: At[Machine], now: float) -> Offer:

@@ -145,6 +145,14 @@ class Machine(Record):
     """When the provider's program reported that it was started."""
     error: str = ""
     """Why the program failed to start it (then it is given up) or to stop it (then that is retried)."""
+    emptied_at: float | None = None
+    """Since when it has been drained and empty, and has waited for its logs to be moved."""
+    log_loss: str | None = None
+    """Why logs could not be moved; "": all were. None until an API process has reported."""
+
+    @property
+    def awaits_handover(self) -> bool:
+        return self.state is MachineState.DRAINING and self.emptied_at is not None and self.log_loss is None
 
     @property
     def is_wanted(self) -> bool:

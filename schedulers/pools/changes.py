@@ -68,14 +68,21 @@ class Changes:
         self.touched.add(name)
 
     def note_missing(self, member: Member, is_missing: bool) -> None:
+        self._note(member, is_missing=is_missing)
+
+    def note_empty(self, member: Member) -> None:
+        self._note(member, emptied_at=self._census.now)
+
+    def _note(self, member: Member, **fields: Any) -> None:
         at = self.pool.view.machines[member.name]
-        changed = replace(at.record, is_missing=is_missing)
+        changed = replace(at.record, **fields)
         self.parts.append(change_machine(self._cluster, self.pool.name, at, changed))
         self.touched.add(member.name)
 
     def move(self, member: Member, state: MachineState, reason: str = "", **fields: Any) -> None:
         """Give a machine another state, and its instance the status that goes with it."""
         at, instance = self.pool.view.machines[member.name], member.instance
+        fields |= {"emptied_at": None, "log_loss": None}
         fields |= {"instance": instance.id} if instance else {}
         if member.is_in(MachineState.DRAINING) and state is MachineState.JOINED:
             fields["undrained"] = at.record.undrained + 1

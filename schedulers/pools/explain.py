@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from cluster.log_homes import HANDOVER_S_MAX
 from cluster.providers import providers_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import MachineState
@@ -62,6 +63,9 @@ def why_there(census: Census, outlook: Outlook, member: Member) -> str:
     if instance is None or instance.status is InstanceStatus.INACTIVE:
         data = census.data_on(machine.instance) if machine else ""
         return "its instance was deregistered" + (f", but it {data}" if data else "") + missing
+    if machine is not None and machine.emptied_at is not None and not census.keeps(member):
+        left_s = max(0.0, machine.emptied_at + HANDOVER_S_MAX - census.now)
+        return f"it goes when the API has moved its tasks' logs, or in {left_s:.0f} s"
     if not instance.connected and machine is not None:
         kept, left_s = census.keeps(member), member.lost_at - census.now
         when = f"; it is given up in {left_s:.0f} s" if 0 < left_s < float("inf") else ""

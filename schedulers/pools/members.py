@@ -13,9 +13,8 @@ from cluster.lifecycle import wanted_count
 from cluster.new_machines import NewMachine, new_machine
 from cluster.pools import PoolView, pool_names, pool_view
 from cluster.providers import provider_of
-from cluster.records import DesiredStatus, InstanceStatus, LastStatus
+from cluster.records import DesiredStatus, InstanceStatus
 from cluster.records.jobs import Attempt, JobState
-from cluster.records.logs import group_of
 from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.volumes import SHOWN
@@ -155,19 +154,6 @@ class Census:
             if task.task.desired_status is DesiredStatus.RUNNING and (why := self._is_bound(task)):
                 return f"runs task {task.id[:SHOWN]}, which {why}"
         return ""
-
-    def last_logged(self, instance: str) -> float:
-        """Return when the last run or job that wrote to a log group there stopped; 0 if none is known."""
-        return max(
-            (
-                view.status.stopped_at or 0.0
-                for view in self.state.tasks(self.cluster, instance=instance, last=LastStatus.STOPPED)
-                if view.status and not view.task.service
-                if (definition := self.state.definition(view.task.task_definition))
-                if any(map(group_of, definition.record.container_definitions))
-            ),
-            default=0.0,
-        )
 
     @cached_property
     def has_unreadable_records(self) -> bool:

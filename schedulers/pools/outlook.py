@@ -6,12 +6,10 @@ from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field, replace
 
-from cluster.fargate import FARGATE_LOGS_S
 from cluster.feasible import Judge, Need, allowance, need_of_service
 from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
-from cluster.strategies import FARGATE
 from cluster.volumes import as_service_runs
 from schedulers.job.demand import Unplaceable, definition_of, need_of_run
 from schedulers.pools.members import Census, Member, Pool, counted
@@ -58,7 +56,6 @@ class Forecast:
         """Note the empty machines that can go. Return those that could if their tasks fit elsewhere."""
         census, pool, occupied = self.census, outlook.pool, []
         outlook.removable += [it for it in reversed(pool.requested) if it.name not in self._receivers]
-        with_logs = self._kept_for_logs(pool)
         for member in sorted(
             pool.running, key=lambda it: (-(it.machine.since if it.machine else 0), it.name)
         ):
@@ -70,27 +67,10 @@ class Forecast:
                 outlook.stays[member.name] = why
             elif tasks:
                 occupied.append(member)
-            elif member is with_logs:
-                outlook.stays[member.name] = "has the logs of a task that stopped within the last hour"
             else:
                 outlook.removable.append(member)
                 self._leaving.add(member.instance.id)
         return occupied
-
-    def _kept_for_logs(self, pool: Pool) -> Member | None:
-        """Only one, or a burst of jobs would hold machines that other clusters need."""
-        if pool.name != FARGATE or pool.size > pool.ceiling:
-            return None
-        census = self.census
-        ends = {
-            census.last_logged(it.instance.id) + FARGATE_LOGS_S: it
-            for it in pool.running
-            if it.machine and it.instance and it.is_connected and not census.work_on(it)
-        }
-        if (end := max(ends, default=0.0)) <= census.now:
-            return None
-        self.changes_at = min(self.changes_at, end)
-        return ends[end]
 
     def _why_kept(self, pool: Pool, member: Member, tasks: int) -> str:
         assert member.instance is not None

@@ -6,6 +6,7 @@ import random
 from dataclasses import replace
 from math import inf
 
+from cluster.log_homes import HANDOVER_S_MAX
 from cluster.records.pools import RESERVATIONS_MAX, Act, MachineState, Reservation
 from cluster.records.shares import SERVICE
 from schedulers.pools.changes import Changes
@@ -62,17 +63,37 @@ class Resize:
         return "its tasks no longer fit elsewhere" if services & self._forecast.packing.stranded else ""
 
     def _release(self) -> None:
-        census, changes = self._census, self._changes
-        empty = [
-            member
-            for member in self._pool.draining
-            if member.instance and not census.state.live_tasks(census.cluster, member.instance.id)
-            if not census.open_attempts[member.instance.id]
-        ][: changes.room]
-        for member in empty:
-            changes.move(member, MachineState.STOPPING, "it was not needed")
-        if empty:
-            changes.decide(Act.RELEASE, [member.name for member in empty], "drained and empty")
+        changes, released = self._changes, dict[str, list[str]]()
+        for member in filter(self._is_drained, self._pool.members):
+            if changes.room and (loss := self._hand_over(member)) is not None:
+                note = f"; logs are lost: {loss}" if loss else ""
+                changes.move(member, MachineState.STOPPING, f"it was not needed{note}")
+                released.setdefault(f"drained and empty{note}", []).append(member.name)
+        for message, names in released.items():
+            changes.decide(Act.RELEASE, names, message)
+
+    def _is_drained(self, member: Member) -> bool:
+        """An agent that dies while its logs are moved has reported all that it had."""
+        census, machine, instance = self._census, member.machine, member.instance
+        if machine is None or instance is None or machine.state is not MachineState.DRAINING:
+            return False
+        if not member.is_connected and (machine.emptied_at is None or census.keeps(member)):
+            return False
+        return not (census.state.live_tasks(census.cluster, instance.id) or census.open_attempts[instance.id])
+
+    def _hand_over(self, member: Member) -> str | None:
+        """Have an empty machine's logs moved. Return None until that is over; then why some are lost."""
+        machine, instance = member.machine, member.instance
+        assert machine is not None and instance is not None
+        if not instance.record.logs:
+            return ""
+        if machine.emptied_at is None:
+            self._changes.note_empty(member)
+        elif machine.log_loss is None:
+            if not machine.emptied_at - HANDOVER_S_MAX < self._now < machine.emptied_at + HANDOVER_S_MAX:
+                return f"no API process moved all of them within {HANDOVER_S_MAX:g} s"
+            self.wake_at = min(self.wake_at, machine.emptied_at + HANDOVER_S_MAX)
+        return machine.log_loss
 
     def _request(self, lacking: int) -> None:
         pool, changes, scaling = self._pool, self._changes, self._pool.record.scaling

@@ -56,7 +56,7 @@ class Logs:
         self.here, self.now_ms = here, NOW
         self.call = Client(replace(app, api=replace(app.api, wall=lambda: self.now_ms / 1000)), "logs")
 
-    async def machine(self, name, *, of_pool=False):
+    async def machine(self, name, *, of_pool=False, cluster="default"):
         machine, sockets = Machine(self.here.path, name), await listeners("127.0.0.1:0")
         self.here.nursery.start_soon(HttpServer(machine.respond, get_logger(), LIMITS).serve, sockets)
         record = ContainerInstance(
@@ -64,10 +64,8 @@ class Logs:
             logs=f"127.0.0.1:{sockets[0].socket.getsockname()[1]}",
             attributes=attributes({MACHINE_ATTRIBUTE: name} if of_pool else {}),
         )
-        await self.here.journal.offer(offers.register_instance("default", name, record))
-        await self.here.journal.offer(
-            Offer((Put(keys.alive("default", name), Alive(incarnation="1").pack()),))
-        )
+        await self.here.journal.offer(offers.register_instance(cluster, name, record))
+        await self.here.journal.offer(Offer((Put(keys.alive(cluster, name), Alive(incarnation="1").pack()),)))
         return machine
 
     async def put(self, *times, **stream):

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from cluster import keys
-from cluster.fargate import FARGATE_IDLE_S, FARGATE_LOGS_S, POOL
+from cluster.fargate import FARGATE_IDLE_S
 from cluster.kinds import Kind
 from cluster.pools import pool_names
-from cluster.records import Cluster, LogConfiguration
+from cluster.records import Cluster
 from cluster.records.providers import Provider
 from cluster.strategies import FARGATE
 from tests.support.schedulers.jobs import SLOT, C
@@ -53,48 +51,6 @@ def test_the_default_pool_stands_in_for_it_beside_other_machines(asked) -> None:
     assert any(
         "pool p has no room and can grow" in it.message for it in w.state.service(C, "web").rollout.events
     )
-
-
-def logging_with(driver: str) -> PoolWorld:
-    w = new_cluster()
-    definition = w.state.definition(w.define()).record
-    logs = LogConfiguration(log_driver=driver, options={"awslogs-group": "g"})
-    containers = tuple(replace(it, log_configuration=logs) for it in definition.container_definitions)
-    w.put(keys.task_definition(w.define()), replace(definition, container_definitions=containers))
-    return w
-
-
-def after_a_job(driver: str) -> PoolWorld:
-    w = logging_with(driver)
-    w.submit("j", w.step(count=8, run={"launch_type": FARGATE}))
-    w.run(BOOT_S + 10, until=lambda: len(w.running()) == 8)
-    for task in w.running():
-        w.finish(task)
-    w.run(FARGATE_IDLE_S + 10)
-    assert len(w.requests) == 2
-    return w
-
-
-def test_one_machine_stays_for_an_hour_with_the_logs_of_a_job() -> None:
-    w = after_a_job("awslogs")
-    w.run(FARGATE_LOGS_S - 2 * FARGATE_IDLE_S)
-    [kept] = w.machines(pool=FARGATE)
-    assert "has the logs" in w.outlook(FARGATE).stays[kept]
-    w.run(3 * FARGATE_IDLE_S)
-    assert not w.machines(pool=FARGATE)
-
-
-def test_none_stays_without_a_log_group_beyond_the_maximum_or_for_a_service() -> None:
-    assert not after_a_job("json-file").machines(pool=FARGATE)
-    w = after_a_job("awslogs")
-    w.put(Kind.POOL.key(FARGATE), replace(POOL, maximum=0))
-    w.run(FARGATE_IDLE_S + 10)
-    assert not w.machines(pool=FARGATE)
-    w = logging_with("awslogs")
-    for count in (1, 0):
-        w.service("web", count, launch_type=FARGATE)
-        w.run(BOOT_S + 10)
-        assert len(w.machines(pool=FARGATE)) == count
 
 
 def test_it_does_not_grow_for_other_tasks() -> None:

@@ -25,13 +25,18 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
+COMMAND = ["sh", "-c", "echo hello; exec sleep 3600"]
+AWSLOGS = {"logDriver": "awslogs", "options": {"awslogs-group": "own", "awslogs-stream-prefix": "it"}}
 DEFINITION = {
     "family": "own",
     "networkMode": "awsvpc",
     "requiresCompatibilities": ["FARGATE"],
     "cpu": "256",
     "memory": "512",
-    "containerDefinitions": [{"name": "main", "image": "busybox", "command": ["sleep", "3600"]}],
+    "containerDefinitions": [
+        {"name": "main", "image": "busybox", "command": COMMAND, "logConfiguration": AWSLOGS},
+        {"name": "plain", "image": "busybox", "command": COMMAND},
+    ],
 }
 SERVICE = {
     "serviceName": "own",
@@ -45,7 +50,7 @@ OFTEN = {"Delay": 0.1, "MaxAttempts": 1200}
 
 def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_path: Path) -> None:
     cluster = LocalCluster.create(
-        tmp_path / "c", nodes=1, schedulers=1, api_port=free_ports(1)[0], node_args=FAST
+        tmp_path / "c", nodes=1, agents=1, schedulers=1, api_port=free_ports(1)[0], node_args=FAST
     )
     here = "--dir", str(cluster.folder)
     with ExitStack() as stack:
@@ -87,12 +92,24 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
         LocalProvider.load(cluster.folder).start_machine("own", "FARGATE", plan.machine, "")
         assert cluster.pool_agents == [plan] and cluster.running()[plan.name] == pid
 
+        cloudwatch = stack.enter_context(closing(client(cluster, "logs")))
+
+        def events() -> list[dict]:
+            return cloudwatch.filter_log_events(logGroupName="own")["events"]
+
+        until(lambda: len(events()) == 2)
+        written = events()
+        task = written[-1]["logStreamName"].rpartition("/")[2]
+        show = "logs", task, "--cluster-name", "own", *here
+        until(lambda: synod(*show).out.count("hello") == 2)
+
         ecs.delete_service(cluster="own", service="own", force=True)
         ecs.get_waiter("services_inactive").wait(cluster="own", services=["own"], WaiterConfig=OFTEN)
         assert ecs.list_container_instances(cluster="own")["containerInstanceArns"]
         assert ecs.delete_cluster(cluster="own")["cluster"]["status"] == "INACTIVE"
         until(lambda: not cluster.pool_agents)
         assert plan.name not in cluster.running() and not cluster.agent_folder(plan.agent).exists()
+        assert events() == written and synod(*show).out.count("hello") == 2
         states = {it["who"]: it["state"] for it in synod("ca", "list", "--json", *here).json["identities"]}
         assert states[f"agent/{instance}"] == "revoked"
         with sync.connect(cluster.endpoints, **cluster.terms) as journal:

@@ -1,0 +1,108 @@
+"""An agent's side of moving logs off a machine; ``api.logs.mover`` drives it.
+
+A log is named by ``task`` and ``container``, and by its task's ``cluster`` once it has been moved.
+
+``GET /v1/parcels`` lists all logs here; with a name it returns that log's ``Parcel``.
+``PUT /v1/moved`` stores a ``Kept`` with its parcel. ``GET /v1/moved`` with a name reads one, with the
+parameters of ``Wanted``: 410 if it is not here, because 404 is the answer of an earlier release.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+
+import msgpack
+import trio
+
+from agent.logs.archive import Kept
+from agent.logs.keeper import LogKeeper
+from agent.logs.lines import Lines, Wanted
+from agent.logs.parcels import Parcel, parcel_of
+from agent.logs.pushed import FIELD_MAX
+from agent.logs.serve import JSON, MOVED_PATH, PARCELS_PATH, Read
+from cluster.keys import NameInvalid, check_name
+from cluster.peers import why_not
+from journal.http import Reply, Request, Respond, text
+from journal.security.identity import Role
+
+NAME_CHARACTERS_MAX = 2048
+
+
+class _NotHere(Exception):
+    pass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Handover:
+    """Answers callers who may read logs, and passes other paths to ``others``."""
+
+    keeper: LogKeeper
+    read: Read
+    others: Respond
+    instance: str
+    is_secure: bool
+    keeps_logs: bool
+
+    async def respond(self, request: Request) -> Reply:
+        if request.path not in (MOVED_PATH, PARCELS_PATH):
+            return await self.others(request)
+        if request.query.get("instance") != self.instance:
+            return text(f"this is container instance {self.instance}", HTTPStatus.MISDIRECTED_REQUEST)
+        try:
+            if (request.method, request.path) == ("GET", MOVED_PATH):
+                page = await self._read(request.query, Wanted.from_query(request.query))
+                return Reply(json.dumps(page.to_map()).encode(), HTTPStatus.OK, JSON)
+            if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
+                return text(why, HTTPStatus.FORBIDDEN)
+            if (request.method, request.path) == ("GET", PARCELS_PATH):
+                return await self._give(request.query)
+            if (request.method, request.path) == ("PUT", MOVED_PATH):
+                return await self._take(request.body)
+            return text(f"only GET, and PUT of {MOVED_PATH}", HTTPStatus.METHOD_NOT_ALLOWED)
+        except _NotHere:
+            return text("no such log was moved here", HTTPStatus.GONE)
+        except (NameInvalid, ValueError) as error:
+            return text(str(error), HTTPStatus.BAD_REQUEST)
+        except OSError as error:
+            return text(f"its log store failed: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
+
+    async def _read(self, query: Mapping[str, str], wanted: Wanted) -> Lines:
+        task, container = (check_name(query.get(name, ""), name) for name in ("task", "container"))
+        if not query.get("cluster"):
+            return await self.read(task, container, wanted)
+        page = await self.keeper.read_moved(query["cluster"], task, container, wanted)
+        if page is None:
+            raise _NotHere
+        return page
+
+    async def _give(self, query: Mapping[str, str]) -> Reply:
+        if "task" not in query:
+            streams = [kept.to_map() for kept in self.keeper.everything()]
+            return Reply(json.dumps({"streams": streams}).encode(), HTTPStatus.OK, JSON)
+        parcel = await parcel_of(partial(self._read, query))
+        return Reply(msgpack.packb(parcel), HTTPStatus.OK, "application/msgpack")
+
+    async def _take(self, body: bytes) -> Reply:
+        if not self.keeps_logs:
+            return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
+        await trio.to_thread.run_sync(self.keeper.moved.put, *_delivery_in(body))
+        return text("stored", HTTPStatus.OK)
+
+
+def _delivery_in(body: bytes) -> tuple[Kept, Parcel]:
+    with suppress(TypeError, KeyError, OverflowError):
+        about, parcel = msgpack.unpackb(body)
+        kept = Kept.from_map(about)
+        for name in ("cluster", "task", "container"):
+            check_name(getattr(kept, name), name)
+        has_times = all(0 <= at_ms < FIELD_MAX for at_ms in (kept.created_ms, kept.ended_ms))
+        if has_times and len(kept.group + kept.name) <= NAME_CHARACTERS_MAX:
+            return kept, Parcel.unpack(parcel)
+    raise ValueError(
+        f"expected a log's times, names of up to {NAME_CHARACTERS_MAX} characters, and its parcel"
+    )

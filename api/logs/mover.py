@@ -1,0 +1,161 @@
+"""Moves tasks' logs off the machines that their pools are about to stop, in every API process.
+
+The scheduler marks a drained machine as empty, and waits until this has reported in the machine's record.
+A log is stored whole or not at all, and one that has arrived is not sent again. So any process may be killed,
+and several may work on the same machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from functools import partial
+
+import trio
+
+from agent.client.logs import TIMEOUT_S, LogsAway
+from agent.logs.archive import Kept
+from agent.logs.lines import Wanted
+from api.core.calls import Api
+from api.ecs.log_groups import is_foreign
+from api.logs.agents import AgentTooOld, LogAgents
+from api.logs.counter import Counter
+from cluster.kinds import Kind
+from cluster.log_homes import COMMON_CLUSTER, HANDOVER_S_MAX, homes_of, may_hold
+from cluster.offers.pools import logs_moved
+from cluster.pools import pool_names
+from cluster.records import InstanceStatus
+from cluster.state import ClusterState, InstanceView
+from cluster.update import change
+from journal.offers import Offer
+from schedulers.pools.provider_plan import Host
+
+PAUSE_S = 1.0
+MACHINES_AT_ONCE = 16
+LOGS_MAX = 10_000
+"""Of one machine. The newest go first."""
+HOMES_TRIED_MAX = 3
+
+
+def waiting(state: ClusterState) -> Iterator[Host]:
+    """Yield the machines whose logs are to be moved."""
+    for cluster in state.cluster_names():
+        if state.instance_count(cluster, InstanceStatus.DRAINING):
+            for pool in pool_names(state, cluster):
+                for name, at in state.records(Kind.MACHINE, cluster, pool).items():
+                    if at.record.awaits_handover:
+                        yield Host(cluster, pool, name)
+
+
+def receivers(state: ClusterState, teams: Collection[str], cluster: str, task: str) -> list[InstanceView]:
+    """Return the machines that may take a task's logs, best first. A team can read its machines' disks."""
+    strangers = [team for team in teams if not fnmatchcase(cluster, team)]
+    staying = [it for it in homes_of(state, cluster, task) if it.status is InstanceStatus.ACTIVE]
+    is_shut = any(fnmatchcase(COMMON_CLUSTER, team) for team in strangers)
+    return [it for it in staying if it.cluster == cluster or not is_shut]
+
+
+class Mover:
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._busy: set[Host] = set()
+        self._machines = trio.CapacityLimiter(MACHINES_AT_ONCE)
+
+    async def run(self) -> None:
+        """Move logs until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                for host in set(waiting(self._api.live.state)) - self._busy:
+                    self._busy.add(host)
+                    nursery.start_soon(self._persist, host)
+                await trio.sleep(PAUSE_S)
+
+    async def _persist(self, host: Host) -> None:
+        logged = None
+        while (at := host.record(self._api.live.state)) and at.record.awaits_handover:
+            try:
+                async with self._machines:
+                    with trio.move_on_after(HANDOVER_S_MAX):
+                        await self.move(host)
+            except Exception as error:  # no answer of an agent may end the API
+                if str(error) != logged:
+                    self._api.log.warning("logs.not_moved", machine=host.name, reason=(logged := str(error)))
+            await trio.sleep(PAUSE_S)
+        self._busy.discard(host)
+
+    async def move(self, host: Host) -> None:
+        """Try once to move a machine's logs, and report that. Raises ``LogsAway`` and ``JournalError``."""
+        api = self._api
+        at = host.record(await api.live.latest())
+        source = api.live.state.instance(host.cluster, at.record.instance) if at else None
+        if at is None or source is None or not at.record.awaits_handover:
+            return
+        async with LogAgents(TIMEOUT_S, api.access) as agents:
+            attempt = _Attempt(api, agents, source)
+            loss = await attempt.run()
+            await Counter(api).count_last(agents, source)
+
+        def report(state: ClusterState) -> tuple[Offer | None, None]:
+            # A receiver that is drained now may have listed its own logs before these arrived.
+            homes = (state.instance(*home) for home in attempt.used)
+            is_valid = host.record(state) == at and all(
+                it and it.status is InstanceStatus.ACTIVE for it in homes
+            )
+            return logs_moved(host.cluster, host.pool, at, loss) if is_valid else None, None
+
+        await api.live.latest()
+        await change(api.journal, api.live, report)
+
+
+class _Attempt:
+    def __init__(self, api: Api, agents: LogAgents, source: InstanceView) -> None:
+        self.used: set[tuple[str, str]] = set()
+        """The cluster and id of each machine that has some of the logs."""
+        self._api, self._agents, self._source = api, agents, source
+        self._failed: set[str] = set()
+
+    async def run(self) -> str:
+        """Return why logs are lost, or "". Raises ``LogsAway`` if another attempt could move more."""
+        try:
+            listed = await self._agents.everything(self._source)
+        except AgentTooOld as error:
+            return str(error)
+        logs = sorted(filter(self._is_genuine, listed), key=lambda kept: -kept.ended_ms)
+        loss = f"only the newest {LOGS_MAX} of {len(logs)} were moved" if len(logs) > LOGS_MAX else ""
+        failure = None
+        for kept in logs[:LOGS_MAX]:
+            cluster = kept.cluster or self._source.cluster
+            if homes := receivers(self._api.live.state, self._api.teams.names(), cluster, kept.task):
+                try:
+                    await self._move(kept, cluster, homes)
+                except LogsAway as away:  # one log must not hold up the others
+                    failure = away
+            else:
+                loss = "no machine stays that may keep them"
+        if failure:
+            raise failure
+        return loss
+
+    def _is_genuine(self, kept: Kept) -> bool:
+        own = self._source.cluster
+        teams, tenants = self._api.teams.names(), self._api.live.state.shares(own)
+        return may_hold(own, kept.cluster or own) and not is_foreign(teams, kept.group, own, tenants)
+
+    async def _move(self, kept: Kept, cluster: str, homes: list[InstanceView]) -> None:
+        failure, parcel = LogsAway("no machine is connected that may keep them"), None
+        # This also checks a receiver's identity, before any line is sent to its address.
+        look = partial(self._agents.read_moved, cluster, kept.task, kept.container, Wanted(before=0))
+        connected = sorted((it for it in homes if it.connected), key=lambda it: it.id in self._failed)
+        for home in connected[:HOMES_TRIED_MAX]:
+            try:
+                if await look(home) is None:
+                    parcel = parcel or await self._agents.parcel(self._source, kept)
+                    await self._agents.deliver(home, replace(kept, cluster=cluster), parcel)
+            except LogsAway as away:
+                failure = away
+                self._failed.add(home.id)
+            else:
+                self.used.add((home.cluster, home.id))
+                return
+        raise failure

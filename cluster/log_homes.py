@@ -1,0 +1,47 @@
+"""Where tasks' logs go when a pool removes their machine. PURE.
+
+No record says where a log went. Writers and readers compute the same order of machines, so a reader usually
+finds it at the first. Only two clusters qualify, so no other cluster's machine can pass off a log as moved.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cluster.kinds import digest
+from cluster.records import InstanceStatus
+from cluster.records.pools import MACHINE_ATTRIBUTE
+from cluster.state import ClusterState, InstanceView
+
+COMMON_CLUSTER: Final = "default"
+"""Its machines take the logs of every cluster."""
+HANDOVER_S_MAX: Final = 120.0
+"""How long an empty machine waits for its logs to be moved."""
+
+
+def may_hold(holder: str, cluster: str) -> bool:
+    """Say whether machines of the cluster ``holder`` can have moved logs of ``cluster``."""
+    return holder in (cluster, COMMON_CLUSTER)
+
+
+def was_released(view: InstanceView) -> bool:
+    """Say whether it is a pool's machine that has left, and whose address may be another's by now."""
+    return view.status is InstanceStatus.INACTIVE and MACHINE_ATTRIBUTE in view.attributes
+
+
+def homes_of(state: ClusterState, cluster: str, task: str) -> list[InstanceView]:
+    """Return the machines that can have a task's moved logs, first those that will stay."""
+
+    def rank(view: InstanceView) -> tuple[bool, bool, bool, str]:
+        is_leaving = view.status is not InstanceStatus.ACTIVE
+        return (
+            is_leaving,
+            MACHINE_ATTRIBUTE in view.attributes,
+            view.cluster != cluster,
+            digest(task + view.id),
+        )
+
+    views = (view for name in {cluster, COMMON_CLUSTER} for view in state.instances(name))
+    return sorted(
+        (it for it in views if it.record.logs and it.status is not InstanceStatus.INACTIVE), key=rank
+    )
