@@ -11,8 +11,8 @@ import random
 import socket
 import time
 import uuid
-from collections.abc import Callable, Mapping, Set
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -263,6 +263,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             keep_stopped_s=options.keep_stopped_s,
             file_systems=options.task_file_systems,
         )
+        stack.enter_context(_until_released(agent, log))
         agent.confinement, agent.confines = options.confinement, known.get(CONFINES, "")
         agent.is_time_certain, agent.machine_wall = clock.certain.is_set, time.time
         agent.runtimes = runtimes
@@ -450,6 +451,16 @@ def _sessions(agent: Agent, folder: AgentFolder, engine: DockerApi | None) -> co
         return (beside if local is not None and local.is_process else inside)(wanted)
 
     return start
+
+
+@contextmanager
+def _until_released(agent: Agent, log: FilteringBoundLogger) -> Iterator[None]:
+    try:
+        yield
+    except ExceptionGroup as group:
+        if not all(map(agent.presence.is_release, leaves(group))):
+            raise
+        log.info("agent.released", why="this machine has left its pool")
 
 
 async def _checkpoint(folder: AgentFolder) -> None:

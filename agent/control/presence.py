@@ -26,7 +26,7 @@ from cluster.records import Alive, ContainerInstance, InstanceStatus, resources
 from journal.client import Journal, Lease, OfferRejected
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
-from journal.errors import JournalError, WrongCluster
+from journal.errors import JournalError, PermissionDenied, WrongCluster
 from journal.offers import Offer, Reason, prefix_range
 from journal.types import Revision
 
@@ -91,6 +91,8 @@ class Presence:
         self.has_connected = trio.Event()
         self.connected_at: Revision | None = None
         """The revision of this agent's latest sign of life; None before the first."""
+        self.is_leaving = False
+        """Whether this is a pool's machine that is drained or deregistered."""
         self._journal = journal
         self._folder = folder
         self._cluster, self._instance = folder.identity.cluster, folder.identity.instance
@@ -129,6 +131,10 @@ class Presence:
             return AgentError(str(error))
         why = adoptable(self._folder.identity.journal, error.__cause__ or error)
         return Foreign(why, has_followed=self.connected_at is not None)
+
+    def is_release(self, error: BaseException) -> bool:
+        """Say whether an error is a pool's doing: it deregisters and revokes a machine before it stops it."""
+        return self.is_leaving and isinstance(error, (Deregistered, PermissionDenied))
 
     def not_ready(self) -> str:
         """Return why tasks, or those of one runtime, are not placed here; "" if all may be."""

@@ -15,7 +15,8 @@ from agent.host.folder import AgentFolder, FolderError
 from cluster import keys
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind
-from cluster.records import Alive, SeenTargets, Task, TaskStatus
+from cluster.records import Alive, ContainerInstance, InstanceStatus, SeenTargets, Task, TaskStatus
+from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import At
 from journal.client import Journal, SnapshotPage
 from journal.errors import RevisionInFuture, WrongCluster
@@ -172,6 +173,10 @@ class InstanceReplica:
             self.reported[task] = At(record, revision)
 
     def _hear_instance(self, kind: Kind, value: bytes | None, revision: Revision) -> None:
+        if kind is Kind.INSTANCE and value is not None:
+            own = self.decode(ContainerInstance, value, "registration")
+            if own and own.attribute(MACHINE_ATTRIBUTE):
+                self._presence.is_leaving = own.status is not InstanceStatus.ACTIVE
         if kind is Kind.ALIVE and value is not None:
             alive = self.decode(Alive, value, "liveness")
             if alive is not None and self._presence.is_rival(alive, revision):

@@ -115,5 +115,6 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
         with sync.connect(cluster.endpoints, **cluster.terms) as journal:
             assert not journal.scan(*prefix_range(TOKENS)).items
             assert journal.get(f"identity/clusters/agent/{instance}".encode()).value == b"own"
+    assert "agent.failed" not in cluster.log(plan.name).read_text()
     logs = [*cluster.folder.glob("logs/*.log"), *cluster.folder.glob("node-1/audit/*")]
     assert not any("synod-agent-" in each.read_text() or "may not" in each.read_text() for each in logs)
