@@ -24,6 +24,16 @@ class Arn(NamedTuple):
         return ":".join(("arn", *self))
 
 
+def unscoped(text: str) -> str:
+    """Return an ARN, or the start of one, without partition, region and account: the form to compare.
+
+    >>> unscoped("arn:aws:sqs:eu-west-1:123456789012:jobs")
+    'arn::sqs:::jobs'
+    """
+    arn = Arn.parse(text)
+    return str(arn._replace(partition="", region="", account="")) if arn else text
+
+
 def name_in(text: str, service: str, prefix: str = "") -> str | None:
     """Return what follows ``prefix`` in the resource of one of ``service``'s ARNs; None for any other text.
 

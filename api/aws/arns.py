@@ -1,6 +1,6 @@
 """ARNs, whatever they name. PURE.
 
-Nothing in the journal holds an ARN, a region or an account: whoever asks signs for a region, and
+No resource belongs to a region or an account: whoever asks signs for a region, and
 that region is what the answer's ARNs name. Each service has a class of its own for what it names.
 """
 

@@ -60,6 +60,13 @@ class Model:
 
 
 @cache
+def regions() -> tuple[str, ...]:
+    """Return the names of AWS's commercial regions."""
+    [aws] = (it for it in Loader().load_data("partitions")["partitions"] if it["id"] == "aws")
+    return tuple(name for name in aws["regions"] if name != "aws-global")
+
+
+@cache
 def load(name: str, version: str | None = None) -> Model:
     """Return the model of a service by botocore's name of it, the newest one unless told otherwise."""
     if name != "sqs":

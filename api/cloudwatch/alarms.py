@@ -30,7 +30,7 @@ from api.core.calls import Call
 from api.core.quotas import share_refusal
 from cluster import alarms
 from cluster.alarms import AlarmView, AnyView, CompositeView
-from cluster.arn import Arn
+from cluster.arn import Arn, unscoped
 from cluster.composites import with_descendants
 from cluster.kinds import Kind
 from cluster.records.alarms import Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue
@@ -97,6 +97,10 @@ def _put(call: Call[Arns], given: BaseAlarm, state: ClusterState) -> Offer:
     if why := share_refusal(new.team, owners, most, f"{kind.value}s"):
         raise ApiError("LimitExceeded", why)
     return alarms.put(None, new)._replace(ranges=(prefix_range(kind.key()),), at=state.revision)
+
+
+def _begins_with(arn: str, prefix: str) -> bool:
+    return arn.startswith(prefix) or unscoped(arn).startswith(unscoped(prefix))
 
 
 def _check_actions(call: Call[Arns], state: ClusterState, alarm: BaseAlarm, before: tuple[str, ...]) -> None:
@@ -172,7 +176,7 @@ async def describe_alarms(call: Call[Arns]) -> Mapping[str, Any]:
         return (
             view.alarm.name.startswith(call.get("AlarmNamePrefix", ""))
             and call.get("StateValue") in (None, view.state.value)
-            and (not action or any(arn.startswith(action) for arn in view.alarm.all_actions))
+            and (not action or any(_begins_with(arn, action) for arn in view.alarm.all_actions))
         )
 
     found, more = call.paginate(filter(fits, visible(call)), lambda view: view.alarm.name)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from functools import cached_property
+from functools import cached_property, lru_cache
 from ipaddress import IPv4Network
+from itertools import product
 
 from agent.decide.subnets import OF_AUTO, UNTOLD, parse_subnet
 from api.ecs.present import ZONE
@@ -33,6 +34,7 @@ def main_table(vpc_id: str, team: str = "", gateway_id: str = "") -> RouteTable:
     return RouteTable(id=derived_id("rtb", vpc_id), team=team, vpc_id=vpc_id, gateway_id=gateway_id)
 
 
+@lru_cache(maxsize=1_024)
 def default_subnet(zone: str) -> Subnet:
     public = {"MapPublicIpOnLaunch": True}
     return Subnet(id=derived_id("subnet", zone), vpc_id=DEFAULT_VPC, zone=zone, attributes=public)
@@ -50,7 +52,8 @@ BUILT_IN: tuple[NetworkResource, ...] = (
 class Zones:
     """The machines of all clusters, by zone."""
 
-    def __init__(self, state: ClusterState, region: str) -> None:
+    def __init__(self, state: ClusterState, region: str, others: Iterable[str] = ()) -> None:
+        """``others``: regions whose zones are not listed, but which another caller may have been shown."""
         regional = [region + letter for letter in _LETTERS]
         self.machines: dict[str, list[InstanceView]] = {zone: [] for zone in (LOCAL_ZONE, *regional)}
         """Every zone that a call may name, with or without machines."""
@@ -59,6 +62,8 @@ class Zones:
                 machines = self.machines.setdefault(view.attributes.get(ZONE) or LOCAL_ZONE, [])
                 if view.status is not InstanceStatus.INACTIVE:
                     machines.append(view)
+        for other, letter in product(others, _LETTERS):
+            self.machines.setdefault(other + letter, [])
         real = [zone for zone, machines in self.machines.items() if machines] or [LOCAL_ZONE]
         padded = list(dict.fromkeys((*real, *regional)))
         self.listed = sorted(padded[: max(len(real), ZONES_LISTED_MIN)])

@@ -8,6 +8,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, shortened
+from api.aws.model import regions
 from api.core.calls import Call
 from api.ec2.defaults import BUILT_IN, Zones, default_subnet, main_table
 from cluster.kinds import NAME, Kind
@@ -82,7 +83,7 @@ class Network:
 
     @cached_property
     def zones(self) -> Zones:
-        return Zones(self._call.state, self._call.arns.region)
+        return Zones(self._call.state, self._call.arns.region, regions())
 
     def all(self, of: ResourceType[R]) -> Mapping[str, R]:
         if of.kind not in self._by_kind:

@@ -28,6 +28,7 @@ from api.elbv2.lookup import (
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
+from cluster.arn import unscoped
 from cluster.memberships import membership_of
 from cluster.records import (
     Listener,
@@ -120,6 +121,13 @@ def _named(call: Call, most: int = CERTIFICATES_MAX) -> list[str]:
     return [each.get("CertificateArn", "") for each in call.limited("Certificates", most, least=0)]
 
 
+def _distinct(*certificates: str) -> tuple[str, ...]:
+    first: dict[str, str] = {}
+    for name in certificates:
+        first.setdefault(unscoped(name), name)
+    return tuple(first.values())
+
+
 async def check_certificates(call: Call) -> None:
     for name in _named(call):
         with suppress(SecretMissing):
@@ -155,7 +163,7 @@ def _changed(call: Call, old: Listener) -> Listener:
         old,
         protocol=protocol,
         port=call.get("Port", old.port),
-        certificates=tuple(dict.fromkeys((*(_named(call, 1) or kept[:1]), *kept[1:]))),
+        certificates=_distinct(*(_named(call, 1) or kept[:1]), *kept[1:]),
         ssl_policy=call.get("SslPolicy", old.ssl_policy or SSL_POLICY) if protocol in TLS_PROTOCOLS else "",
         alpn_policy=_alpn_policy(call, protocol, old.alpn_policy),
         default_actions=old.default_actions if actions is None else actions_of(call, actions),
@@ -215,18 +223,17 @@ async def describe_listeners(call: Call) -> Answer:
 @acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
 async def add_listener_certificates(call: Call) -> Answer:
     await check_certificates(call)
-    await edit(
-        call, lambda old: replace(old, certificates=tuple(dict.fromkeys((*old.certificates, *_named(call)))))
-    )
+    await edit(call, lambda old: replace(old, certificates=_distinct(*old.certificates, *_named(call))))
     return {"Certificates": [{"CertificateArn": name, "IsDefault": False} for name in _named(call)]}
 
 
 @acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
 async def remove_listener_certificates(call: Call) -> Answer:
     def without(old: Listener) -> Listener:
-        if set(old.certificates[:1]) & set(_named(call)):
+        removed = set(map(unscoped, _named(call)))
+        if removed.intersection(map(unscoped, old.certificates[:1])):
             raise ApiError("OperationNotPermitted", "The default certificate cannot be removed")
-        return replace(old, certificates=tuple(name for name in old.certificates if name not in _named(call)))
+        return replace(old, certificates=tuple(it for it in old.certificates if unscoped(it) not in removed))
 
     await edit(call, without)
     return {}

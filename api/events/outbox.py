@@ -17,6 +17,7 @@ from api.ecs.arns import EcsArns
 from api.events import retries
 from api.events.backlog import Backlog
 from api.events.deliver import Courier
+from api.events.regions import arns_for
 from api.events.retries import Undelivered
 from api.events.store import RULE_TABLE
 from api.events.webhooks import WAIT_S_MAX
@@ -116,7 +117,7 @@ class Outbox:
         if rule is None or (target := rule.targets.get(first.target)) is None:
             await api.journal.offer(retries.done(batch[:1], "drop"))
             return 1
-        now, courier = api.wall(), Courier(api, self._arns, target, rule)
+        now, courier = api.wall(), Courier(api, arns_for(rule, self._arns), target, rule)
         if now < first.retry_at and not is_future(first.retry_at - WAIT_S_MAX, now):
             await trio.sleep(min(first.retry_at - now, LOOK_AGAIN_S))
             return 0

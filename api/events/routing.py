@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 
-from api.events import documents, patterns
+from api.events import documents, patterns, regions
 from api.events.timing import has_schedule
 from api.stream.event import Event, Position, Type
 from cluster.records.events import ROUTED, Delivery, Routed, Rule, bus_of
@@ -35,16 +35,22 @@ def deliveries(event: Event, rules: Iterable[Rule], cursor: Routed, now: float) 
     None comes at each pause in matching: the caller lets other tasks run then. No rule is
     given up for its cost, since that would lose events.
     """
-    order, text = order_of(event.position), event.json.decode()
-    fields = cache(lambda: patterns.Fields(documents.load(event.json)))
+    order, text = order_of(event.position), cache(partial(regions.translated, event))
+    fields = cache(lambda region: patterns.Fields(documents.load(text(region))))
+    seen: set[str] = set()
     for rule in sorted((rule for rule in rules if rule.enabled and rule.targets), key=lambda rule: rule.name):
+        if seen and rule.region not in seen:
+            yield None  # the event is parsed again for each region
+        seen.add(rule.region)
         for target in sorted((yield from _targets(event, rule, fields))):
             if (order, rule.name, target) > cursor.last:
-                yield Delivery(rule=rule.name, target=target, order=order, event=text, queued_at=now)
+                yield Delivery(
+                    rule=rule.name, target=target, order=order, event=text(rule.region), queued_at=now
+                )
 
 
 def _targets(
-    event: Event, rule: Rule, fields: Callable[[], patterns.Fields]
+    event: Event, rule: Rule, fields: Callable[[str], patterns.Fields]
 ) -> Generator[None, None, Iterable[str]]:
     if event.bus != bus_of(rule.name):
         return ()
@@ -55,7 +61,7 @@ def _targets(
     if not rule.pattern or (rule.clusters is not None and scopes.isdisjoint(rule.clusters)):
         return ()
     try:
-        pattern, prepared = patterns.read(rule.pattern), fields()
+        pattern, prepared = patterns.read(rule.pattern), fields(rule.region)
     except ValueError:
         return ()  # it was written past the API's checks, and must not stop the other rules
     if prepared.is_pause_due(len(rule.pattern) // 4):  # it may just have been parsed

@@ -16,6 +16,7 @@ from api.ecs.as_target import NO_ROLE
 from api.ecs.calls import Call
 from api.events import patterns, store
 from api.events.arns import cluster_of_target, rule_arn
+from api.events.regions import region_for
 from cluster.records.events import DEFAULT_BUS, Rule, TargetPayer, bus_of
 from cluster.update import SetAside
 from schedulers.schedule.expression import times
@@ -55,6 +56,7 @@ async def put_rule(call: Call) -> Mapping[str, Any]:
             description=call.get("Description", ""),
             role_arn=call.get("RoleArn", ""),
             clusters=None,
+            region=region_for(pattern, call.arns.region, old.region if old else "", call.api.settings.region),
         )
         return store.confined(call, _may_fire(call, new))
 

@@ -17,6 +17,7 @@ from api.events import inputs, store
 from api.events.arns import Sink, sink_of
 from api.events.sealed import DESTINATION
 from api.events.templates import payer_of_template, visible_template
+from cluster.arn import unscoped
 from cluster.messages.records import queue_key
 from cluster.records.events import Rule, TargetPayer, webhook_key
 
@@ -151,6 +152,6 @@ async def list_rule_names_by_target(call: Call) -> Mapping[str, Any]:
     names, more = call.paginate(
         store.short_name(rule.name)
         for rule in await store.every(call)
-        if any(target["Arn"] == call.get("TargetArn") for target in rule.targets.values())
+        if any(unscoped(it["Arn"]) == unscoped(call.get("TargetArn")) for it in rule.targets.values())
     )
     return {"RuleNames": names, **more}

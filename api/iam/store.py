@@ -65,6 +65,8 @@ async def find_role(call: Call, source: Source) -> User:
 
 async def find_policy(call: Call, source: Source, parameter: str = "PolicyArn") -> ManagedPolicy:
     is_of_aws, path, name = read_policy_arn(call.get(parameter), parameter)
+    if not is_of_aws and f"::{call.arns.account}:policy/" not in call.get(parameter):
+        raise missing(f"The policy {call.get(parameter)} (the account here is {call.arns.account})")
     policy = AWS_POLICIES.get(name) if is_of_aws else await POLICIES.get(source, name)
     if policy is None or policy.path != path:
         hint = " (ListPolicies shows which of AWS's policies exist here)" if is_of_aws else ""

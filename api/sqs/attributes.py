@@ -67,8 +67,11 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
 
 def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
     """Return every attribute that there is a name for; empty where this queue does not have it."""
+    is_current = _queue_in(queue.dead_letter_arn) == queue.dead_letter_queue  # 0.2.0 changes only the name
     redrive = {
-        "deadLetterTargetArn": arns.arn("sqs", queue.dead_letter_queue),
+        "deadLetterTargetArn": queue.dead_letter_arn
+        if is_current
+        else arns.arn("sqs", queue.dead_letter_queue),
         "maxReceiveCount": queue.max_receive_count,
     }
     by_content = json.dumps(queue.content_based_deduplication)
@@ -102,6 +105,15 @@ def read_redrive_policy(text: str) -> tuple[str, int]:
     if name is None:
         raise bad_value("RedrivePolicy", "expected a JSON object with a queue's ARN in deadLetterTargetArn")
     return name, _number("RedrivePolicy.maxReceiveCount", str(policy.get("maxReceiveCount", 10)), 1, 1_000)
+
+
+def foreign_target(text: str, arns: Arns) -> str:
+    """Return the ARN in a valid ``RedrivePolicy``, unless it is the one that the caller would be shown.
+
+    Terraform waits until it reads back what it wrote.
+    """
+    arn = json.loads(text)["deadLetterTargetArn"] if text else ""
+    return "" if arn == arns.arn("sqs", _queue_in(arn) or "") else arn
 
 
 def allowed_sources(text: str) -> set[str | None] | None:

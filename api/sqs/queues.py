@@ -129,6 +129,8 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
     queue = attributes.changed(queue, given)
     if warning := resource_policies.warning(given.get("Policy", "")):
         call.warnings.setdefault("Policy", warning)
+    if "RedrivePolicy" in given:
+        queue = replace(queue, dead_letter_arn=attributes.foreign_target(given["RedrivePolicy"], call.arns))
     if given.get("RedrivePolicy"):
         dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:

@@ -14,7 +14,7 @@ from functools import lru_cache
 from itertools import product
 
 from cluster.arn import Arn
-from cluster.iam.documents import Condition, Statement, everywhere
+from cluster.iam.documents import Condition, Statement, everywhere, in_any_region
 
 Statements = tuple[Statement, ...]
 Sides = Sequence[tuple[list[Statement], list[Statement]]]
@@ -187,8 +187,8 @@ def _parts(one: str, other: str) -> tuple[Sequence[str], Sequence[str]]:
 
 @lru_cache(maxsize=4_096)
 def _last_first(arn: str) -> tuple[str, ...]:
-    """Return an ARN's parts, beginning with the one that differs most often; none of other text."""
-    return tuple(reversed(Arn.parse(arn) or ()))
+    """Return an ARN's parts as evaluated, the one that differs most often first; none of other text."""
+    return tuple(reversed(Arn.parse(in_any_region(arn)) or ()))
 
 
 def _includes(outer: str, inner: str) -> bool:

@@ -29,6 +29,7 @@ PATTERN_CHARACTERS_MAX = 2_048
 WHOLE = "the document"
 
 _ACTION = re.compile(r"\*|[a-z0-9*?-]+:[a-z0-9*?]+")
+_SOME_REGION = re.compile(r"\**(?:[a-z0-9?-]\**){1,32}")
 WITH_PATH = re.compile(r"(arn:[^:]*:iam:[^:]*:[^:]*:(?:role|policy)/)(.*/(.*))")
 _BARE_GROUP = re.compile(r"arn:[^:]*:logs:[^:]*:[^:]*:log-group:[^:]*[^:*]")
 
@@ -93,8 +94,8 @@ class Statement(NamedTuple):
         return any(self._covers(pattern, value) for pattern in condition.patterns) != condition.is_negated
 
     def _covers(self, pattern: str, arn: str) -> bool:
-        """A Deny holds in every partition, region and account: here all of them name the same things."""
-        return _arn_fits(pattern if self.allows else everywhere(pattern), arn)
+        """All regions name the same things. So do partitions and accounts, but only a Deny spans those."""
+        return _arn_fits(in_any_region(pattern) if self.allows else everywhere(pattern), arn)
 
 
 def boundary(statements: Sequence[Statement]) -> tuple[Statement, ...]:
@@ -106,6 +107,16 @@ def boundary(statements: Sequence[Statement]) -> tuple[Statement, ...]:
 def everywhere(pattern: str) -> str:
     parts = Arn.parse(pattern)
     return str(parts._replace(partition="*", region="*", account="*")) if parts else pattern
+
+
+@lru_cache(maxsize=10_000)
+def in_any_region(pattern: str) -> str:
+    """Widen a pattern to what its holder could reach anyway, by signing for a region that fits it.
+
+    That excludes ARNs without a region: ``arn:aws:*:eu-west-1:*:*`` does not reach IAM's.
+    """
+    parts = Arn.parse(pattern)
+    return str(parts._replace(region="?*")) if parts and _SOME_REGION.fullmatch(parts.region) else pattern
 
 
 def judge(statements: Iterable[Statement], need: Need) -> Verdict:

@@ -56,6 +56,8 @@ class Queue(Record):
     content_based_deduplication: bool = False
     sqs_managed_sse_enabled: bool = False
     dead_letter_queue: str = ""
+    dead_letter_arn: str = ""
+    """As it was given, if with another region or account than the caller's. It is only shown."""
     max_receive_count: int = 0
     redrive_allow_policy: str = ""
     policy: str = ""

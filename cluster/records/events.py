@@ -118,6 +118,8 @@ class Rule(Record):
     """Of the targets whose tasks are charged to a team."""
     clusters: tuple[str, ...] | None = None
     """Whose events its author may read. "": of no cluster; ``CLUSTER/TEAM``: only a team's. None: all."""
+    region: str = ""
+    """In which it sees events; empty: the API's own."""
     created_at: float = 0.0
     scheduled_at: float = 0.0
     """When its schedule was set, enabled, or given a first target: what was due before does not count."""

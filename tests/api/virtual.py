@@ -48,10 +48,11 @@ class Client:
     service: str
     protocol: str = ""
     user_agent: str = ""
+    region: str = "us-east-1"
 
     async def __call__(self, operation: str, **params: Any) -> Any:
         request = sent(_model(self.service), operation, params, self.protocol)
-        scope = f"us-east-1/{_model(self.service).signing_name}/aws4_request"
+        scope = f"{self.region}/{_model(self.service).signing_name}/aws4_request"
         signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/{scope}"
         headers = {**request.headers, "authorization": signed, "user-agent": self.user_agent}
         reply = await self.app.respond(replace(request, headers=headers))

@@ -24,15 +24,19 @@ def test_patterns_are_compared_soundly():
         assert may_overlap(one, other) or fitting[one].isdisjoint(fitting[other]), (one, other)
 
 
-CLUSTERS = [f"arn:aws:ecs:r:1:{name}" for name in ("a", "b", "*")]
+CLUSTERS = [f"arn:aws:ecs:r:1:{name}" for name in ("a", "b", "*")] + ["arn:aws:ecs:s:1:a"]
 ACTIONS = ["*", "sqs:*", "sqs:a", "*:a", "sqs:b", "cloudwatch:?"]
-RESOURCES = ["*"] * 6 + [
-    "arn:aws:{}:{}:1:{}".format(*parts) for parts in product(("sqs", "*"), "rs*", ("*", "a*", "*b", "a", "?"))
+RESOURCES = ["*"] * 10 + [
+    "arn:aws:{}:{}:1:{}".format(*parts)
+    for parts in product(("sqs", "*"), (*"rs*?", ""), ("*", "a*", "*b", "a", "?"))
 ]
 NEEDS = [
     Need(action, resource, context)
     for action in ("sqs:a", "sqs:b", "cloudwatch:a")
-    for resource in ("*", *(f"arn:aws:sqs:{region}:1:{name}" for region in "rs" for name in ("a", "b", "ab")))
+    for resource in (
+        "*",
+        *(f"arn:aws:sqs:{region}:1:{name}" for region in ("r", "ss", "") for name in ("a", "b", "ab")),
+    )
     for context in ({}, *({"ecs:cluster": cluster} for cluster in CLUSTERS[:2]))
 ]
 
@@ -75,6 +79,27 @@ def test_planted_bugs_are_caught(monkeypatch, name, bug):
     monkeypatch.setattr(f"cluster.iam.containment.{name}", bug)
     with pytest.raises(AssertionError, match="Need"):
         test_what_is_contained_allows_nothing_more()
+
+
+def test_an_allow_reaches_exactly_what_some_signature_would_fit():
+    rng, signed = Random(1), words("ab", 4)[1:]
+    for _ in range(500):
+        region, account, name = rng.choice(words("aB*?", 3)), rng.choice("12*"), rng.choice("ab?")
+        grant = Statement(True, ("*",), (f"arn:aws:*:{region}:{account}:{name}",))
+        for regions in (signed, [""]):
+            arns = [f"arn:aws:sqs:{it}:1:a" for it in regions]
+            expected = any(documents._arn_fits(*grant.resources, it) for it in arns)
+            for policy in ((grant,), (EVERYTHING, *documents.boundary([grant]))):
+                assert {judge(policy, Need("sqs:a", it)) is Verdict.ALLOWED for it in arns} == {expected}
+
+
+def test_a_permission_in_one_region_can_be_given_in_another():
+    def policy(region, name="a"):
+        in_cluster = Condition("ecs:cluster", (f"arn:aws:ecs:{region}:1:a",))
+        return (Statement(True, ("sqs:a",), (f"arn:aws:sqs:{region}:1:{name}",), (in_cluster,)),)
+
+    assert not excess(policy("r"), policy("s"))
+    assert excess(policy("r", "b"), policy("s")) == "sqs:a on arn:aws:sqs:r:1:b"
 
 
 def test_a_check_that_is_too_large_finds_an_excess(monkeypatch):

@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import boto3
@@ -120,6 +120,7 @@ def test_apply_update_import_and_destroy(cluster, key, new):
                 assert_answers(tofu, module, release)
             if "reports" in MODULES:
                 assert_runs_a_job(key, release)
+                assert_the_role_reads_the_event(key, release)
             faults += tofu.pending(release)
         faults += changes_after_import(new(*MODULES), tofu.state())
         adopted = tuple(it[ADOPTED[kind]] for _, kind, it in resources(tofu.state()) if kind in ADOPTED)
@@ -156,14 +157,15 @@ def assert_answers(tofu: Tofu, module: str, release: int) -> None:
     until(lambda: httpx.get(url, trust_env=False).text == expected, expected, ignoring=(httpx.HTTPError,))
 
 
+def client(key: dict[str, str], service: str, *other_keys: str, region: str = "eu-west-1"):
+    keys = other_keys or (key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"])
+    where = {"endpoint_url": key["AWS_ENDPOINT_URL"], "verify": key["AWS_CA_BUNDLE"]}
+    return closing(boto3.Session(*keys).client(service, region, **where))
+
+
 def assert_runs_a_job(key: dict[str, str], release: int) -> None:
     """An event makes the module's rule submit a job, which writes to its log group."""
-    session = boto3.Session(key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
-    where = {"endpoint_url": key["AWS_ENDPOINT_URL"], "verify": key["AWS_CA_BUNDLE"]}
-    with ExitStack() as stack:
-        events, batch, logs = (
-            stack.enter_context(closing(session.client(it, **where))) for it in ("events", "batch", "logs")
-        )
+    with client(key, "events") as events, client(key, "batch") as batch, client(key, "logs") as logs:
 
         def ended() -> list[Json]:
             named = [{"name": "JOB_NAME", "values": [f"requested-{release}"]}]
@@ -179,6 +181,31 @@ def assert_runs_a_job(key: dict[str, str], release: int) -> None:
         until(ended, "the job's end")
         assert [job["status"] for job in ended()] == ["SUCCEEDED"], ended()
         until(lambda: f"report {release} in reports" in lines(), "the job's output")
+
+
+def assert_the_role_reads_the_event(key: dict[str, str], release: int) -> None:
+    """The image has no SDK, so a job prints its region and keys, and the call is made from here."""
+    fetch = 'wget -qO- --header "Authorization: $AWS_CONTAINER_AUTHORIZATION_TOKEN"'
+    script = f'echo keys{release} $AWS_REGION "$({fetch} $AWS_CONTAINER_CREDENTIALS_FULL_URI)"'
+    overrides = {"command": ["sh", "-c", f"trap exit TERM; {script}; sleep 600 & wait"]}
+    with client(key, "batch") as batch, client(key, "logs") as logs:
+
+        def printed() -> list[Json]:
+            return logs.filter_log_events(logGroupName="/aws/batch/reports", filterPattern=f"keys{release}")[
+                "events"
+            ]
+
+        job = batch.submit_job(
+            jobName="keys", jobQueue="reports", jobDefinition="reports", containerOverrides=overrides
+        )["jobId"]
+        until(printed, "the job's keys")
+        _, region, text = printed()[0]["message"].split(" ", 2)
+        keys = (json.loads(text)[it] for it in ("AccessKeyId", "SecretAccessKey", "Token"))
+        with client(key, "sqs", *keys, region=region) as sqs:
+            [message] = sqs.receive_message(QueueUrl="reports-stopped", WaitTimeSeconds=20)["Messages"]
+        assert json.loads(message["Body"])["detail"]["taskArn"].startswith("arn:aws:ecs:eu-west-1:")
+        batch.terminate_job(jobId=job, reason="its keys were used")
+        until(lambda: batch.describe_jobs(jobs=[job])["jobs"][0]["status"] == "FAILED", "the job's end")
 
 
 def changes_after_import(tofu: Tofu, state: Json) -> list[str]:

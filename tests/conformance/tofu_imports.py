@@ -20,7 +20,7 @@ _SCALED = "{service_namespace}/{resource_id}/{scalable_dimension}"
 
 def _queue(queue: Json) -> str:
     """The provider accepts only this form of URL. It sends it as a parameter, to the usual endpoint."""
-    return "https://sqs.us-east-1.synod.invalid/" + queue["id"].split("/", 3)[3]
+    return "https://sqs.eu-west-1.synod.invalid/" + queue["id"].split("/", 3)[3]
 
 
 def _group_rule(rule: Json) -> str:

@@ -128,7 +128,8 @@ def test_deny_beats_allow_beats_silence() -> None:
         (arn("task/we?/1"), True),
         (arn("task/w"), False),
         (arn("task/[w]eb/1"), False),
-        ("arn:aws:ecs:us-east-1:*:task/*", False),
+        ("arn:aws:ecs:us-east-1:*:task/*", True),
+        ("arn:aws:ecs::*:task/*", False),
         ("arn:*:task/web/1:*:*:*", False),
     ],
 )

@@ -26,6 +26,7 @@ from schedulers.job import why
 from schedulers.main import controllers
 from synod.cli.events import line
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.api.events.world import assert_translates
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.batch import definition, resources
 from tests.support.controllers import run_controllers
@@ -244,7 +245,8 @@ async def test_each_change_of_status_is_one_event_and_waiting_children_have_none
         await here.start_agent(runtime, attrs=AWSLOGS)
         nursery.start_soon(run_controllers, here.journal, controllers())
         await here.journal.offer(set_share(await here.now(), CLUSTER, "web", Share()))
-        single = await batch.submit("single", retryStrategy={"attempts": 2}, tags={"synod:team": "web"})
+        tags = {"synod:team": "web", "jobArn": "arn:aws:batch:us-east-1:123456789012:job/of-a-user"}
+        single = await batch.submit("single", retryStrategy={"attempts": 2}, tags=tags)
         array = await batch.submit(
             "array", arrayProperties={"size": 10_000}, dependsOn=[{"type": "SEQUENTIAL"}]
         )
@@ -260,6 +262,7 @@ async def test_each_change_of_status_is_one_event_and_waiting_children_have_none
                     it for _, of_commit in await reading.step() for it in of_commit if it.type == "batch"
                 ]
         [described] = await batch.jobs(single)
+        await assert_translates(here.journal)
         nursery.cancel_scope.cancel()
 
     statuses, envelopes = defaultdict(list), [json.loads(event.json) for event in events]

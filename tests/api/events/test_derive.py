@@ -30,7 +30,7 @@ from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
 from synod.cli.events import line
 from tests.agent.world import memory_runtime
-from tests.api.events.world import site
+from tests.api.events.world import assert_translates, site
 
 
 def details(events, kind):
@@ -40,6 +40,7 @@ def details(events, kind):
 async def last_events_are_what_is_described(here):
     last = {one.resource: one for one in await here.events() if one.type in (Type.TASK, Type.INSTANCE)}
     assert len(last) == 3
+    await assert_translates(here.journal)
     for arn, event in last.items():
         member = "tasks" if event.type is Type.TASK else "containerInstances"
         operation = f"ecs:Describe{member[0].upper()}{member[1:]}"

@@ -19,6 +19,7 @@ from api.core.calls import Api, Call
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
+from api.events.regions import translated
 from api.services import SERVICES
 from api.stream.reading import read_after
 from cluster.feed import share
@@ -123,3 +124,14 @@ async def site(path: Path) -> AsyncIterator[Site]:
         made.start(made.api.live.run)
         yield made
         nursery.cancel_scope.cancel()
+
+
+async def assert_translates(journal: Any) -> None:
+    """Translating the journal's events to a region gives what an API of that region derives."""
+    end, texts = await journal.revision(), {"us-east-1": [], "eu-west-1": []}
+    for region, derived in texts.items():
+        async with read_after(journal, 0, EcsArns(region, ARNS.account)) as reading:
+            while reading.revision < end:
+                steps = (events for commit, events in await reading.step() if commit.revision <= end)
+                derived.extend(translated(event, "eu-west-1") for events in steps for event in events)
+    assert texts["us-east-1"] == texts["eu-west-1"] != []

@@ -114,6 +114,15 @@ def test_every_service_that_checks_permissions_can_be_granted():
     }
 
 
+async def test_a_policy_of_another_account_is_not_attached_under_a_different_arn(callers):
+    async with callers() as (boss, _):
+        parts = (await boss.policy(OWN)).split(":")
+        foreign = ":".join([*parts[:4], "111122223333", parts[5]])
+        await boss.role(PermissionsBoundary=foreign, fails="the account here is")
+        await boss.role()
+        await boss("AttachRolePolicy", "the account here is", RoleName="web", PolicyArn=foreign)
+
+
 async def test_the_life_of_a_role(callers):
     async with callers() as (boss, team):
         created = await team.role(Path="/a/", Description="d", Tags=[{"Key": "k", "Value": ""}])

@@ -1,6 +1,6 @@
 # The endpoint, the access key and the CA come from the variables that `synod user create` prints.
 provider "aws" {
-  region                  = "us-east-1"
+  region                  = "eu-west-1"
   skip_metadata_api_check = true
   max_retries             = 3
   default_tags {

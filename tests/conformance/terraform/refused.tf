@@ -2,7 +2,7 @@
 
 locals {
   role = "arn:aws:iam::123456789012:role/any"
-  bus  = "arn:aws:events:us-east-1:123456789012:event-bus/default"
+  bus  = "arn:aws:events:eu-west-1:123456789012:event-bus/default"
 }
 
 resource "aws_cloudwatch_alarm_mute_rule" "it" {
@@ -31,7 +31,7 @@ resource "aws_cloudwatch_dashboard" "it" {
 }
 
 resource "aws_cloudwatch_metric_stream" "it" {
-  firehose_arn  = "arn:aws:firehose:us-east-1:123456789012:deliverystream/any"
+  firehose_arn  = "arn:aws:firehose:eu-west-1:123456789012:deliverystream/any"
   output_format = "json"
   role_arn      = local.role
 }
@@ -94,7 +94,7 @@ resource "aws_lb_trust_store" "it" {
 }
 
 resource "aws_lb_trust_store_revocation" "it" {
-  trust_store_arn       = "arn:aws:elasticloadbalancing:us-east-1:123456789012:truststore/any/1"
+  trust_store_arn       = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:truststore/any/1"
   revocations_s3_bucket = "any"
   revocations_s3_key    = "any"
 }
@@ -110,7 +110,7 @@ resource "aws_cloudwatch_log_account_policy" "it" {
 }
 
 resource "aws_cloudwatch_log_anomaly_detector" "it" {
-  log_group_arn_list = ["arn:aws:logs:us-east-1:123456789012:log-group:any"]
+  log_group_arn_list = ["arn:aws:logs:eu-west-1:123456789012:log-group:any"]
   enabled            = true
 }
 
@@ -164,7 +164,7 @@ resource "aws_cloudwatch_log_subscription_filter" "it" {
 }
 
 resource "aws_cloudwatch_log_transformer" "it" {
-  log_group_arn = "arn:aws:logs:us-east-1:123456789012:log-group:any"
+  log_group_arn = "arn:aws:logs:eu-west-1:123456789012:log-group:any"
   transformer_config {
     parse_json {}
   }

@@ -32,7 +32,7 @@ resource "aws_cloudwatch_log_group" "pay" {
 locals {
   logs = { for kind, group in aws_cloudwatch_log_group.pay : kind => {
     logDriver = "awslogs"
-    options   = { awslogs-group = group.name, awslogs-region = "us-east-1", awslogs-stream-prefix = "pay" }
+    options   = { awslogs-group = group.name, awslogs-region = "eu-west-1", awslogs-stream-prefix = "pay" }
   } }
 }
 

@@ -11,7 +11,7 @@ data "aws_subnets" "default" {
   }
   filter {
     name   = "availability-zone"
-    values = ["local", "us-east-1a"]
+    values = ["local", "eu-west-1a"]
   }
 }
 

@@ -25,7 +25,7 @@ resource "aws_ecs_cluster" "pooled" {
 resource "aws_ecs_capacity_provider" "large" {
   name = "large"
   auto_scaling_group_provider {
-    auto_scaling_group_arn         = "arn:aws:autoscaling:us-east-1:${data.aws_caller_identity.me.account_id}:autoScalingGroup:1:autoScalingGroupName/large"
+    auto_scaling_group_arn         = "arn:aws:autoscaling:eu-west-1:${data.aws_caller_identity.me.account_id}:autoScalingGroup:1:autoScalingGroupName/large"
     managed_draining               = "ENABLED"
     managed_termination_protection = var.v == 1 ? "DISABLED" : "ENABLED"
     managed_scaling {

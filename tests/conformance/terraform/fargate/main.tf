@@ -13,7 +13,7 @@ data "aws_subnets" "default" {
   }
   filter {
     name   = "availability-zone"
-    values = ["local", "us-east-1a"]
+    values = ["local", "eu-west-1a"]
   }
 }
 
@@ -59,7 +59,7 @@ locals {
   account = data.aws_caller_identity.me.account_id
   trust   = { Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = "ecs-tasks.amazonaws.com" } }
   own_account = {
-    ArnLike      = { "aws:SourceArn" = "arn:aws:ecs:us-east-1:${local.account}:*" }
+    ArnLike      = { "aws:SourceArn" = "arn:aws:ecs:eu-west-1:${local.account}:*" }
     StringEquals = { "aws:SourceAccount" = local.account }
   }
 }
@@ -193,7 +193,7 @@ resource "aws_ecs_task_definition" "web" {
     versionConsistency     = "disabled"
     logConfiguration = {
       logDriver = "awslogs"
-      options   = { awslogs-group = aws_cloudwatch_log_group.shop["web"].name, awslogs-region = "us-east-1", awslogs-stream-prefix = "ecs" }
+      options   = { awslogs-group = aws_cloudwatch_log_group.shop["web"].name, awslogs-region = "eu-west-1", awslogs-stream-prefix = "ecs" }
     }
   }])
   depends_on = [aws_iam_role_policy_attachment.execution]

@@ -11,7 +11,7 @@ data "aws_iam_policy_document" "trust" {
     condition {
       test     = "ArnLike"
       variable = "aws:SourceArn"
-      values   = ["arn:aws:ecs:us-east-1:${data.aws_caller_identity.iam.account_id}:*"]
+      values   = ["arn:aws:ecs:eu-west-1:${data.aws_caller_identity.iam.account_id}:*"]
     }
     condition {
       test     = "StringEquals"
@@ -132,7 +132,7 @@ resource "aws_iam_policy" "boundary" {
 data "aws_iam_principal_policy_simulation" "task" {
   policy_source_arn = aws_iam_role.task.arn
   action_names      = ["sqs:CreateQueue", "sqs:ReceiveMessage"]
-  resource_arns     = ["arn:aws:sqs:us-east-1:${data.aws_caller_identity.iam.account_id}:default-jobs-${var.v}"]
+  resource_arns     = ["arn:aws:sqs:eu-west-1:${data.aws_caller_identity.iam.account_id}:default-jobs-${var.v}"]
   depends_on        = [aws_iam_role_policy_attachment.queue]
   lifecycle {
     postcondition {

@@ -4,7 +4,7 @@ variable "v" { type = number }
 resource "aws_cloudwatch_log_group" "app" {
   name              = "/logs/app"
   retention_in_days = var.v == 1 ? 7 : 0
-  kms_key_id        = var.v == 1 ? null : "arn:aws:kms:us-east-1:000000000000:key/logs"
+  kms_key_id        = var.v == 1 ? null : "arn:aws:kms:eu-west-1:000000000000:key/logs"
   tags              = { version = var.v }
 }
 
@@ -12,7 +12,7 @@ resource "aws_cloudwatch_log_group" "audit" {
   name_prefix                 = "/logs/audit-"
   log_group_class             = "INFREQUENT_ACCESS"
   deletion_protection_enabled = var.v == 1
-  kms_key_id                  = var.v == 1 ? "arn:aws:kms:us-east-1:000000000000:key/logs" : null
+  kms_key_id                  = var.v == 1 ? "arn:aws:kms:eu-west-1:000000000000:key/logs" : null
 }
 
 resource "aws_cloudwatch_log_stream" "worker" {

@@ -44,7 +44,7 @@ data "aws_internet_gateway" "net_default" {
 resource "aws_default_vpc" "net" {}
 
 resource "aws_default_subnet" "net" {
-  availability_zone = "us-east-1c"
+  availability_zone = "eu-west-1c"
 }
 
 resource "aws_ec2_tag" "net" {

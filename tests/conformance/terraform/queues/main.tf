@@ -19,9 +19,13 @@ resource "aws_sqs_queue" "ordered" {
   sqs_managed_sse_enabled     = true
 }
 
+locals {
+  with_the_account_at_aws = replace(aws_sqs_queue.dead.arn, "/[0-9]{12}/", "111122223333")
+}
+
 resource "aws_sqs_queue_redrive_policy" "work" {
   queue_url      = aws_sqs_queue.work.id
-  redrive_policy = jsonencode({ deadLetterTargetArn = aws_sqs_queue.dead.arn, maxReceiveCount = 3 * var.v })
+  redrive_policy = jsonencode({ deadLetterTargetArn = var.v == 1 ? aws_sqs_queue.dead.arn : local.with_the_account_at_aws, maxReceiveCount = 3 * var.v })
 }
 
 resource "aws_sqs_queue_redrive_allow_policy" "dead" {

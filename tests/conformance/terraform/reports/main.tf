@@ -84,7 +84,7 @@ resource "aws_batch_job_definition" "reports" {
       logDriver = "awslogs"
       options = {
         awslogs-group         = aws_cloudwatch_log_group.reports.name
-        awslogs-region        = "us-east-1"
+        awslogs-region        = "eu-west-1"
         awslogs-stream-prefix = "reports"
       }
     }
@@ -110,4 +110,32 @@ resource "aws_cloudwatch_event_target" "reports" {
     job_definition = aws_batch_job_definition.reports.arn
     job_name       = "${each.key}-${var.v}"
   }
+}
+
+# Events and tasks must agree with the ARNs of the provider's region: a job's task that stops fills a queue,
+# which the job's role may read.
+
+resource "aws_sqs_queue" "stopped" {
+  name = "reports-stopped"
+}
+
+resource "aws_cloudwatch_event_rule" "stopped" {
+  name = "reports-stopped"
+  event_pattern = jsonencode({
+    region = ["eu-west-1"]
+    detail = { clusterArn = [aws_batch_compute_environment.reports.ecs_cluster_arn], lastStatus = ["STOPPED"] }
+  })
+}
+
+resource "aws_cloudwatch_event_target" "stopped" {
+  rule = aws_cloudwatch_event_rule.stopped.name
+  arn  = aws_sqs_queue.stopped.arn
+}
+
+resource "aws_iam_role_policy" "stopped" {
+  role = aws_iam_role.reports["job"].name
+  policy = jsonencode({
+    Version   = "2012-10-17"
+    Statement = [{ Effect = "Allow", Action = "sqs:ReceiveMessage", Resource = aws_sqs_queue.stopped.arn }]
+  })
 }

@@ -21,7 +21,7 @@ resource "aws_subnet" "shop" {
   count             = 4
   vpc_id            = aws_vpc.shop.id
   cidr_block        = cidrsubnet(aws_vpc.shop.cidr_block, 4, count.index)
-  availability_zone = element(["us-east-1a", "us-east-1b"], count.index)
+  availability_zone = element(["eu-west-1a", "eu-west-1b"], count.index)
 }
 
 resource "aws_security_group" "shop" {
