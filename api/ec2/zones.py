@@ -17,7 +17,7 @@ _ZONE_FILTERS = {
     "zone-id": "ZoneId",
     "zone-type": "ZoneType",
     "state": "State",
-    "region-name": "RegionName",
+    "region-name": "GroupName",
     "group-name": "GroupName",
     "network-border-group": "NetworkBorderGroup",
     "opt-in-status": "OptInStatus",
@@ -36,7 +36,9 @@ async def describe_availability_zones(call: Call[Any]) -> Answer:
     def show(zone: str) -> Answer:
         return {
             **dict.fromkeys(("ZoneName", "ZoneId"), zone),
-            **dict.fromkeys(("RegionName", "GroupName", "NetworkBorderGroup"), call.arns.region),
+            **dict.fromkeys(("GroupName", "NetworkBorderGroup"), call.arns.region),
+            # Terraform's provider cuts this off the zone's name, and crashes if the name is shorter.
+            "RegionName": call.arns.region if zone.startswith(call.arns.region) else "",
             "ZoneType": "availability-zone",
             "State": "available",
             "OptInStatus": "opt-in-not-required",

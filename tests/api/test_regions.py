@@ -198,3 +198,12 @@ async def test_a_listeners_certificate_is_the_same_in_every_region(tmp_path, mon
         await call("elbv2:AddListenerCertificates", Certificates=named("b") + named("a", US))
         await call("elbv2:RemoveListenerCertificates", Certificates=named("b", US))
         assert len((await call("elbv2:DescribeListenerCertificates"))["Certificates"]) == 1
+
+
+async def test_a_zones_name_begins_with_its_region(tmp_path):
+    async with site(tmp_path) as here:
+        listed = await here.eu(
+            "ec2:DescribeAvailabilityZones", Filters=[{"Name": "region-name", "Values": [EU]}]
+        )
+        regions = {it["ZoneName"]: it["RegionName"] for it in listed["AvailabilityZones"]}
+        assert regions == {f"{EU}a": EU, f"{EU}b": EU, "local": ""}
