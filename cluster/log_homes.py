@@ -6,6 +6,8 @@ finds it at the first. Only two clusters qualify, so no other cluster's machine 
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from fnmatch import fnmatchcase
 from typing import Final
 
 from cluster.kinds import digest
@@ -22,6 +24,11 @@ HANDOVER_S_MAX: Final = 120.0
 def may_hold(holder: str, cluster: str) -> bool:
     """Say whether machines of the cluster ``holder`` can have moved logs of ``cluster``."""
     return holder in (cluster, COMMON_CLUSTER)
+
+
+def is_trusted(teams: Collection[str], holder: str, cluster: str) -> bool:
+    """Say whether every team that controls the machines of ``holder`` controls those of ``cluster`` too."""
+    return all(fnmatchcase(cluster, team) for team in teams if fnmatchcase(holder, team))
 
 
 def was_released(view: InstanceView) -> bool:

@@ -46,6 +46,7 @@ class Handover:
     others: Respond
     instance: str
     is_secure: bool
+    """Whether callers need a certificate, readers too: tasks on this machine can connect in plaintext."""
     keeps_logs: bool
 
     async def respond(self, request: Request) -> Reply:
@@ -53,12 +54,12 @@ class Handover:
             return await self.others(request)
         if request.query.get("instance") != self.instance:
             return text(f"this is container instance {self.instance}", HTTPStatus.MISDIRECTED_REQUEST)
+        if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
+            return text(why, HTTPStatus.FORBIDDEN)
         try:
             if (request.method, request.path) == ("GET", MOVED_PATH):
                 page = await self._read(request.query, Wanted.from_query(request.query))
                 return Reply(json.dumps(page.to_map()).encode(), HTTPStatus.OK, JSON)
-            if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
-                return text(why, HTTPStatus.FORBIDDEN)
             if (request.method, request.path) == ("GET", PARCELS_PATH):
                 return await self._give(request.query)
             if (request.method, request.path) == ("PUT", MOVED_PATH):

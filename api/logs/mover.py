@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from functools import partial
 
 import trio
@@ -22,7 +21,7 @@ from api.ecs.log_groups import is_foreign
 from api.logs.agents import AgentTooOld, LogAgents
 from api.logs.counter import Counter
 from cluster.kinds import Kind
-from cluster.log_homes import COMMON_CLUSTER, HANDOVER_S_MAX, homes_of, may_hold
+from cluster.log_homes import COMMON_CLUSTER, HANDOVER_S_MAX, homes_of, is_trusted, may_hold
 from cluster.offers.pools import logs_moved
 from cluster.pools import pool_names
 from cluster.records import InstanceStatus
@@ -35,7 +34,8 @@ PAUSE_S = 1.0
 MACHINES_AT_ONCE = 16
 LOGS_MAX = 10_000
 """Of one machine. The newest go first."""
-HOMES_TRIED_MAX = 3
+HOMES_RETRIED_MAX = 3
+"""For each log, of the machines that have failed in this attempt."""
 
 
 def waiting(state: ClusterState) -> Iterator[Host]:
@@ -50,9 +50,8 @@ def waiting(state: ClusterState) -> Iterator[Host]:
 
 def receivers(state: ClusterState, teams: Collection[str], cluster: str, task: str) -> list[InstanceView]:
     """Return the machines that may take a task's logs, best first. A team can read its machines' disks."""
-    strangers = [team for team in teams if not fnmatchcase(cluster, team)]
     staying = [it for it in homes_of(state, cluster, task) if it.status is InstanceStatus.ACTIVE]
-    is_shut = any(fnmatchcase(COMMON_CLUSTER, team) for team in strangers)
+    is_shut = not is_trusted(teams, COMMON_CLUSTER, cluster)
     return [it for it in staying if it.cluster == cluster or not is_shut]
 
 
@@ -138,21 +137,26 @@ class _Attempt:
         return loss
 
     def _is_genuine(self, kept: Kept) -> bool:
-        own = self._source.cluster
-        teams, tenants = self._api.teams.names(), self._api.live.state.shares(own)
-        return may_hold(own, kept.cluster or own) and not is_foreign(teams, kept.group, own, tenants)
+        holder, cluster = self._source.cluster, kept.cluster or self._source.cluster
+        teams, tenants = self._api.teams.names(), self._api.live.state.shares(cluster)
+        is_in_place = may_hold(holder, cluster) and is_trusted(teams, holder, cluster)
+        return is_in_place and not is_foreign(teams, kept.group, cluster, tenants)
 
     async def _move(self, kept: Kept, cluster: str, homes: list[InstanceView]) -> None:
         failure, parcel = LogsAway("no machine is connected that may keep them"), None
         # This also checks a receiver's identity, before any line is sent to its address.
         look = partial(self._agents.read_moved, cluster, kept.task, kept.container, Wanted(before=0))
-        connected = sorted((it for it in homes if it.connected), key=lambda it: it.id in self._failed)
-        for home in connected[:HOMES_TRIED_MAX]:
+        untried = [it for it in homes if it.connected and it.id not in self._failed]
+        failed = [it for it in homes if it.connected and it.id in self._failed]
+        for home in untried + failed[:HOMES_RETRIED_MAX]:
+            is_lacking = False
             try:
-                if await look(home) is None:
+                if is_lacking := await look(home) is None:
                     parcel = parcel or await self._agents.parcel(self._source, kept)
                     await self._agents.deliver(home, replace(kept, cluster=cluster), parcel)
             except LogsAway as away:
+                if is_lacking and parcel is None:  # the source failed, so no other receiver can help
+                    raise
                 failure = away
                 self._failed.add(home.id)
             else:

@@ -158,3 +158,38 @@ async def test_an_agent_refuses_what_it_must_not_store(tmp_path):
             assert await status(body) == 400
         settings = {"is_secure": True}, {"keeps_logs": False}, {"instance": "b"}, {}
         assert [await status([good, parcel], **changed) for changed in settings] == [403, 507, 421, 200]
+
+
+async def test_a_task_on_the_receiver_cannot_read_moved_logs_in_plaintext(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        machine = await agent(logs, "a")
+        machine.keeper.moved.put(KEPT, await packed(b"of another team"))
+        request = Request("GET", MOVED_PATH, "instance=a&cluster=c&task=t&container=main", {}, b"")
+        for is_secure, status in ((False, 200), (True, 403)):
+            assert (await replace(machine.handover, is_secure=is_secure).respond(request)).status == status
+
+
+async def test_a_team_of_all_clusters_neither_hides_nor_loses_moved_logs(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        teams = logs.call.app.api.teams
+        teams.set_user("bob", ["g"])
+        teams.set_user("ops", ["*"])
+        leaving = await agent(logs, "a", "g", of_pool=True)
+        write(leaving, "line")
+        for name in "bc":
+            staying = await agent(logs, name, of_pool=True)
+            assert await move(logs, leaving) == ""
+            await set_status(logs, leaving, InstanceStatus.INACTIVE)
+            assert len((await logs.call("FilterLogEvents", **GROUP))["events"]) == 1
+            leaving = staying
+        teams.set_user("eve", ["default"])
+        assert not (await logs.call("FilterLogEvents", **GROUP))["events"]
+
+
+async def test_machines_that_refuse_do_not_hide_one_that_accepts(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        leaving, fixed = await agent(logs, "a", "own", of_pool=True), await agent(logs, "b")
+        write(leaving, "line")
+        for name in "wxyz":
+            (await agent(logs, name, "own")).is_upgraded = False
+        assert await move(logs, leaving) == "" and fixed.keeper.everything()
