@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
-from cluster.records.logs import group_of
+from cluster.records.logs import group_of, without_prefix
 from cluster.runtimes import DOCKER, PROCESS
 from cluster.sandbox import MARK
 
@@ -161,7 +161,7 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
         if owner_of(network, teams, "-_") != team:
             yield f"network {_quoted(network)}, which is not named {team}, {team}-* or {team}_*"
     for group in filter(None, map(group_of, definition.container_definitions)):
-        if owner_of(re.sub("^(/aws)?/ecs/", "", group), teams) != team:
+        if owner_of(without_prefix(group, team), teams) != team:
             yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"
 
 

@@ -192,18 +192,18 @@ def _releasing(call: Call, state: ClusterState, record: ComputeEnvironment) -> O
                 return clusters.deletion(state, at, call.now())
             except ApiError as error:
                 raise invalid(f"Cluster {cluster}: {error.message}") from None
-        if is_last_user(state, record):
+        if _is_last_user(state, record) and clusters.may(as_ecs(call, "", {}), "DeleteCluster", cluster):
             with suppress(ApiError):  # the team has put other work or machines there
                 return clusters.deletion(state, at, call.now())
     return Offer((Delete(Kind.SHARE.key(cluster, share)), Delete(keys.quota(cluster, share))))
 
 
-def is_last_user(state: ClusterState, record: ComputeEnvironment) -> bool:
-    """Whether Batch created its cluster, in which there is no other share and no schedule."""
+def _is_last_user(state: ClusterState, record: ComputeEnvironment) -> bool:
+    """Whether Batch created its cluster, which has no other share, no schedule and no queue of its own."""
     at, others = state.cluster(record.cluster), state.shares(record.cluster).keys() - {record.share}
-    return (
-        bool(at and at.record.for_batch) and not others and not state.records(Kind.SCHEDULE, record.cluster)
-    )
+    queued = (it.cluster for queue in find.queues(state).values() for it in queue.record.choices)
+    is_used = others or state.records(Kind.SCHEDULE, record.cluster) or record.cluster in queued
+    return bool(at and at.record.for_batch) and not is_used
 
 
 def _queue_using(state: ClusterState, name: str) -> str:

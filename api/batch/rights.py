@@ -27,7 +27,7 @@ from api.batch.arns import (
 )
 from api.batch.calls import Call, as_ecs
 from api.batch.definitions import log_group_for
-from api.batch.environments import cluster_for, is_last_user
+from api.batch.environments import cluster_for
 from api.core import calls
 from api.ecs import rights as ecs
 from api.ecs.security_groups import to_join
@@ -121,8 +121,7 @@ def _to_change_environment(call: Call) -> Iterator[Need]:
     name = name_of(ENVIRONMENT, call.get("computeEnvironment"))
     yield _need(call, ENVIRONMENT, name)
     if at := call.state.records(Kind.COMPUTE_ENVIRONMENT).get(name):
-        is_alone = at.record.has_own_cluster or is_last_user(call.state, at.record)
-        deletes = call.operation == "DeleteComputeEnvironment" and is_alone
+        deletes = call.operation == "DeleteComputeEnvironment" and at.record.has_own_cluster
         yield from _in_ecs(
             call, "DeleteCluster" if deletes else "UpdateCluster", {"cluster": at.record.cluster}
         )

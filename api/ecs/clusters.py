@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.auth.policy.needs import Need
+from api.auth.policy.tenants import CLUSTER
 from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present
@@ -52,11 +54,19 @@ async def create_cluster(call: Call) -> Mapping[str, Any]:
         at = state.cluster(name)
         if at is None or not _is_implicit(at.record):
             return creation(wanted, state)
+        if not may(call, "UpdateCluster", name):
+            return _change(state, at, replace(at.record, for_batch=None))
         before = replace(at.record, for_batch=None, settings=at.record.settings or wanted.settings)
         return _change(state, at, _record(call, before))
 
     await call.commit(decide)
     return _shown(call, name)
+
+
+def may(call: Call, operation: str, name: str) -> bool:
+    """Whether the caller is allowed an operation on a cluster, which its call would do in passing."""
+    arn = call.arns.cluster(name)
+    return call.who.may(Need(f"ecs:{operation}", arn, {CLUSTER: arn}))
 
 
 def _is_implicit(record: Cluster) -> bool:

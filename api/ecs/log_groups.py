@@ -10,14 +10,13 @@ from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
 
 from agent.logs.multiline import pattern_of
-from api.auth.policy.builtin import log_prefixes
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError
 from api.ecs.errors import client
 from cluster.query.pattern import PatternInvalid, PatternMalformed
 from cluster.records import TaskDefinition
-from cluster.records.logs import AWSLOGS, group_of
+from cluster.records.logs import AWSLOGS, group_of, log_prefixes
 
 
 def is_named_after(team: str, name: str, prefixes: Collection[str] = ("",)) -> bool:

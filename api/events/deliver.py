@@ -187,8 +187,10 @@ class Courier:
         waiting = sum(it.record.started_by == source for it in state.queue(cluster).values())
         if waiting + sum(view.is_queued for view in own if view) >= RUNS_WAITING_MAX:
             raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")
+        # A tenant's share went with a deleted cluster; a compute environment's did not.
+        creates_cluster = any(it.mutations for it in alongside) and job.team in state.shares(cluster)
         try:
-            job = startable(state, cluster, job, creates_cluster=any(it.mutations for it in alongside))
+            job = startable(state, cluster, job, creates_cluster=creates_cluster)
             job = replace(job, source=source, submitted_at=self.api.wall())
         except CannotStart as error:
             raise Undelivered(str(error), is_final=True) from None

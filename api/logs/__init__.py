@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from api.auth.policy.builtin import Json, Permissions, allow, log_prefixes, named_after
+from api.auth.policy.builtin import Json, Permissions, allow, named_after
 from api.auth.policy.needs import Need, by_action
 from api.aws import errors
 from api.aws.arns import Arns
@@ -22,6 +22,7 @@ from api.logs import counter, events, filters, groups, mover, policies, writing
 from cluster import keys
 from cluster.iam.containment import excess
 from cluster.iam.documents import Statement
+from cluster.records.logs import log_prefixes
 
 HANDLERS = handlers_in(events, filters, groups, policies, writing)
 

@@ -11,7 +11,6 @@ from typing import Any
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
 from agent.logs.store import PUSHED
-from api.auth.policy.builtin import LOG_PREFIXES
 from api.auth.policy.needs import Need
 from api.aws import tags
 from api.aws.arns import Arns
@@ -25,7 +24,7 @@ from cluster import keys
 from cluster.arn import name_in
 from cluster.controller.scan import Page, Scan
 from cluster.records.events import readable
-from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion
+from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion, without_prefix
 from cluster.state import InstanceView
 from cluster.update import transact
 from journal.client.transactions import Transaction
@@ -63,7 +62,8 @@ def _named_by(identifier: str) -> str:
 
 def owner_of(api: Api, group: str) -> str:
     """Return the team that a group is named after; "": none."""
-    return api.teams.owner(min(map(group.removeprefix, LOG_PREFIXES), key=len))
+    team = api.teams.owner(without_prefix(group))
+    return api.teams.owner(without_prefix(group, team))  # not every team has every prefix
 
 
 def need_on(call: Call[Arns], stream: str = "", *, group: str = "") -> Need:

@@ -8,12 +8,15 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 
 from cluster.codec import Record, empty_map
 from cluster.records.containers import ContainerDefinition
 from cluster.records.metrics import Metric
 
 AWSLOGS = "awslogs"
+_OF_BATCH = "/aws/batch/"
+_PREFIXES = ("", "/ecs/", "/aws/ecs/", _OF_BATCH)
 DAY_MS = 24 * 3600 * 1000
 RUNTIME_ID_CHARACTERS = 64
 _NUMBER = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]{1,2})?")
@@ -137,6 +140,17 @@ class GroupRules:
         """Return the time before which lines are gone. ``default_days``: without a policy; 0: for ever."""
         days = self.days or default_days
         return max(now_ms - days * DAY_MS if days else 0, self.deleted_ms)
+
+
+def log_prefixes(team: str) -> tuple[str, ...]:
+    """Return what may come before a team's name in its log groups. ``/aws/batch/job`` is the operator's."""
+    is_like_job = fnmatchcase("job:log-stream:", f"{team}:*")
+    return tuple(it for it in _PREFIXES if it != _OF_BATCH or not is_like_job)
+
+
+def without_prefix(group: str, team: str = "") -> str:
+    """Return the part of a group's name that would begin with its team's."""
+    return min(map(group.removeprefix, log_prefixes(team)), key=len)
 
 
 def group_of(container: ContainerDefinition) -> str:

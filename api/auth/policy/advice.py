@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
-from api.auth.policy.builtin import NAMESPACE_ENDINGS, log_prefixes
+from api.auth.policy.builtin import NAMESPACE_ENDINGS
 from api.auth.policy.needs import Need
 from api.auth.policy.tenants import cluster_of
 from cluster.arn import Arn
+from cluster.records.logs import log_prefixes
 
 _ASK = "ask an operator for a policy that allows this"
 _NAMED = "named {0} or {0}-*"

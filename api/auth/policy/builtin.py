@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from typing import Any
 
 ADMIN, TEAM, READ_ONLY = "admin", "team", "read-only"
@@ -13,8 +12,6 @@ READY = (ADMIN, READ_ONLY)
 NAME_ENDINGS = ("", "-*", "/*", ":*", ".fifo")
 """What may follow a team's name in the names of its resources."""
 NAMESPACE_ENDINGS = ("internal", "local")
-_OF_BATCH = "/aws/batch/"
-LOG_PREFIXES = ("", "/ecs/", "/aws/ecs/", _OF_BATCH)
 
 Json = dict[str, Any]
 
@@ -70,12 +67,6 @@ class Builtin:
 def named_after(team: str, service: str, starts: Sequence[str]) -> list[str]:
     """Return patterns for the ARNs that are named after a team. ``starts``: what comes before the name."""
     return [f"arn:aws:{service}:*:*:{start}{team}{end}" for start in starts for end in NAME_ENDINGS]
-
-
-def log_prefixes(team: str) -> tuple[str, ...]:
-    """Return what may come before a team's name in its log groups. ``/aws/batch/job`` is the operator's."""
-    is_like_job = fnmatchcase("job:log-stream:", f"{team}:*")
-    return tuple(it for it in LOG_PREFIXES if it != _OF_BATCH or not is_like_job)
 
 
 def allow(

@@ -13,7 +13,9 @@ from api.auth.policy.needs import Need
 from api.auth.policy.principals import Attached, Principal, User, user_key
 from api.auth.policy.teams import overlap
 from api.ecs.log_groups import owns
+from api.logs.groups import owner_of
 from api.services import BUILTIN
+from cluster.confinement import tenant_refusal
 from cluster.ops import ClusterError
 from journal.offers import Offer, Put
 from synod.admin import users
@@ -129,3 +131,12 @@ async def test_a_metric_filter_takes_the_permission_to_search_every_stream(tmp_p
         for caller in ("blind", "partly"):
             with pytest.raises(Refused, match="logs:FilterLogEvents"):
                 await it.aws(caller, "logs:PutMetricFilter", **params)
+
+
+async def test_a_tenants_tasks_and_quota_have_the_log_groups_that_it_owns(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0, others={"job": [team("job")]}) as it:
+        for name, is_owned in (("data", True), ("job", False)):
+            logs = {"logDriver": "awslogs", "options": {"awslogs-group": f"/aws/batch/{name}"}}
+            await it.define(name, container={"logConfiguration": logs})
+            assert (tenant_refusal(it.state.definition(f"{name}:1").record, name) is None) is is_owned
+            assert (owner_of(it.app.api, f"/aws/batch/{name}") == name) is is_owned

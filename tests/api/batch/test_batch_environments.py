@@ -13,7 +13,7 @@ from tests.api.batch.test_batch_translation import AWSLOGS, on, serving
 from tests.api.test_job_triggers import cause_event, rule
 from tests.api.virtual import Client, Failed
 from tests.support.api.batch import definition, resources
-from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.tenants import Refused, allowing, shared_cluster
 
 CREATE, UPDATE, DELETE = (f"{verb}ComputeEnvironment" for verb in ("Create", "Update", "Delete"))
 OWN = f"{CLUSTER}-e"
@@ -321,3 +321,35 @@ async def test_a_tenant_cannot_fire_unconfined_work_in_a_later_environment(tmp_p
         assert not await rule(it, "admin", "data-r", queue["jobQueueArn"], **target)
         with pytest.raises(Refused, match="of rule data-r"):
             await it.aws("data", "events:EnableRule", Name="data-r")
+
+
+async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
+        await it.quota("data", cluster="e_Batch")
+        queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("e"))
+        await it.aws("data", "batch:RegisterJobDefinition", **definition("data"))
+        target = {"BatchParameters": {"JobDefinition": "data", "JobName": "j"}}
+        assert not await rule(it, "data", "data-r", queue["jobQueueArn"], **target)
+        await it.aws("admin", "DeleteCluster", cluster="e_Batch")
+        await cause_event(it, "data")
+        assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("INACTIVE", 0)
+
+
+async def test_a_cluster_that_a_queue_names_outlives_its_last_environment(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
+        await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("data"))
+        await it.aws("data", f"batch:{DELETE}", computeEnvironment="data-e")
+        assert it.state.cluster("data").record.status == "ACTIVE"
+
+
+async def test_a_cluster_is_changed_or_deleted_in_passing_only_with_permission(tmp_path, autojump_clock):
+    others = {"creator": [allowing("ecs:CreateCluster")], "ci": [allowing("batch:*", "ecs:UpdateCluster")]}
+    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+        await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
+        before = it.state.cluster(CLUSTER)
+        await it.aws("creator", "CreateCluster", clusterName=CLUSTER, tags=[{"key": "a", "value": "1"}])
+        assert it.state.cluster(CLUSTER) == before
+        await it.aws("ci", f"batch:{DELETE}", computeEnvironment="data-e")
+        assert it.state.cluster("data").record.status == "ACTIVE"
