@@ -167,12 +167,19 @@ class Progress:
         return None
 
     def warn(self, warnings: tuple[str, ...]) -> None:
-        """Announce each warning when it begins to hold, and again with each new deployment."""
-        announced = self._warnings if self._before.deployment(self.primary.id) else ()
+        """Announce each warning when it begins to hold, and again with each new deployment.
+
+        One that comes and goes, as with a balancer that keeps restarting, must not push out other events.
+        """
+        is_new, count = self._before.deployment(self.primary.id) is None, len(self._events)
         for warning in warnings:
-            if warning not in announced:
-                self.tell(events.warning(self.service.service_name, warning))
-                self.steady = False  # announced again: scripts look for it in the newest event
+            message = events.warning(self.service.service_name, warning)
+            if is_new:
+                self.tell(message)
+            elif warning not in self._warnings:
+                self.tell_again(message, events.shortened(message))
+        if len(self._events) > count:
+            self.steady = False  # announced again: scripts look for it in the newest event
         self._warnings = warnings
 
     def tell_unhealthy(self, tasks: Sequence[str], how: str) -> float | None:

@@ -104,6 +104,19 @@ async def test_a_service_announces_what_is_wrong_with_its_listeners(tmp_path, au
         assert "steady state" in (await events(it, ""))[-1]
 
 
+async def test_a_warning_that_comes_and_goes_does_not_flood_the_events(tmp_path, autojump_clock):
+    async with cluster(tmp_path) as it:
+        await balance(it, "1")
+        await create(it, **behind("1"))
+        for _ in range(3):
+            await balance(it, "1")
+            await trio.sleep(1)
+            await it.here.journal.offer(Offer((Delete(Kind.LISTENER.key("l")),)))
+            assert len(await events(it)) == 1
+            assert len(await events(it, "steady state")) == 2
+            assert it.state.service(CLUSTER, "s").rollout.warnings
+
+
 def test_an_ssl_policy_is_known_by_its_form():
     known = "2016-08 FS-2018-06 FS-1-2-Res-2020-10 TLS-1-2-Ext-2018-06 TLS13-1-2-Ext0-FIPS-PQ-2025-09"
     assert all(is_ssl_policy(f"ELBSecurityPolicy-{it}") for it in known.split())
