@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, TypeVar
 
 from api.aws.arns import Arns
+from api.events.documents import load
+from api.events.patterns import ANYTHING_BUT
 from api.stream.event import Event, Type
 from cluster.arn import Arn
 from cluster.records.events import Rule
@@ -31,8 +34,26 @@ _USERS_MAPS = frozenset({"tags", "parameters", "options"})
 
 def region_for(pattern: str, signed: str, *others: str) -> str:
     """Return the region of a rule: the caller's, unless its pattern was written for one of ``others``."""
-    named = set(re.split(r'[":*]', pattern))
+    named = {part for text in _with_regions(load(pattern or "{}"), ()) for part in re.split("[:*]", text)}
     return next((region for region in (signed, *others) if region and region in named), signed)
+
+
+def _with_regions(value: Any, path: tuple[str, ...]) -> Iterator[str]:
+    """Yield what a pattern compares with the members that are translated.
+
+    An excluded ARN counts, because it excludes nothing in another region. An excluded region does not.
+    """
+    match value:
+        case dict():
+            for name, item in value.items():
+                yield from _with_regions(item, path if name == "$or" else (*path, *name.split(".")))
+        case list():
+            for item in value:
+                yield from _with_regions(item, path)
+        case str() if path[0] == "region" and ANYTHING_BUT not in path:
+            yield value
+        case str() if _WITH_ARNS.intersection(path) and _USERS_MAPS.isdisjoint(path):
+            yield value
 
 
 def arns_for(rule: Rule, own: A) -> A:

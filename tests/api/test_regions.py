@@ -76,6 +76,12 @@ async def site(path):
         ({"detail": {"clusterArn": [{"anything-but": CLUSTER}]}}, None),
         ({"detail": {"clusterArn": [CLUSTER.replace(EU, US)]}}, US),
         ({"region": [US]}, US),
+        ({"$or": [{"region": [US]}, {"source": ["other"]}]}, US),
+        ({"detail.clusterArn": [{"wildcard": f"*:{US}:*"}]}, US),
+        ({"detail": {"clusterArn": [{"anything-but": [CLUSTER.replace(EU, US)]}]}}, None),
+        ({"region": [{"anything-but": US}]}, EU),
+        ({"$or": [{"source": ["aws.ecs"]}, {"detail": {"region": [US], "startedBy": [US]}}]}, EU),
+        ({"$or": [{"source": ["aws.ecs"]}, {"detail.tags.clusterArn": [CLUSTER.replace(EU, US)]}]}, EU),
     ],
 )
 async def test_a_rule_sees_events_in_the_region_that_it_was_written_for(tmp_path, pattern, region):
