@@ -44,6 +44,18 @@ def as_boundary(policy: Attached, text: str, builtin: Builtin) -> Attached:
     return replace(policy, boundary=reduction.written(statements), document=closed, notes=notes)
 
 
+def in_account(policy: Attached, account: str, builtin: Builtin) -> Attached:
+    """Return ``policy`` with a note if it allows something in another account, as copies from AWS do."""
+    for statement in (it for it in documents.read(policy.boundary or policy.document) if it.allows):
+        tested = (pattern for it in statement.conditions for pattern in it.patterns)
+        for arn in filter(None, map(Arn.parse, (*statement.resources, *tested))):
+            if arn.service in builtin.services and arn.account.isdigit() and arn.account != account:
+                other = documents.shown(arn.account)
+                note = f"an Allow in account {other} grants nothing: this account is {account}"
+                return replace(policy, notes=(*policy.notes, note))
+    return policy
+
+
 def _narrowed(statement: Statement, held: Statements) -> Iterator[Statement]:
     """Turn an Allow to write to all log groups into one for the caller's own."""
     writes = tuple(it for it in LOG_WRITES if it in statement.actions)

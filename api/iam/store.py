@@ -76,7 +76,8 @@ async def find_policy(call: Call, source: Source, parameter: str = "PolicyArn") 
 
 def granted(call: Call, policy: Attached, text: str) -> Attached:
     with translate(DocumentInvalid, malformed, "PolicyDocument: {}"):
-        return granting.granted(policy, text, call.who.transferable(), call.builtin)
+        policy = granting.granted(policy, text, call.who.transferable(), call.builtin)
+        return granting.in_account(policy, call.arns.account, call.builtin)
 
 
 def attachment(call: Call, policy: ManagedPolicy) -> Attached:
@@ -86,7 +87,8 @@ def attachment(call: Call, policy: ManagedPolicy) -> Attached:
 def boundary(call: Call, policy: ManagedPolicy) -> Attached:
     with translate(DocumentInvalid, malformed, "PolicyDocument: {}"):
         copy = Attached(name=policy.name, managed=policy.reference)
-        return granting.as_boundary(copy, policy.text, call.builtin)
+        copy = granting.as_boundary(copy, policy.text, call.builtin)
+        return granting.in_account(copy, call.arns.account, call.builtin)
 
 
 async def change_role(call: Call, decide: Callable[[User], User]) -> User:

@@ -195,6 +195,25 @@ async def test_the_policies_of_aws_apply_as_written_and_cannot_be_changed(caller
         await boss("CreatePolicyVersion", "AccessDenied", PolicyArn=EXECUTION, PolicyDocument=document(OWN))
 
 
+@pytest.mark.parametrize(
+    ("statement", "is_noted"),
+    [
+        (allow(["sqs:*"], arn("sqs", "a"), "arn:aws:sqs:*:999999999999:b"), True),
+        (allow(["ecs:*"], arn_like={"ecs:cluster": ["arn:aws:ecs:*:999999999999:cluster/a"]}), True),
+        (deny(allow(["sqs:*"], "arn:aws:sqs:*:999999999999:b")), False),
+        (allow(["sqs:*", "kms:*"], "arn:aws:sqs:*:1*:b", "arn:aws:kms:*:999999999999:key/1"), False),
+        (allow(["iam:GetPolicy"], EXECUTION), False),
+    ],
+)
+async def test_an_allow_in_another_account_is_noted(callers, statement, is_noted):
+    async with callers() as (boss, _):
+        await boss.role(PermissionsBoundary=await boss.policy(statement))
+        await boss.put(statement)
+        notes = (await operator.TABLE.get(boss.journal, "web")).notes
+        assert len(notes) == 2 * is_noted
+        assert all("account 999999999999 grants nothing: this account is 123456789012" in it for it in notes)
+
+
 async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
     async with callers() as (boss, team):
         await team.role()
