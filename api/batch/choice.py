@@ -37,13 +37,11 @@ def best_choice(state: ClusterState, choices: Iterable[JobQueue], cpu: int, coun
 
 def _backlog(state: ClusterState, choice: JobQueue) -> float:
     """Return the CPU units of an environment's running and waiting tasks."""
-    cluster, share = choice.cluster, share_name(choice.environment)
-    own = (state.job(cluster, name) for name, at in state.jobs(cluster).items() if at.record.team == share)
-    jobs = [view for view in own if view and not view.state.has_ended]
+    jobs = state.unfinished_jobs(choice.cluster, share_name(choice.environment))
     if not jobs:
         return 0
-    sample = jobs[:: ceil(len(jobs) / JOBS_WEIGHED_MAX)]
-    return sum(_cpu_of(state, view) for view in sample) * len(jobs) / len(sample)
+    sample = [state.job(choice.cluster, it) for it in jobs[:: ceil(len(jobs) / JOBS_WEIGHED_MAX)]]
+    return sum(_cpu_of(state, view) for view in sample if view) * len(jobs) / len(sample)
 
 
 def _cpu_of(state: ClusterState, view: JobView) -> int:

@@ -178,11 +178,10 @@ async def _count_rules(session: Session, cluster: str, team: str) -> int:
 
 def _work(state: ClusterState, cluster: str, team: str, rules: int) -> Iterator[str]:
     services = (it.service for it in state.services(cluster) if it.service.status is ServiceStatus.ACTIVE)
-    jobs = (state.job(cluster, name) for name, at in state.jobs(cluster).items() if at.record.team == team)
     counts = {
         "task": state.used(cluster).get(team, {}).get(TASKS, 0),
         "service": sum(service.team == team for service in services),
-        "job": sum(view is not None and not view.state.has_ended for view in jobs),
+        "job": len(state.unfinished_jobs(cluster, team)),
         "schedule": sum(view.schedule.team == team for view in state.schedules(cluster).values()),
         "job template": sum(at.record.team == team for at in state.templates(cluster).values()),
         "rule": rules,

@@ -13,6 +13,11 @@ from cluster.state.views import At
 _NOT_BEGUN = StepProgress()
 
 
+def status_of(job: Job, observed: At[JobStatus] | None) -> JobStatus:
+    """A job that is to be retried is waiting, even before the scheduler has seen that."""
+    return observed.record if observed and observed.record.retries == job.retries else JobStatus()
+
+
 class Tally(NamedTuple):
     """The tasks of a step by how far they are, as ``cluster.index_sets``. Each task is in exactly one."""
 
@@ -41,9 +46,7 @@ class JobView:
 
     @property
     def status(self) -> JobStatus:
-        """A job that is to be retried is waiting, even before the scheduler has seen that."""
-        status = self.observed.record if self.observed else None
-        return status if status and status.retries == self.job.retries else JobStatus()
+        return status_of(self.job, self.observed)
 
     @property
     def state(self) -> JobState:

@@ -633,6 +633,11 @@ class ClusterState:
         """Return the jobs of a cluster by id, in order. This and what follows goes with the state."""
         return self.records(Kind.JOB, cluster)
 
+    def unfinished_jobs(self, cluster: str, team: str) -> Sequence[str]:
+        """Return the ids of a team's jobs that have not ended, in order."""
+        self._decoded((Kind.JOB, Kind.JOB_STATUS))
+        return self._but_tasks(cluster).job_index.members((team,))
+
     def job(self, cluster: str, job_id: str) -> JobView | None:
         desired = self.jobs(cluster).get(job_id)
         if desired is None:

@@ -33,6 +33,7 @@ from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
 from cluster.state.deferred import Deferred, Entry
 from cluster.state.indexes import Index, Label, put_in, put_within
+from cluster.state.jobs import status_of
 from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
@@ -93,6 +94,8 @@ class ClusterTables:
     """By framework and (task, instance), those that have not stopped and were not abandoned."""
     volume_index: Index[tuple[str, str]] = field(default_factory=Index)
     """By family: (volume, the instance whose inventory says so, or "" for the volume's record)."""
+    job_index: Index[str] = field(default_factory=Index)
+    """By team, the jobs that have not ended."""
     unindexed: int = 0
     """How many of its records are in ``Tables.unindexed``."""
 
@@ -343,6 +346,10 @@ class Tables:
             case Kind.SEEN_TARGETS:
                 put_within(self.holds, parsed.name, key, record)
                 cluster.put_seen(parsed, record)
+            case Kind.JOB | Kind.JOB_STATUS:
+                before = self._job_labels(parsed)
+                cluster.unindexed += self._put_unindexed(parsed, record)
+                cluster.job_index.change(parsed.job, before, self._job_labels(parsed))
             case Kind.VOLUME | Kind.INVENTORY:
                 scope, name = _unindexed_at(parsed)
                 cluster.put_volumes(parsed.instance, self.unindexed.get(scope, {}).get(name), record)
@@ -351,6 +358,11 @@ class Tables:
                 cluster.unindexed += self._put_unindexed(parsed, record)
         if record is None and cluster.record is None and cluster.is_empty:
             del self.clusters[parsed.cluster]
+
+    def _job_labels(self, parsed: Parsed) -> list[Label]:
+        job = self.unindexed.get((Kind.JOB, parsed.cluster), {}).get(parsed.job)
+        observed = self.unindexed.get((Kind.JOB_STATUS, parsed.cluster), {}).get(parsed.job)
+        return [(job.record.team,)] if job and not status_of(job.record, observed).state.has_ended else []
 
     def _put_definition(self, parsed: Parsed, record: At[TaskDefinition] | None) -> None:
         revisions = self.families.get(parsed.family)

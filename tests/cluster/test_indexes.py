@@ -12,6 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster import keys, offers
+from cluster.jobs import all_jobs
+from cluster.kinds import Kind
 from cluster.records import (
     Attribute,
     Cluster,
@@ -22,6 +24,7 @@ from cluster.records import (
     InstanceSettings,
     InstanceStatus,
     LastStatus,
+    QueuedRun,
     SchedulingStrategy,
     Service,
     ServiceStatus,
@@ -31,6 +34,7 @@ from cluster.records import (
     attributes,
     resources,
 )
+from cluster.records.jobs import Job, JobState, JobStatus, Step
 from cluster.state import ClusterState, Page, Phase, TaskView
 from cluster.state.indexes import Index
 from journal.types import Revision
@@ -278,3 +282,21 @@ def test_a_label_that_is_there_twice_goes_as_one(new: list[tuple[str, ...]]) -> 
         assert list(index.members(label)) == (["member"] if label in new else [])
     index.change("member", new, [])
     assert not index._of
+
+
+@pytest.mark.parametrize("lazy", [False, True])
+def test_unfinished_jobs_are_those_of_a_scan(lazy: bool) -> None:
+    steps = (Step(name="s", run=QueuedRun(task_definition="web:1", count=1)),)
+    for rng in map(random.Random, range(100)):
+        state = ClusterState(lazy=lazy)
+        for revision in range(1, 30):
+            job = Job(name="j", steps=steps, team=rng.choice(["", "a"]), retries=rng.randrange(2))
+            status = JobStatus(state=rng.choice(list(JobState)), retries=rng.randrange(2), ended_at=1.0)
+            kind, record = rng.choice([(Kind.JOB, job), (Kind.JOB_STATUS, status)])
+            value = rng.choices([record.pack(), None, b"invalid"], [8, 1, 1])[0]
+            change = NaiveChange(kind.key(C, f"j-00000{rng.randrange(4)}"), value)
+            state.apply(NaiveCommit(Revision(revision), (change,)))
+        for team in ("", "a"):
+            assert list(state.unfinished_jobs(C, team)) == [
+                it.id for it in all_jobs(state, C) if it.job.team == team and not it.state.has_ended
+            ]

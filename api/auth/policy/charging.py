@@ -126,11 +126,7 @@ def check_trigger(state: ClusterState, cluster: str, run: QueuedRun) -> None:
 
 def check_backlog(state: ClusterState, cluster: str, job: Job) -> None:
     """Raise ``ApiError`` if a tenant submits a job while its team has too many unfinished ones."""
-    jobs = state.jobs(cluster)
-    if len(jobs) < UNFINISHED_JOBS_MAX or not job.steps[0].run.confined:
-        return
-    own = (state.job(cluster, name) for name, at in jobs.items() if at.record.team == job.team)
-    if sum(not view.state.has_ended for view in own if view) >= UNFINISHED_JOBS_MAX:
+    if job.steps[0].run.confined and len(state.unfinished_jobs(cluster, job.team)) >= UNFINISHED_JOBS_MAX:
         has = f"Team {job.team} has {UNFINISHED_JOBS_MAX} unfinished jobs in cluster {cluster}"
         raise invalid(f"{has}: wait, cancel some, or submit arrays.")
 
