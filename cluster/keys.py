@@ -130,7 +130,7 @@ def status(cluster_name: str, instance_id: str, task_id: str) -> bytes:
 
 def within(cluster_name: str, kind: Kind) -> bytes:
     """Return the prefix of all records of a kind in a cluster: of ``instance``, ``task``, ``service``…"""
-    return cluster(cluster_name) + f"/{kind}/".encode()
+    return kind.key(cluster_name)
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
