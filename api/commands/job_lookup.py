@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from api.auth.policy.charging import on_work
 from api.auth.policy.needs import Need
+from api.aws.errors import ApiError
 from api.commands.session import Misused, Session
 from cluster import jobs
 from cluster.ops import ClusterError, near
@@ -18,9 +19,31 @@ SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
 
 async def visible_job(session: Session, cluster: str, text: str, action: str = SEE) -> JobView:
     """Return the job with this id or name, among those on which the caller may take an action."""
-    await session.permissions.require_own_work(action, cluster)
-    await session.require_cluster(cluster)
-    return jobs.find_job((await session.feed()).state, cluster, text, lambda view: may(session, action, view))
+    state = (await session.feed()).state
+    try:
+        await session.permissions.require_own_work(action, cluster)
+        await session.require_cluster(cluster)
+        return jobs.find_job(state, cluster, text, lambda view: may(session, action, view))
+    except (ApiError, jobs.JobNotFound) as error:
+        if not (other := _other_cluster(session, state, cluster, text)):
+            raise
+        where = f"job {text} is in cluster {other}: use --cluster-name {other}"
+        if isinstance(error, ApiError):
+            raise ApiError(error.code, f"{error.message.rstrip('.')}; {where}", status=error.status) from None
+        raise jobs.JobNotFound(f"cluster {cluster} has no job {text}; {where}") from None
+
+
+def _other_cluster(session: Session, state: ClusterState, cluster: str, text: str) -> str:
+    """Return the other cluster that has the newest visible job with this id or name; "" if none has."""
+    matches = (
+        (at.record.submitted_at, other)
+        for other in state.cluster_names()
+        if other != cluster
+        for job_id, at in state.jobs(other).items()
+        if text in (job_id, at.record.name)
+        and session.permissions.may_work(SEE, other, at.record.team, job_id)
+    )
+    return max(matches, default=(0, ""))[1]
 
 
 def may(session: Session, action: str, view: JobView) -> bool:
