@@ -21,9 +21,8 @@ from api.batch.calls import Call, among, as_ecs, check_room
 from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.containers import UNITS_PER_VCPU
 from api.ecs import clusters
-from api.ecs.security_groups import PARAMETER, check_references, membership_for
+from api.ecs.security_groups import PARAMETER, check_references, membership_for, with_kept
 from cluster import keys, offers
-from cluster.jobs import all_jobs
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
 from cluster.offers.shares import set_share
@@ -115,10 +114,12 @@ def _changed(call: Call, state: ClusterState, before: ComputeEnvironment) -> Com
     if call.get("state"):
         record = replace(record, enabled=call.get("state") == "ENABLED")
     if given := call.get("computeResources"):
-        record = replace(record, resources=_resources(before, given))
+        resources = _resources(before, given)
+        record = replace(record, resources=resources)
         if record.is_fargate:
             named = given.get("securityGroupIds") or (), given.get("subnets") or ()
-            check_references(call, state, "securityGroupIds", *named)
+            kept = resources.security_group_ids, resources.subnets
+            check_references(call, state, "securityGroupIds", *with_kept(state, *named, *kept))
         record = replace(record, membership=membership_in(call, state, record))
         if given.get("securityGroupIds") and not record.is_fargate:
             call.warnings[_GROUPS] = "is not enforced: security groups restrict only Fargate jobs"
@@ -183,9 +184,8 @@ async def delete_compute_environment(call: Call) -> Json:
 def _releasing(call: Call, state: ClusterState, record: ComputeEnvironment) -> Offer:
     """Return what deletes its share, or the cluster if that exists only for it. Raises ``ApiError``."""
     cluster, share, at = record.cluster, record.share, state.cluster(record.cluster)
-    for job in all_jobs(state, cluster):
-        if job.job.team == share and not job.state.has_ended:
-            raise invalid(f"Compute environment {record.name} has unfinished jobs, such as {job.id}.")
+    if jobs := state.unfinished_jobs(cluster, share):
+        raise invalid(f"Compute environment {record.name} has unfinished jobs, such as {jobs[0]}.")
     if at and at.record.status is ClusterStatus.ACTIVE:
         if record.has_own_cluster:
             try:
@@ -193,16 +193,19 @@ def _releasing(call: Call, state: ClusterState, record: ComputeEnvironment) -> O
             except ApiError as error:
                 raise invalid(f"Cluster {cluster}: {error.message}") from None
         if _is_last_user(state, record) and clusters.may(as_ecs(call, "", {}), "DeleteCluster", cluster):
+            ranges = (prefix_range(keys.within(cluster, it)) for it in (Kind.SCHEDULE, Kind.JOB_TEMPLATE))
+            still_unused = Offer((), ranges=tuple(ranges), at=state.revision)
             with suppress(ApiError):  # the team has put other work or machines there
-                return clusters.deletion(state, at, call.now())
+                return offers.together(clusters.deletion(state, at, call.now()), still_unused)
     return Offer((Delete(Kind.SHARE.key(cluster, share)), Delete(keys.quota(cluster, share))))
 
 
 def _is_last_user(state: ClusterState, record: ComputeEnvironment) -> bool:
-    """Whether Batch created its cluster, which has no other share, no schedule and no queue of its own."""
+    """Whether Batch created its cluster, which has no other share, and no schedule, template or queue."""
     at, others = state.cluster(record.cluster), state.shares(record.cluster).keys() - {record.share}
     queued = (it.cluster for queue in find.queues(state).values() for it in queue.record.choices)
-    is_used = others or state.records(Kind.SCHEDULE, record.cluster) or record.cluster in queued
+    stored = state.schedules(record.cluster) or state.templates(record.cluster)
+    is_used = others or stored or record.cluster in queued
     return bool(at and at.record.for_batch) and not is_used
 
 

@@ -136,6 +136,7 @@ async def store(
     cluster, team = prepared.cluster, prepared.job.team
 
     def next_offer(state: ClusterState) -> tuple[Offer, list[T]]:
+        _check_cluster(session, state, cluster)
         names, writes, unchanged = _resolve(state, prepared.definitions)
         steps = (
             replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
@@ -151,6 +152,8 @@ async def store(
         if prepared.needs_share and team not in state.shares(cluster):
             check_room_for_share(state, cluster)
             batch.append(set_share(state, cluster, team, Share()))
+        if active := state.cluster(cluster):
+            batch.append(Offer((), expect=((keys.cluster(cluster), active.revision),)))
         return offers.together(offer, *batch, Offer((), expect=tuple(unchanged))), [value]
 
     feed = await session.feed()

@@ -34,6 +34,11 @@ INSIGHTS = "containerInsights"
 _SETTINGS = "settings capacityProviders defaultCapacityProviderStrategy"
 _DEFAULTS = """serviceConnectDefaults.namespace
     capacityProviders defaultCapacityProviderStrategy(capacityProvider weight base)"""
+_CHANGED_BY = {
+    "UpdateCluster": ("settings", "configuration", "serviceConnectDefaults"),
+    "PutClusterCapacityProviders": ("capacityProviders", "defaultCapacityProviderStrategy"),
+    "TagResource": ("tags",),
+}
 _NO_KMS = {
     "configuration": "there is no KMS and no transcript of exec; use TLS, disk encryption and the audit log"
 }
@@ -54,13 +59,26 @@ async def create_cluster(call: Call) -> Mapping[str, Any]:
         at = state.cluster(name)
         if at is None or not _is_implicit(at.record):
             return creation(wanted, state)
-        if not may(call, "UpdateCluster", name):
-            return _change(state, at, replace(at.record, for_batch=None))
-        before = replace(at.record, for_batch=None, settings=at.record.settings or wanted.settings)
-        return _change(state, at, _record(call, before))
+        before = replace(at.record, for_batch=None)
+        if may(call, "UpdateCluster", name):
+            before = replace(before, settings=before.settings or wanted.settings)
+        return _change(state, at, _record(_permitted_changes(call, name), before))
 
     await call.commit(decide)
     return _shown(call, name)
+
+
+def _permitted_changes(call: Call, name: str) -> Call:
+    """Return the call with only what its caller may change in an existing cluster, and warn of the rest."""
+    params: dict[str, Any] = {}
+    for operation, parameters in _CHANGED_BY.items():
+        given = call.given(*parameters)
+        if may(call, operation, name):
+            params.update(given)
+        else:
+            why = f"is not applied: the cluster exists, and changing it needs ecs:{operation}"
+            call.warnings.update(dict.fromkeys(given, why))
+    return replace(call, params=params)
 
 
 def may(call: Call, operation: str, name: str) -> bool:

@@ -59,6 +59,25 @@ def check_network(call: Call, state: ClusterState) -> None:
         check_references(call, state, "securityGroups", *_named(call.get("networkConfiguration")))
 
 
+def with_kept(
+    state: ClusterState,
+    groups: Sequence[str],
+    subnets: Sequence[str],
+    kept_groups: Sequence[str],
+    kept_subnets: Sequence[str],
+) -> tuple[Sequence[str], Sequence[str]]:
+    """Return the groups and subnets to check. An update that gives only one list must fit the other.
+
+    Stored ids that name nothing here are left out: they fail no call that does not mention them.
+    """
+    if subnets and not groups:
+        known = state.records(Kind.SECURITY_GROUP)
+        return [it for it in kept_groups if it in known or it == DEFAULT_GROUP.id], subnets
+    if groups and not subnets:
+        return groups, [it for it in kept_subnets if it in state.records(Kind.SUBNET)][:1]
+    return groups, subnets
+
+
 def check_references(
     call: AnyCall[Any], state: ClusterState, name: str, groups: Sequence[str], subnets: Sequence[str]
 ) -> None:

@@ -10,7 +10,7 @@ from string import ascii_lowercase
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.ec2.network import SUBNET, Network
-from api.ecs.security_groups import check_groups, check_references
+from api.ecs.security_groups import check_groups, check_references, with_kept
 from api.elbv2.lookup import (
     Answer,
     Call,
@@ -29,7 +29,6 @@ from api.elbv2.lookup import (
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
-from cluster.kinds import Kind
 from cluster.memberships import membership_of
 from cluster.records import (
     Balancer,
@@ -74,8 +73,8 @@ def create_load_balancer(call: Call) -> Decision:
 def _with_network(call: Call, balancer: Balancer) -> Balancer:
     ids = call.get("SecurityGroups", ())
     membership = membership_of(call.state, ids, ())
-    kept = [it for it in balancer.subnets if ids and it in call.state.records(Kind.SUBNET)]
-    check_references(call, call.state, "SecurityGroups", ids, subnets_in(call) or kept[:1])
+    checked = with_kept(call.state, ids, subnets_in(call), balancer.security_groups, balancer.subnets)
+    check_references(call, call.state, "SecurityGroups", *checked)
     check_groups(call, "SecurityGroups", ids, membership.groups if membership else ())
     return replace(
         balancer,

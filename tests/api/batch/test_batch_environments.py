@@ -1,18 +1,23 @@
 """Compute environments, on virtual time. tests/conformance runs a job on a machine that is started for it."""
 
-from itertools import permutations
+import json
+from itertools import permutations, product
 
 import pytest
 import trio
 
+from api.ecs import SERVICE as ECS
 from cluster.kinds import Kind
 from cluster.records.batch import JobQueue
+from cluster.records.shares import HoldGuard
 from cluster.records.vpcs import SecurityGroup
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.batch.test_batch_translation import AWSLOGS, on, serving
-from tests.api.test_job_triggers import cause_event, rule
+from tests.api.test_job_triggers import TIMES, cause_event, rule
+from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Client, Failed
 from tests.support.api.batch import definition, resources
+from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 
 CREATE, UPDATE, DELETE = (f"{verb}ComputeEnvironment" for verb in ("Create", "Update", "Delete"))
@@ -88,7 +93,9 @@ async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_c
     async with shared_cluster(tmp_path) as it:
         await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
         await it.quota("zebra", cluster="e_Batch")
+        await it.here.journal.put(Kind.HOLD_GUARD.key("e_Batch", "g"), HoldGuard().pack())
         await it.aws("admin", "DeleteCluster", cluster="e_Batch")
+        assert not it.state.records(Kind.HOLD_GUARD, "e_Batch")
         assert it.state.shares("e_Batch").keys() == {"e_Batch"}
         assert it.state.quota("e_Batch", "e_Batch").record.left("cpu") == 1024
         job = await submit(it, "admin", "q", "e")
@@ -336,12 +343,68 @@ async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp
         assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("INACTIVE", 0)
 
 
-async def test_a_cluster_that_a_queue_names_outlives_its_last_environment(tmp_path, autojump_clock):
+def before_next_offer(it, monkeypatch, rival):
+    journal, offer = it.app.api.journal, it.app.api.journal.offer
+    rivals = [rival]
+
+    async def overtaken(*args, **more):
+        if rivals:
+            await rivals.pop()(it)
+        return await offer(*args, **more)
+
+    monkeypatch.setattr(journal, "offer", overtaken)
+
+
+def queue_on(name):
+    return lambda it: it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on(name))
+
+
+def delete_environment(it):
+    return it.aws("data", f"batch:{DELETE}", computeEnvironment="data-e")
+
+
+USES = {
+    "queue": queue_on("data"),
+    "environment": lambda it: it.aws("data", f"batch:{CREATE}", **managed("data-b")),
+    "cluster": lambda it: it.aws("data", "CreateCluster", clusterName="data"),
+    "schedule": lambda it: it.command(
+        "data", "PutJobSchedule", cluster="data", submission=job_file(), **TIMES
+    ),
+    "template": lambda it: it.command("data", "PutTemplate", cluster="data", submission=job_file()),
+}
+
+
+@pytest.mark.parametrize("races", [False, True])
+@pytest.mark.parametrize("use", USES)
+async def test_a_cluster_in_use_outlives_its_last_environment(
+    tmp_path, autojump_clock, monkeypatch, use, races
+):
     async with shared_cluster(tmp_path, schedulers=0) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
-        await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("data"))
-        await it.aws("data", f"batch:{DELETE}", computeEnvironment="data-e")
+        if races:
+            before_next_offer(it, monkeypatch, USES[use])
+        else:
+            await USES[use](it)
+        await delete_environment(it)
         assert it.state.cluster("data").record.status == "ACTIVE"
+        assert "data-e_Batch" not in it.state.shares("data")
+
+
+@pytest.mark.parametrize("use", ["schedule", "template"])
+async def test_no_job_is_stored_in_a_cluster_that_goes_meanwhile(tmp_path, autojump_clock, monkeypatch, use):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
+        before_next_offer(it, monkeypatch, delete_environment)
+        with pytest.raises(Refused, match="cluster data has been deleted"):
+            await USES[use](it)
+
+
+async def test_an_environment_that_gets_a_queue_meanwhile_stays(tmp_path, autojump_clock, monkeypatch):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
+        before_next_offer(it, monkeypatch, queue_on("data-e"))
+        with pytest.raises(Refused, match="used by job queue data"):
+            await delete_environment(it)
 
 
 async def test_a_cluster_is_changed_or_deleted_in_passing_only_with_permission(tmp_path, autojump_clock):
@@ -353,3 +416,36 @@ async def test_a_cluster_is_changed_or_deleted_in_passing_only_with_permission(t
         assert it.state.cluster(CLUSTER) == before
         await it.aws("ci", f"batch:{DELETE}", computeEnvironment="data-e")
         assert it.state.cluster("data").record.status == "ACTIVE"
+
+
+@pytest.mark.parametrize("action", ["UpdateCluster", "TagResource", "PutClusterCapacityProviders"])
+async def test_each_change_of_an_implicit_cluster_takes_its_own_permission(tmp_path, autojump_clock, action):
+    changes = {
+        "UpdateCluster": {"settings": [{"name": "containerInsights", "value": "enhanced"}]},
+        "TagResource": {"tags": [{"key": "a", "value": "1"}]},
+        "PutClusterCapacityProviders": {
+            "capacityProviders": ["FARGATE"],
+            "defaultCapacityProviderStrategy": [{"capacityProvider": "FARGATE", "weight": 1, "base": 0}],
+        },
+    }
+    given = {name: value for each in changes.values() for name, value in each.items()}
+    others = {"ci": [allowing("ecs:CreateCluster", f"ecs:{action}")]}
+    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+        reply = await it.app.respond(call_of("ci", ECS, "CreateCluster", {"clusterName": CLUSTER, **given}))
+        shown = json.loads(reply.body)["cluster"]
+        for name, value in given.items():
+            assert (shown.get(name) == value) is (name in changes[action])
+            assert (f"{name} is not applied" in str(reply.headers)) is (name not in changes[action])
+
+
+async def test_a_command_names_the_cluster_of_a_job_that_its_caller_may_see(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0, teams=["zebra"]) as it:
+        await it.aws("data", f"batch:{CREATE}", **managed("data-e", "EC2"))
+        job = await submit(it, "data", "data", "data-e")
+        operations = "GetJobLogs GetJobOutputs DescribeJob ListAttempts WaitJob CancelJob RetryJob"
+        for operation, text in product(operations.split(), (job, "j")):
+            for caller in ("admin", "data"):  # which has no share of the cluster that it asks about
+                with pytest.raises(Refused, match=f"job {text} is in cluster data: use --cluster-name data"):
+                    await it.command(caller, operation, job=text)
+            with pytest.raises(Refused, match=f"has no job {text}, nor any other$"):
+                await it.command("zebra", operation, job=text)

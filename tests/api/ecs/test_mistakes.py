@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
+from api import elbv2
 from cluster.kinds import Kind
 from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
 from cluster.records.balancing import certificate_trouble, is_ssl_policy
@@ -12,6 +13,7 @@ from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_i
 from journal.offers import Delete, Offer
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.test_security_groups import cluster, network, target
+from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused
 
 ELB = "arn:aws:elasticloadbalancing:us-east-1:123456789012"
@@ -163,6 +165,41 @@ async def environment(it, group, subnet="any"):
     resources = {"type": "FARGATE", "maxvCpus": 1, "subnets": [subnet], "securityGroupIds": [group]}
     params = {"computeEnvironmentName": "e", "type": "MANAGED", "computeResources": resources}
     await it.aws("admin", "batch:CreateComputeEnvironment", **params)
+
+
+@pytest.mark.parametrize("service", ["batch", "elbv2"])
+async def test_a_partial_update_must_fit_the_vpc_of_what_stays(tmp_path, autojump_clock, service):
+    async with cluster(tmp_path) as it:
+        for name in ("v1", "v2", "w1"):
+            subnet = Subnet(id=f"n{name}", vpc_id=name[0], zone="a", cidr_block="10.0.0.0/24")
+            await put(it, Kind.SUBNET, subnet.id, subnet)
+            await put(it, Kind.SECURITY_GROUP, name, SecurityGroup(id=name, name=name, vpc_id=name[0]))
+        await environment(it, "v1", "nv1")
+        await put(
+            it, Kind.BALANCER, "b", Balancer(name="b", id="1", subnets=("nv1",), security_groups=("v1",))
+        )
+
+        async def update(name, *ids):
+            if service == "batch":
+                given = {"subnets" if name == "Subnets" else "securityGroupIds": ids}
+                params = {"computeEnvironment": "e", "computeResources": given}
+                await it.aws("admin", "batch:UpdateComputeEnvironment", **params)
+            else:
+                params = {"LoadBalancerArn": f"{ELB}:loadbalancer/app/b/1", name: list(ids)}
+                reply = await it.app.respond(call_of("admin", elbv2.SERVICE, f"Set{name}", params))
+                if reply.status >= 300:
+                    raise Refused(reply.body.decode())
+
+        for name, wrong, why in (
+            ("Subnets", "nw1", "v1 belongs to v, but nw1 to w"),
+            ("Subnets", "typo", "does not exist in v"),
+            ("SecurityGroups", "w1", "w1 belongs to w, but nv1 to v"),
+        ):
+            with pytest.raises(Refused, match=why):
+                await update(name, wrong)
+        await update("SecurityGroups", "v2", "later")
+        await put(it, Kind.SECURITY_GROUP, "sg-1", SecurityGroup(id="sg-1", name="later"))
+        await update("Subnets", "nv2")
 
 
 async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, autojump_clock):
