@@ -336,6 +336,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         handover = Handover(
             keeper=keeper,
             read=read_log,
+            read_rules=partial(read_rules, journal),
             others=answering(read_log, partial(_knows, agent, keeper), keeper.kept),
             instance=agent.instance,
             is_secure=access is not None,

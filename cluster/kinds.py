@@ -351,6 +351,9 @@ class Kind(StrEnum):
     LOG_CURSOR = "log cursor", _on_demand(
         "logcursor/<digest>/<digest>", "records.logs.LogCursor",
         "how far a group's metric filters have counted on a machine")
+    LOG_MOVER = "log mover", _on_demand(
+        "logmover/<digest>/line/<lease>", "", "the lock of the API process that moves a machine's logs",
+        reset=False)
     LOG_POLICY = "log policy", _on_demand(
         "logpolicy/<digest>", "records.logs.LogPolicy", "a resource policy of CloudWatch Logs")
     SCHEDULE_GROUP = "schedule group", _on_demand(

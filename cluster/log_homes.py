@@ -21,13 +21,13 @@ HANDOVER_S_MAX: Final = 120.0
 """How long an empty machine waits for its logs to be moved."""
 
 
-def may_hold(holder: str, cluster: str) -> bool:
-    """Say whether machines of the cluster ``holder`` can have moved logs of ``cluster``."""
-    return holder in (cluster, COMMON_CLUSTER)
+def may_hold(teams: Collection[str], holder: str, cluster: str) -> bool:
+    """Say whether machines of the cluster ``holder`` are trusted with moved logs of ``cluster``.
 
-
-def is_trusted(teams: Collection[str], holder: str, cluster: str) -> bool:
-    """Say whether every team that controls the machines of ``holder`` controls those of ``cluster`` too."""
+    A team can read and forge what its machines hold, so every team of ``holder`` must own ``cluster`` too.
+    """
+    if holder != COMMON_CLUSTER:
+        return holder == cluster
     return all(fnmatchcase(cluster, team) for team in teams if fnmatchcase(holder, team))
 
 
@@ -36,7 +36,7 @@ def was_released(view: InstanceView) -> bool:
     return view.status is InstanceStatus.INACTIVE and MACHINE_ATTRIBUTE in view.attributes
 
 
-def homes_of(state: ClusterState, cluster: str, task: str) -> list[InstanceView]:
+def homes_of(state: ClusterState, teams: Collection[str], cluster: str, task: str) -> list[InstanceView]:
     """Return the machines that can have a task's moved logs, first those that will stay."""
 
     def rank(view: InstanceView) -> tuple[bool, bool, bool, str]:
@@ -48,7 +48,8 @@ def homes_of(state: ClusterState, cluster: str, task: str) -> list[InstanceView]
             digest(task + view.id),
         )
 
-    views = (view for name in {cluster, COMMON_CLUSTER} for view in state.instances(name))
+    holders = {name for name in (cluster, COMMON_CLUSTER) if may_hold(teams, name, cluster)}
+    views = (view for name in holders for view in state.instances(name))
     return sorted(
         (it for it in views if it.record.logs and it.status is not InstanceStatus.INACTIVE), key=rank
     )

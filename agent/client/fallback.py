@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 import trio
 
-from agent.client.logs import LogReader, LogsAway, LogsRemoved
+from agent.client.logs import LogReader, LogsAway, LogsRemoved, TeamNames
 from agent.client.places import Place, TaskElsewhere, definition_of, find_place
 from agent.docker.api import DockerApi
 from agent.host.folder import container_folder
@@ -46,8 +46,8 @@ def has_files(place: Place) -> bool:
 class FallbackReader(LogReader):
     """Asks agents. A stream on this machine whose agent has failed once is read without it from then on."""
 
-    def __init__(self, access: Access | None = None) -> None:
-        super().__init__(access=access)
+    def __init__(self, access: Access | None, teams: TeamNames) -> None:
+        super().__init__(access=access, teams=teams)
         self._direct: dict[Key, _Direct] = {}
         self._engines: dict[Path, DockerApi] = {}
         self._cleanup = AsyncExitStack()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 
 import httpx
@@ -14,10 +15,14 @@ from agent.logs.lines import Lines, Wanted
 from agent.logs.serve import MOVED_PATH, PATH, PUSHED_PATH, STREAMS_PATH
 from cluster.log_homes import homes_of, may_hold, was_released
 from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.update import resolved
 from journal.security.access import Access
 
 TIMEOUT_S = 10.0
 ASKED_AT_ONCE = 16
+
+TeamNames = Callable[[], Collection[str] | Awaitable[Collection[str]]]
+"""Returns all teams, which decide whose machines are trusted with moved logs. Raises ``LogsAway``."""
 
 
 class LogsAway(Exception):
@@ -39,8 +44,11 @@ class LogsRemoved(LogsAway):
 class LogReader(trio.abc.AsyncResource):
     """Asks agents. Close it, or use it as a context. ``access``: as whom to ask; None: plain."""
 
-    def __init__(self, timeout_s: float = TIMEOUT_S, access: Access | None = None) -> None:
+    def __init__(
+        self, timeout_s: float = TIMEOUT_S, access: Access | None = None, *, teams: TeamNames
+    ) -> None:
         self._agents = Agents(timeout_s, access)
+        self._teams = teams
 
     async def aclose(self) -> None:
         await self._agents.aclose()
@@ -81,7 +89,8 @@ class LogReader(trio.abc.AsyncResource):
 
     async def _find_moved(self, state: ClusterState, view: TaskView, container: str, wanted: Wanted) -> Lines:
         """Ask the likeliest machine, and then all others. Any copy will do: only whole ones are served."""
-        homes, limit = homes_of(state, view.cluster, view.id), trio.CapacityLimiter(ASKED_AT_ONCE)
+        homes = homes_of(state, await resolved(self._teams()), view.cluster, view.id)
+        limit = trio.CapacityLimiter(ASKED_AT_ONCE)
         pages: list[Lines] = []
         failures: list[str] = []
 
@@ -102,7 +111,7 @@ class LogReader(trio.abc.AsyncResource):
                 return pages[0]
         machine = f"container instance {view.instance}" if view.instance else "the machine"
         left = f"{machine} of task {view.id} is not registered any more"
-        if failures:
+        if failures:  # no record says that the log did not go there
             raise LogsAway(f"{left}; another may have its log, but {min(failures)}")
         raise LogsRemoved(f"{left}, and no other has its log")
 
@@ -140,16 +149,19 @@ class LogReader(trio.abc.AsyncResource):
                         nursery.start_soon(ask, instance, STREAMS_PATH)
                         if pushed_too:
                             nursery.start_soon(ask, instance, PUSHED_PATH)
-        return sorted(_once_each(found), key=lambda each: (each[1].name, each[1].ended_ms))
+        teams = await resolved(self._teams())
+        return sorted(_once_each(teams, found), key=lambda each: (each[1].name, each[1].ended_ms))
 
 
-def _once_each(listed: list[tuple[InstanceView, Kept]]) -> list[tuple[InstanceView, Kept]]:
+def _once_each(
+    teams: Collection[str], listed: list[tuple[InstanceView, Kept]]
+) -> list[tuple[InstanceView, Kept]]:
     """Leave out moved logs whose original or another copy is listed, and those that are out of place."""
     originals = [(instance, kept) for instance, kept in listed if not kept.cluster]
     moved = {
         (kept.cluster, kept.task, kept.container): (instance, kept)
         for instance, kept in listed
-        if kept.cluster and may_hold(instance.cluster, kept.cluster)
+        if kept.cluster and may_hold(teams, instance.cluster, kept.cluster)
     }
     for instance, kept in originals:
         moved.pop((instance.cluster, kept.task, kept.container), None)

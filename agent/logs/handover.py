@@ -5,6 +5,8 @@ A log is named by ``task`` and ``container``, and by its task's ``cluster`` once
 ``GET /v1/parcels`` lists all logs here; with a name it returns that log's ``Parcel``.
 ``PUT /v1/moved`` stores a ``Kept`` with its parcel. ``GET /v1/moved`` with a name reads one, with the
 parameters of ``Wanted``: 410 if it is not here, because 404 is the answer of an earlier release.
+A ``PUT`` gets 507 if the agent's options rule it out. ``GET /v1/streams`` includes moved logs only for
+callers who may read them.
 """
 
 from __future__ import annotations
@@ -20,13 +22,14 @@ import msgpack
 import trio
 
 from agent.logs.archive import Kept
-from agent.logs.keeper import LogKeeper
+from agent.logs.keeper import LogKeeper, ReadRules
 from agent.logs.lines import Lines, Wanted
 from agent.logs.parcels import Parcel, parcel_of
 from agent.logs.pushed import FIELD_MAX
-from agent.logs.serve import JSON, MOVED_PATH, PARCELS_PATH, Read
+from agent.logs.serve import JSON, MOVED_PATH, PARCELS_PATH, STREAMS_PATH, Read
 from cluster.keys import NameInvalid, check_name
 from cluster.peers import why_not
+from journal.errors import JournalError
 from journal.http import Reply, Request, Respond, text
 from journal.security.identity import Role
 
@@ -43,18 +46,24 @@ class Handover:
 
     keeper: LogKeeper
     read: Read
+    read_rules: ReadRules
     others: Respond
     instance: str
     is_secure: bool
-    """Whether callers need a certificate, readers too: tasks on this machine can connect in plaintext."""
+    """Whether callers need a certificate, even where the port accepts plaintext: any team's logs are here."""
     keeps_logs: bool
 
     async def respond(self, request: Request) -> Reply:
+        why = why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure)
+        if (request.method, request.path) == ("GET", STREAMS_PATH) and not why:
+            group, prefix = request.query.get("group", ""), request.query.get("prefix", "")
+            streams = self.keeper.kept(group, prefix, moved_too=True)
+            return Reply(json.dumps({"streams": streams}).encode(), HTTPStatus.OK, JSON)
         if request.path not in (MOVED_PATH, PARCELS_PATH):
             return await self.others(request)
         if request.query.get("instance") != self.instance:
             return text(f"this is container instance {self.instance}", HTTPStatus.MISDIRECTED_REQUEST)
-        if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
+        if why:
             return text(why, HTTPStatus.FORBIDDEN)
         try:
             if (request.method, request.path) == ("GET", MOVED_PATH):
@@ -69,6 +78,8 @@ class Handover:
             return text("no such log was moved here", HTTPStatus.GONE)
         except (NameInvalid, ValueError) as error:
             return text(str(error), HTTPStatus.BAD_REQUEST)
+        except JournalError as error:
+            return text(f"it cannot read the group's retention: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
         except OSError as error:
             return text(f"its log store failed: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
 
@@ -91,7 +102,10 @@ class Handover:
     async def _take(self, body: bytes) -> Reply:
         if not self.keeps_logs:
             return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
-        await trio.to_thread.run_sync(self.keeper.moved.put, *_delivery_in(body))
+        kept, parcel = _delivery_in(body)
+        if not await self.keeper.would_keep(kept.group, self.read_rules):
+            return text("it runs with --keep-logs-days 0", HTTPStatus.INSUFFICIENT_STORAGE)
+        await trio.to_thread.run_sync(self.keeper.moved.put, kept, parcel)
         return text("stored", HTTPStatus.OK)
 
 

@@ -49,7 +49,7 @@ class Intake:
     others: Respond
     instance: str
     is_secure: bool
-    """Whether writers need a certificate. Tasks on this machine can connect in plaintext."""
+    """Whether callers need a certificate, even where the port accepts plaintext: any team pushes here."""
     keeps_logs: bool
     _counting: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
 
@@ -60,11 +60,11 @@ class Intake:
             return text("only GET and PUT", HTTPStatus.METHOD_NOT_ALLOWED)
         if request.query.get("instance") != self.instance:
             return text(f"this is container instance {self.instance}", HTTPStatus.MISDIRECTED_REQUEST)
-        if request.method == "PUT" or len(request.query) == 1:
-            if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
-                return text(why, HTTPStatus.FORBIDDEN)
-            if not self.keeps_logs and request.path == PUSHED_PATH:
-                return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
+        if why := why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure):
+            return text(why, HTTPStatus.FORBIDDEN)
+        is_writer = request.method == "PUT" or len(request.query) == 1
+        if is_writer and not self.keeps_logs and request.path == PUSHED_PATH:
+            return text("it runs with --keep-logs-mib 0", HTTPStatus.INSUFFICIENT_STORAGE)
         try:
             if request.path == COUNTS_PATH:
                 return await trio.to_thread.run_sync(self._count, request, limiter=self._counting)

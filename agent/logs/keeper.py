@@ -88,6 +88,7 @@ class LogKeeper:
         self.moved = MovedLogs(folder, limits)
         self._archived = archive.archived(folder / ARCHIVE)
         self._folder = folder
+        self._limits = limits
         self._engine = engine
         self._tasks = tasks
         self._states = states
@@ -143,11 +144,12 @@ class LogKeeper:
         """Say whether a stream is stored."""
         return self._store.get((task, container)) is not None or (task, container) in self._archived
 
-    def kept(self, group: str, prefix: str) -> list[dict[str, Any]]:
+    def kept(self, group: str, prefix: str, *, moved_too: bool = False) -> list[dict[str, Any]]:
         """Return the stored streams of a group ("": of all) whose names begin with ``prefix``."""
+        moved = self.moved.kept(self._now_ms()) if moved_too else []
         return [
             kept.to_map()
-            for kept in (*self._unexpired().values(), *self.moved.kept(self._now_ms()))
+            for kept in (*self._unexpired().values(), *moved)
             if kept.group and group in ("", kept.group) and kept.name.startswith(prefix)
         ]
 
@@ -177,6 +179,13 @@ class LogKeeper:
             if kept.container != PUSHED
             if kept.ended_ms >= self._retention.oldest_ms(kept.group, self._now_ms())
         }
+
+    async def would_keep(self, group: str, read_rules: ReadRules) -> bool:
+        """Say whether a group ("": none) has any retention for a moved log. Raises ``JournalError``."""
+        if self._limits.days:
+            return True
+        rules = (await read_rules([group])).get(group) if group else None
+        return bool(rules and rules.days)
 
     async def read_moved(self, cluster: str, task: str, container: str, wanted: Wanted) -> Lines | None:
         """Return a page of a log from another machine; None if it is not here. Raises ``OSError``."""

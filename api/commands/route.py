@@ -146,7 +146,7 @@ class _Remote(Session, AsyncIterator[bytes]):
         return access_of(self.visit)
 
     def log_reader(self) -> LogReader:
-        return LogReader(access=access_of(self.visit))
+        return LogReader(access=access_of(self.visit), teams=self.visit.api.teams.names)
 
     @contextmanager
     def reading_events(self) -> Iterator[Hub]:

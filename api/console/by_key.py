@@ -115,7 +115,7 @@ class Inside:
             with self._counted(visit):
                 try:
                     async with (
-                        LogReader(access=access_of(visit)) as reader,
+                        LogReader(access=access_of(visit), teams=visit.api.teams.names) as reader,
                         aclosing(
                             written(reader, lambda: live.state, choose, pause, selection, deletions)
                         ) as pieces,

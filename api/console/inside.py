@@ -61,7 +61,7 @@ async def logs(past: Past, visit: Visit) -> Json:
             limit=LINES_MAX if wire.number(visit, "bulk") else PAGE_LINES,
             newest=True,
         )
-        async with LogReader(ASK_TIMEOUT_S, access_of(visit)) as reader:
+        async with LogReader(ASK_TIMEOUT_S, access_of(visit), teams=visit.api.teams.names) as reader:
             read = partial(reader.read, visit.api.live.state, view, container.name)
             lines, has_older = (await read(wanted)).lines, False
             if lines and lines[0].place > after:

@@ -29,6 +29,10 @@ class AgentTooOld(LogsAway):
     """The agent does not know the request."""
 
 
+class NotKept(LogsAway):
+    """No machine that was considered keeps such logs, so trying again does not help."""
+
+
 class LogAgents(LogReader):
     """Methods raise ``LogsAway``."""
 
@@ -111,5 +115,6 @@ class LogAgents(LogReader):
         if response.status_code == httpx.codes.NOT_FOUND:
             raise AgentTooOld(f"{where} is of an earlier release")
         if response.status_code != httpx.codes.OK:
-            raise LogsAway(f"{where}: {response.text[:200].strip()}")
+            kind = NotKept if response.status_code == httpx.codes.INSUFFICIENT_STORAGE else LogsAway
+            raise kind(f"{where}: {response.text[:200].strip()}")
         return response

@@ -19,7 +19,6 @@ from api.logs.streams import LogStream, find_stream, kept_stream, pushed_stream,
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.kinds import Kind
-from cluster.log_homes import is_trusted
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion, PushedStream
 from cluster.state import InstanceView
 from cluster.update import SetAside, Table
@@ -58,7 +57,6 @@ class Contents:
         """Lines before this time do not exist any more."""
         self._call = call
         teams = call.api.teams.names()
-        self._is_trusted = cache(partial(is_trusted, teams))
         self._is_foreign = cache(
             lambda cluster: is_foreign(teams, group, cluster, call.state.shares(cluster))
         )
@@ -86,12 +84,7 @@ class Contents:
 
     def stored(self, kept: Iterable[tuple[InstanceView, Kept]]) -> list[LogStream]:
         """Return those of the agents' streams that it shows."""
-        return self._shown(
-            kept_stream(instance, each)
-            for instance, each in kept
-            if each.container != PUSHED
-            and self._is_trusted(instance.cluster, each.cluster or instance.cluster)
-        )
+        return self._shown(kept_stream(instance, each) for instance, each in kept if each.container != PUSHED)
 
     async def streams(self, reader: LogReader, prefix: str = "") -> list[LogStream]:
         """Return its streams whose names begin with ``prefix``, in the order of names."""

@@ -73,7 +73,10 @@ class Counter:
             return
         state = await api.live.latest()
         self._turns.clear()
-        async with LogAgents(MACHINE_S_MAX, api.access) as agents, trio.open_nursery() as nursery:
+        async with (
+            LogAgents(MACHINE_S_MAX, api.access, teams=api.teams.names) as agents,
+            trio.open_nursery() as nursery,
+        ):
             for cluster in state.cluster_names():
                 allowed = self._allowed(filters, cluster)
                 for machine in state.instances(cluster):

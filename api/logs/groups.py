@@ -75,7 +75,7 @@ def need_on(call: Call[Arns], stream: str = "", *, group: str = "") -> Need:
 def reader_of(call: Call[Arns]) -> LogAgents:
     """Return what asks agents, as whom this process speaks to nodes."""
     own = call.api.journal.credentials
-    return LogAgents(access=find_access(own) if own is not None else None)
+    return LogAgents(access=find_access(own) if own is not None else None, teams=call.api.teams.names)
 
 
 async def require(call: Call[Arns], name: str, reader: LogReader) -> None:

@@ -2,11 +2,13 @@
 
 The scheduler marks a drained machine as empty, and waits until this has reported in the machine's record.
 A log is stored whole or not at all, and one that has arrived is not sent again. So any process may be killed,
-and several may work on the same machine.
+and the lock on a machine only saves work. It is held for one attempt: another process may reach an agent
+that this one cannot.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from functools import partial
@@ -18,16 +20,17 @@ from agent.logs.archive import Kept
 from agent.logs.lines import Wanted
 from api.core.calls import Api
 from api.ecs.log_groups import is_foreign
-from api.logs.agents import AgentTooOld, LogAgents
+from api.logs.agents import AgentTooOld, LogAgents, NotKept
 from api.logs.counter import Counter
 from cluster.kinds import Kind
-from cluster.log_homes import COMMON_CLUSTER, HANDOVER_S_MAX, homes_of, is_trusted, may_hold
+from cluster.log_homes import HANDOVER_S_MAX, homes_of, may_hold
 from cluster.offers.pools import logs_moved
 from cluster.pools import pool_names
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
 from cluster.update import change
 from journal.offers import Offer
+from journal.recipes import lock
 from schedulers.pools.provider_plan import Host
 
 PAUSE_S = 1.0
@@ -49,10 +52,8 @@ def waiting(state: ClusterState) -> Iterator[Host]:
 
 
 def receivers(state: ClusterState, teams: Collection[str], cluster: str, task: str) -> list[InstanceView]:
-    """Return the machines that may take a task's logs, best first. A team can read its machines' disks."""
-    staying = [it for it in homes_of(state, cluster, task) if it.status is InstanceStatus.ACTIVE]
-    is_shut = not is_trusted(teams, COMMON_CLUSTER, cluster)
-    return [it for it in staying if it.cluster == cluster or not is_shut]
+    """Return the machines that may take a task's logs, best first."""
+    return [it for it in homes_of(state, teams, cluster, task) if it.status is InstanceStatus.ACTIVE]
 
 
 class Mover:
@@ -71,10 +72,10 @@ class Mover:
                 await trio.sleep(PAUSE_S)
 
     async def _persist(self, host: Host) -> None:
-        logged = None
+        logged, name = None, Kind.LOG_MOVER.key("/".join(host)).removesuffix(b"/line/")
         while (at := host.record(self._api.live.state)) and at.record.awaits_handover:
             try:
-                async with self._machines:
+                async with self._machines, lock(self._api.journal, name):
                     with trio.move_on_after(HANDOVER_S_MAX):
                         await self.move(host)
             except Exception as error:  # no answer of an agent may end the API
@@ -90,7 +91,7 @@ class Mover:
         source = api.live.state.instance(host.cluster, at.record.instance) if at else None
         if at is None or source is None or not at.record.awaits_handover:
             return
-        async with LogAgents(TIMEOUT_S, api.access) as agents:
+        async with LogAgents(TIMEOUT_S, api.access, teams=api.teams.names) as agents:
             attempt = _Attempt(api, agents, source)
             loss = await attempt.run()
             await Counter(api).count_last(agents, source)
@@ -113,6 +114,10 @@ class _Attempt:
         """The cluster and id of each machine that has some of the logs."""
         self._api, self._agents, self._source = api, agents, source
         self._failed: set[str] = set()
+        self._not_kept: set[tuple[str, str]] = set()
+        """The clusters and groups whose logs no machine takes."""
+        self._refusals: defaultdict[str, dict[str, str]] = defaultdict(dict)
+        """Why machines have refused, by group and id. They are not sent the group's other logs."""
 
     async def run(self) -> str:
         """Return why logs are lost, or "". Raises ``LogsAway`` if another attempt could move more."""
@@ -120,34 +125,41 @@ class _Attempt:
             listed = await self._agents.everything(self._source)
         except AgentTooOld as error:
             return str(error)
-        logs = sorted(filter(self._is_genuine, listed), key=lambda kept: -kept.ended_ms)
-        loss = f"only the newest {LOGS_MAX} of {len(logs)} were moved" if len(logs) > LOGS_MAX else ""
-        failure = None
-        for kept in logs[:LOGS_MAX]:
+        losses, failure = set(), None
+        if len(listed) > LOGS_MAX:
+            losses.add(f"only the newest {LOGS_MAX} of {len(listed)} were moved")
+        for kept in sorted(listed, key=lambda kept: -kept.ended_ms)[:LOGS_MAX]:
+            await trio.lowlevel.checkpoint()  # a log that is not sent waits for nothing
             cluster = kept.cluster or self._source.cluster
-            if homes := receivers(self._api.live.state, self._api.teams.names(), cluster, kept.task):
-                try:
-                    await self._move(kept, cluster, homes)
-                except LogsAway as away:  # one log must not hold up the others
-                    failure = away
-            else:
-                loss = "no machine stays that may keep them"
+            try:
+                if not self._is_genuine(kept, cluster):
+                    losses.add("some belong to another team or cluster")
+                elif (cluster, kept.group) not in self._not_kept:
+                    await self._move(kept, cluster)
+            except NotKept as refusal:
+                self._not_kept.add((cluster, kept.group))
+                losses.add(str(refusal))
+            except LogsAway as away:  # one log must not hold up the others
+                failure = away
         if failure:
             raise failure
-        return loss
+        return "; ".join(sorted(losses))
 
-    def _is_genuine(self, kept: Kept) -> bool:
-        holder, cluster = self._source.cluster, kept.cluster or self._source.cluster
+    def _is_genuine(self, kept: Kept, cluster: str) -> bool:
         teams, tenants = self._api.teams.names(), self._api.live.state.shares(cluster)
-        is_in_place = may_hold(holder, cluster) and is_trusted(teams, holder, cluster)
+        is_in_place = may_hold(teams, self._source.cluster, cluster)
         return is_in_place and not is_foreign(teams, kept.group, cluster, tenants)
 
-    async def _move(self, kept: Kept, cluster: str, homes: list[InstanceView]) -> None:
+    async def _move(self, kept: Kept, cluster: str) -> None:
+        """Raises ``NotKept`` if every receiver refuses the log, else ``LogsAway``."""
+        homes = receivers(self._api.live.state, self._api.teams.names(), cluster, kept.task)
         failure, parcel = LogsAway("no machine is connected that may keep them"), None
+        refusals = self._refusals[kept.group]
         # This also checks a receiver's identity, before any line is sent to its address.
         look = partial(self._agents.read_moved, cluster, kept.task, kept.container, Wanted(before=0))
-        untried = [it for it in homes if it.connected and it.id not in self._failed]
-        failed = [it for it in homes if it.connected and it.id in self._failed]
+        willing = [it for it in homes if it.connected and it.id not in refusals]
+        untried = [it for it in willing if it.id not in self._failed]
+        failed = [it for it in willing if it.id in self._failed]
         for home in untried + failed[:HOMES_RETRIED_MAX]:
             is_lacking = False
             try:
@@ -157,9 +169,14 @@ class _Attempt:
             except LogsAway as away:
                 if is_lacking and parcel is None:  # the source failed, so no other receiver can help
                     raise
-                failure = away
-                self._failed.add(home.id)
+                if isinstance(away, NotKept):
+                    refusals[home.id] = str(away)
+                else:
+                    failure = away
+                    self._failed.add(home.id)
             else:
                 self.used.add((home.cluster, home.id))
                 return
+        if all(it.id in refusals for it in homes):
+            raise NotKept(refusals[homes[0].id] if homes else "no machine stays that may keep them")
         raise failure

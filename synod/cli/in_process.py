@@ -113,9 +113,9 @@ class _Local(Session):
         return self.target.access()
 
     def log_reader(self) -> LogReader:
-        from agent.client.fallback import FallbackReader
+        from synod.cli.merged_logs import log_reader
 
-        return FallbackReader(self.target.access())
+        return log_reader(self.journal, self.target.access())
 
     async def send(self, part: Json) -> None:
         self.on_part(part)

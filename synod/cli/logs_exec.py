@@ -76,7 +76,9 @@ def logs(
         assert isinstance(target, Target)
         async with open_feed(journal, target) as feed:
             deletions = Deletions(journal)
-            merged = partial(print_merged, feed, target.access(), selection=selection, deletions=deletions)
+            merged = partial(
+                print_merged, journal, feed, target.access(), selection=selection, deletions=deletions
+            )
             if service is not None:
                 if feed.state.service(cluster_name, name) is None:
                     raise ClusterError(f"there is no service {name} in cluster {cluster_name}")

@@ -13,8 +13,11 @@ import trio
 from agent.client.deletions import Deletions
 from agent.client.fallback import FallbackReader
 from agent.client.follow import FOLLOW_INTERVAL_S, Piece, Selection, written
+from agent.client.logs import LogsAway
 from cluster.feed import ClusterFeed
 from cluster.state import ClusterState, TaskView
+from journal.client import Journal
+from journal.errors import JournalError
 from journal.security.access import Access
 from journal.text import printable
 from synod.cli.output import emit_bytes, warn
@@ -24,7 +27,26 @@ SHOWN_TASK = 8
 COLOURS = ("cyan", "yellow", "green", "magenta", "blue", "bright_cyan", "bright_yellow", "bright_magenta")
 
 
+def log_reader(journal: Journal, access: Access | None) -> FallbackReader:
+    """Return a command's reader. It reads the teams when it first looks for a moved log."""
+    names: set[str] | None = None
+
+    async def teams() -> set[str]:
+        from synod.admin.users import TABLE
+
+        nonlocal names
+        if names is None:
+            try:
+                names = {team for user in (await TABLE.list(journal)).values() for team in user.teams}
+            except JournalError as error:
+                raise LogsAway(f"moved logs cannot be located: {error}") from error
+        return names
+
+    return FallbackReader(access, teams)
+
+
 async def print_merged(
+    journal: Journal,
     feed: ClusterFeed,
     access: Access | None,
     choose: Callable[[ClusterState], Sequence[TaskView]],
@@ -44,7 +66,7 @@ async def print_merged(
                 await feed.step()
 
     async with (
-        FallbackReader(access) as reader,
+        log_reader(journal, access) as reader,
         aclosing(written(reader, lambda: feed.state, choose, pause, selection, deletions)) as pieces,
     ):
         async for piece in pieces:

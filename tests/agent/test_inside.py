@@ -108,7 +108,7 @@ async def test_a_wrong_container_is_an_error_from_another_machine_too(cluster: L
         view = await here.run("process", container("main", "exec sleep 600"))
         with pytest.raises(ClusterError, match="no container mian, only main"):
             selection = Selection("mian", 0, None, follow=False, is_one_task=True)
-            await print_merged(here.feed, None, lambda _: [view], selection)
+            await print_merged(here.journal, here.feed, None, lambda _: [view], selection)
         await here.stop(view)
 
 

@@ -123,7 +123,7 @@ class Puppet:
         return view
 
     async def log(self, task: str) -> list[str]:
-        async with LogReader() as reader:
+        async with LogReader(teams=set) as reader:
             page = await reader.read(self.console.feed.state, self.view(task), "main", Wanted())
         return [line.data.decode() for line in page.lines]
 

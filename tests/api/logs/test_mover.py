@@ -1,41 +1,62 @@
 """Logs move off pools' machines, with agents' real stores and ports, in one thread."""
 
+import json
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 
 import msgpack
 import pytest
 import trio
+from structlog.testing import capture_logs
 
-from agent.client.logs import LogsAway
+from agent.client.logs import LogsAway, LogsRemoved
 from agent.logs.handover import Handover
 from agent.logs.keeper import LogKeeper
+from agent.logs.lines import Wanted
 from agent.logs.rules import read_rules
-from agent.logs.serve import MOVED_PATH, answering
+from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PUSHED_PATH, STREAMS_PATH, answering
+from api.auth.policy.principals import Attached, User, user_key
 from api.logs import mover
+from api.logs.agents import LogAgents
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
 from cluster.records import Cluster, InstanceStatus
-from cluster.records.pools import Machine, MachineState
-from journal.http import Request
+from cluster.records.pools import Machine, MachineState, PoolStatus
+from cluster.state import TaskView
+from journal.http import Request, text
 from journal.program.logs import get_logger
+from journal.security.identity import Identity, Role
+from journal.security.policy import Caller
 from schedulers.pools.provider_plan import Host
+from synod.cli.merged_logs import log_reader
 from tests.agent.test_log_moved import KEPT, LIMITS, packed
+from tests.agent.test_log_pushed import PART
 from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, with_stream
 from tests.api.virtual import Failed
 
+API = Caller(Identity("c", Role.API, "api"), is_secret=True)
+MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
 
-async def agent(logs, name, cluster="default", *, of_pool=False):
+
+async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
     await logs.here.journal.put(keys.cluster(cluster), Cluster(cluster_name=cluster).pack())
     machine = await logs.machine(name, of_pool=of_pool, cluster=cluster)
+    limits = replace(LIMITS, days=days)
     keeper = LogKeeper(
-        logs.here.path / name, None, dict, {}, LIMITS, wall=lambda: NOW / 1000, log=get_logger()
+        logs.here.path / name, None, dict, {}, limits, wall=lambda: NOW / 1000, log=get_logger()
     )
     others = answering(keeper.read, keeper.has, keeper.kept)
     machine.handover = Handover(
-        keeper=keeper, read=keeper.read, others=others, instance=name, is_secure=False, keeps_logs=True
+        keeper=keeper,
+        read=keeper.read,
+        read_rules=partial(read_rules, logs.here.journal),
+        others=others,
+        instance=name,
+        is_secure=False,
+        keeps_logs=True,
     )
     machine.intake = replace(machine.intake, parts=keeper.parts, others=machine.handover.respond)
     machine.keeper, machine.host = keeper, Host(cluster, "p", name)
@@ -46,12 +67,28 @@ async def set_status(logs, machine, status):
     await set_instance_status(logs.here.journal, machine.host.cluster, machine.host.name, status)
 
 
-async def move(logs, machine):
-    """Do the scheduler's part, have an API process try once, and return its report."""
+def intercept(machine, before):
+    """Await ``before(request)`` for each request. If it returns a reply, the agent does not get it."""
+
+    async def respond(request):
+        return await before(request) or await machine.handover.respond(request)
+
+    machine.intake = replace(machine.intake, others=respond)
+
+
+async def empty(logs, machine):
+    """Do the scheduler's part."""
     host, api = machine.host, logs.call.app.api
     await set_status(logs, machine, InstanceStatus.DRAINING)
     record = Machine(name=host.name, instance=host.name, state=MachineState.DRAINING, emptied_at=1.0)
+    await api.journal.put(Kind.POOL_STATUS.key(host.cluster, host.pool), PoolStatus().pack())
     await api.journal.put(Kind.MACHINE.key(*host), record.pack())
+
+
+async def move(logs, machine):
+    """Have an API process try once, and return its report."""
+    host, api = machine.host, logs.call.app.api
+    await empty(logs, machine)
     await mover.Mover(api).move(host)
     return host.record(await api.live.latest()).record.log_loss
 
@@ -122,9 +159,8 @@ async def test_a_receiver_that_is_drained_meanwhile_does_not_count(tmp_path):
         async def drained_first(request):
             if request.method == "PUT":
                 await set_status(logs, other, InstanceStatus.DRAINING)
-            return await other.handover.respond(request)
 
-        other.intake = replace(other.intake, others=drained_first)
+        intercept(other, drained_first)
         assert await move(logs, leaving) is None
 
 
@@ -137,10 +173,12 @@ async def test_a_team_neither_gets_nor_plants_the_logs_of_another(tmp_path):
         write(leaving, "planted", group="shop", task="u")
         leaving.keeper.moved.put(replace(KEPT, cluster="shop"), await packed(b"planted"))
         assert not (await logs.call("FilterLogEvents", **GROUP))["searchedLogStreams"]
-        assert await move(logs, leaving) == ""
+        assert await move(logs, leaving) == "some belong to another team or cluster"
         assert [kept.group for kept in fixed.keeper.everything()] == ["web"]
         teams.set_user("eve", ["def*"])
-        assert await move(logs, leaving) == "no machine stays that may keep them"
+        assert await move(logs, leaving) == (
+            "no machine stays that may keep them; some belong to another team or cluster"
+        )
 
 
 async def test_an_agent_refuses_what_it_must_not_store(tmp_path):
@@ -193,3 +231,154 @@ async def test_machines_that_refuse_do_not_hide_one_that_accepts(tmp_path):
         for name in "wxyz":
             (await agent(logs, name, "own")).is_upgraded = False
         assert await move(logs, leaving) == "" and fixed.keeper.everything()
+
+
+async def test_a_team_that_owns_default_neither_forges_nor_hides_a_moved_log(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        logs.call.app.api.teams.set_user("eve", ["default"])
+        home, forger = await agent(logs, "a", "c", of_pool=True), await agent(logs, "b")
+        home.keeper.moved.put(replace(KEPT, name="t"), await packed(b"real"))
+        get = partial(logs.call, "GetLogEvents", **GROUP, logStreamName="t")
+        forger.keeper.moved.put(replace(KEPT, name="t"), await packed(b"forged"))
+        assert [event["message"] for event in (await get())["events"]] == ["real"]
+
+        state = await logs.call.app.api.live.latest()
+        async with LogAgents(teams=logs.call.app.api.teams.names) as reader:
+            assert [instance.id for instance, _ in await reader.kept(state)] == ["a"]
+        eve = User(policies=(Attached(name="team", clusters=("default",)),))
+        await logs.here.journal.put(user_key("eve"), eve.pack())
+        async with log_reader(logs.here.journal, None) as of_command:
+            page = await of_command.read(state, MOVED_TASK, "main", Wanted())
+        assert [line.data for line in page.lines] == [b"real"]
+
+
+async def test_a_log_is_called_removed_only_if_no_machine_can_have_it(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        api, away = logs.call.app.api, await agent(logs, "a")
+        await api.journal.delete(keys.alive("default", "a"))
+
+        async def is_removed(*teams):
+            async with LogAgents(teams=lambda: teams) as reader:
+                with pytest.raises(LogsAway) as raised:
+                    await reader.read(await api.live.latest(), MOVED_TASK, "main", Wanted())
+            return raised.type is LogsRemoved
+
+        assert not await is_removed() and await is_removed("default")
+        await set_status(logs, away, InstanceStatus.INACTIVE)
+        assert await is_removed()
+
+
+async def test_a_secure_agent_lists_only_its_own_streams_in_plaintext(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        machine = await agent(logs, "a")
+        write(machine, "own")
+        machine.keeper.moved.put(KEPT, await packed(b"of another team"))
+        for caller, names in ((Caller(), ["t"]), (API, ["t", "s"])):
+            request = Request("GET", STREAMS_PATH, caller=caller)
+            reply = await replace(machine.handover, is_secure=True).respond(request)
+            assert [stream["name"] for stream in json.loads(reply.body)["streams"]] == names
+
+
+async def test_a_secure_agent_shows_nothing_of_pushed_events_in_plaintext(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        intake = replace((await agent(logs, "a")).intake, is_secure=True)
+        for path, query in ((PUSHED_PATH, "group="), (PUSHED_PATH, f"part={PART}"), (COUNTS_PATH, "since=0")):
+            for caller, status in ((Caller(), 403), (API, 200)):
+                request = Request("GET", path, f"instance=a&{query}", caller=caller)
+                assert (await intake.respond(request)).status == status
+
+
+async def test_a_receiver_refuses_what_it_would_delete_at_once(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        leaving, brief = await agent(logs, "a", "own", of_pool=True), await agent(logs, "b", "own", days=0)
+        await logs.call("PutRetentionPolicy", **GROUP, retentionInDays=7)
+        write(leaving, "has a retention")
+        write(leaving, "has none", group="h", task="u")
+        leaving.keeper.moved.put(replace(KEPT, cluster="own", group="", task="v"), await packed(b"no group"))
+        assert "instance b: it runs with --keep-logs-days 0" in await move(logs, leaving)
+        assert [kept.task for kept in brief.keeper.everything()] == ["t"]
+        await agent(logs, "away")
+        await logs.here.journal.delete(keys.alive("default", "away"))
+        with pytest.raises(LogsAway, match="no machine is connected"):
+            await move(logs, leaving)
+        other = await agent(logs, "c")
+        write(leaving, "has none either", group="h", task="w")
+        methods = []
+
+        async def note(request):
+            methods.append(request.method)
+
+        intercept(brief, note)
+        assert await move(logs, leaving) == ""
+        assert {kept.task for kept in other.keeper.everything()} == {"u", "v", "w"}
+        assert methods.count("PUT") == 2, "once for each group"
+
+
+async def test_when_the_source_fails_the_next_attempt_moves_the_rest(tmp_path):
+    async with with_stream(tmp_path) as logs:
+        leaving, best = await agent(logs, "a", of_pool=True), await agent(logs, "b")
+        await agent(logs, "c", of_pool=True)
+        write(leaving, "old")
+        write(leaving, "new", task="u", at_ms=NOW + 1)
+        asked = []
+
+        async def fail_once(request):
+            asked.append(request.query.get("task", "list"))
+            if asked[-1] != "t" and asked.count(asked[-1]) == 1:
+                return text("its log store failed", HTTPStatus.SERVICE_UNAVAILABLE)
+            return None
+
+        intercept(leaving, fail_once)
+        for _ in range(2):
+            with pytest.raises(LogsAway, match="instance a: its log store failed"):
+                await move(logs, leaving)
+            assert list(mover.waiting(await logs.call.app.api.live.latest())) == [leaving.host]
+        assert await move(logs, leaving) == ""
+        assert asked == ["list", "list", "u", "t", "list", "u"]
+        assert {kept.task for kept in best.keeper.everything()} == {"t", "u"}
+
+
+async def test_api_processes_take_turns_until_one_has_moved_the_logs(tmp_path):
+    async with with_stream(tmp_path) as logs, trio.open_nursery() as nursery:
+        api, leaving, asked = logs.call.app.api, await agent(logs, "a", of_pool=True), []
+        await agent(logs, "b")
+        write(leaving, "line")
+
+        async def fail_first(request):
+            asked.append(request.query.get("task", "list"))
+            return text("busy", HTTPStatus.SERVICE_UNAVAILABLE) if len(asked) == 1 else None
+
+        intercept(leaving, fail_first)
+        await empty(logs, leaving)
+        await api.live.latest()
+        with trio.fail_after(30), capture_logs() as logged:
+            for _ in range(4):
+                nursery.start_soon(mover.Mover(api).run)
+            while list(mover.waiting(await api.live.latest())):
+                await trio.lowlevel.checkpoint()
+        assert asked == ["list", "list", "t"]
+        reasons = [it["reason"] for it in logged if it["event"] == "logs.not_moved"]
+        assert reasons == ["the agent of container instance a: busy"]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("has_receiver", [False, True])
+async def test_logs_that_cannot_be_sent_do_not_block_the_api(tmp_path, monkeypatch, has_receiver):
+    async with with_stream(tmp_path) as logs:
+        leaving, searches, receivers = await agent(logs, "a", of_pool=True), [], mover.receivers
+        if has_receiver:
+            await agent(logs, "b")
+            await logs.here.journal.delete(keys.alive("default", "b"))
+        for task in "tuv":
+            write(leaving, "line", task=task)
+
+        def counting(*args):
+            searches.append(args)
+            if has_receiver:
+                scope.cancel()
+            return receivers(*args)
+
+        monkeypatch.setattr(mover, "receivers", counting)
+        with trio.CancelScope() as scope:
+            await move(logs, leaving)
+        assert len(searches) == 1
