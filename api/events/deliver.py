@@ -181,9 +181,7 @@ class Courier:
     ) -> None:
         """Submit a job, in the offer that takes its delivery out of the outbox."""
         source = started_by(at.record.rule)
-        own = (
-            state.job(cluster, name) for name, it in state.jobs(cluster).items() if it.record.source == source
-        )
+        own = (state.job(cluster, name) for name in state.unfinished_jobs_from(cluster, source))
         waiting = sum(it.record.started_by == source for it in state.queue(cluster).values())
         if waiting + sum(view.is_queued for view in own if view) >= RUNS_WAITING_MAX:
             raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")

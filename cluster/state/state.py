@@ -636,7 +636,12 @@ class ClusterState:
     def unfinished_jobs(self, cluster: str, team: str) -> Sequence[str]:
         """Return the ids of a team's jobs that have not ended, in order."""
         self._decoded((Kind.JOB, Kind.JOB_STATUS))
-        return self._but_tasks(cluster).job_index.members((team,))
+        return self._but_tasks(cluster).job_index.members(("team", team))
+
+    def unfinished_jobs_from(self, cluster: str, source: str) -> Sequence[str]:
+        """Return the ids of the jobs with this ``Job.source`` that have not ended, in order."""
+        self._decoded((Kind.JOB, Kind.JOB_STATUS))
+        return self._but_tasks(cluster).job_index.members(("source", source))
 
     def job(self, cluster: str, job_id: str) -> JobView | None:
         desired = self.jobs(cluster).get(job_id)

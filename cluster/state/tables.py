@@ -95,7 +95,7 @@ class ClusterTables:
     volume_index: Index[tuple[str, str]] = field(default_factory=Index)
     """By family: (volume, the instance whose inventory says so, or "" for the volume's record)."""
     job_index: Index[str] = field(default_factory=Index)
-    """By team, the jobs that have not ended."""
+    """By team and by source, the jobs that have not ended."""
     unindexed: int = 0
     """How many of its records are in ``Tables.unindexed``."""
 
@@ -362,7 +362,9 @@ class Tables:
     def _job_labels(self, parsed: Parsed) -> list[Label]:
         job = self.unindexed.get((Kind.JOB, parsed.cluster), {}).get(parsed.job)
         observed = self.unindexed.get((Kind.JOB_STATUS, parsed.cluster), {}).get(parsed.job)
-        return [(job.record.team,)] if job and not status_of(job.record, observed).state.has_ended else []
+        if job is None or status_of(job.record, observed).state.has_ended:
+            return []
+        return [("team", job.record.team), ("source", job.record.source)]
 
     def _put_definition(self, parsed: Parsed, record: At[TaskDefinition] | None) -> None:
         revisions = self.families.get(parsed.family)

@@ -290,12 +290,16 @@ def test_unfinished_jobs_are_those_of_a_scan(lazy: bool) -> None:
     for rng in map(random.Random, range(100)):
         state = ClusterState(lazy=lazy)
         for revision in range(1, 30):
-            job = Job(name="j", steps=steps, team=rng.choice(["", "a"]), retries=rng.randrange(2))
+            team, source = rng.choices(["", "a"], k=2)
+            job = Job(name="j", steps=steps, team=team, source=source, retries=rng.randrange(2))
             status = JobStatus(state=rng.choice(list(JobState)), retries=rng.randrange(2), ended_at=1.0)
             kind, record = rng.choice([(Kind.JOB, job), (Kind.JOB_STATUS, status)])
             value = rng.choices([record.pack(), None, b"invalid"], [8, 1, 1])[0]
             change = NaiveChange(kind.key(C, f"j-00000{rng.randrange(4)}"), value)
             state.apply(NaiveCommit(Revision(revision), (change,)))
+        assert list(state.unfinished_jobs_from(C, "a")) == [
+            it.id for it in all_jobs(state, C) if it.job.source == "a" and not it.state.has_ended
+        ]
         for team in ("", "a"):
             assert list(state.unfinished_jobs(C, team)) == [
                 it.id for it in all_jobs(state, C) if it.job.team == team and not it.state.has_ended
