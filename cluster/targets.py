@@ -22,6 +22,7 @@ from cluster.records import (
     TargetGroup,
     TargetState,
     TargetType,
+    TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 
@@ -54,6 +55,11 @@ def has_group(state: ClusterState, arn: str) -> bool:
     if at := state.target_groups.get(name):
         return arn.endswith(f"/{at.record.id}")
     return bool(NAME.fullmatch(name)) and Kind.TARGET_GROUP.key(name) in state.invalid
+
+
+def accepts(group: TargetGroup, definition: TaskDefinition) -> bool:
+    """Say whether a group's target type suits a definition's network mode."""
+    return definition.network_mode is not NetworkMode.AWSVPC or group.target_type is TargetType.IP
 
 
 def entries_of(service: Service) -> tuple[LoadBalancer, ...]:
@@ -144,7 +150,7 @@ def health_of(
 
 def used_groups(state: ClusterState) -> set[str]:
     """Return the target groups that some listener sends to."""
-    return {group for at in state.listeners.values() for group in at.record.groups}
+    return set(state.forwarding)
 
 
 def forwarded_to(actions: Iterable[Action]) -> set[str]:

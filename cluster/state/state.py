@@ -610,6 +610,11 @@ class ClusterState:
         return self.records(Kind.LISTENER)
 
     @property
+    def forwarding(self) -> Mapping[str, Mapping[str, At[Listener]]]:
+        """Return by target group the listeners that forward to it, by id. Unused groups are absent."""
+        return self._tables.forwarding
+
+    @property
     def target_groups(self) -> Mapping[str, At[TargetGroup]]:
         return self.records(Kind.TARGET_GROUP)
 

@@ -20,6 +20,7 @@ from cluster.records import (
     Cluster,
     DefinitionStatus,
     InstanceStatus,
+    Listener,
     SeenTargets,
     ServiceStatus,
     Task,
@@ -268,6 +269,8 @@ class Tables:
         self.family_index: Index[str] = Index()
         self.holds: dict[str, dict[bytes, At[SeenTargets]]] = {}
         """By balancer process and key."""
+        self.forwarding: dict[str, dict[str, At[Listener]]] = {}
+        """By target group and listener."""
         self.unindexed: dict[tuple[str, ...], SortedDict] = {}
         """Every kind without a table of its own. By kind and all names in the key but the last, then that."""
         self.names = NameTable()
@@ -308,10 +311,19 @@ class Tables:
                 self.names.put(parsed, record)
             case _ if parsed.cluster:
                 self._put_in_cluster(key, parsed, record)
+            case Kind.LISTENER:
+                self._put_listener(parsed, record)
             case Kind.SEEN_REGISTERED:
                 put_within(self.holds, parsed.name, key, record)
             case _:
                 self._put_unindexed(parsed, record)
+
+    def _put_listener(self, parsed: Parsed, record: At[Listener] | None) -> None:
+        old = self.unindexed.get((Kind.LISTENER,), {}).get(parsed.name)
+        for at, value in ((old, None), (record, record)):
+            for group in at.record.groups if at else ():
+                put_within(self.forwarding, group, parsed.name, value)
+        self._put_unindexed(parsed, record)
 
     def _put_unindexed(self, parsed: Parsed, record: At[Any] | None) -> int:
         """Return by how much the number of records has changed."""

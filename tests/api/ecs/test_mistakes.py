@@ -5,6 +5,7 @@ import trio
 
 from agent.decide.model import ContainerState, Phase
 from api import elbv2
+from cluster.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
 from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
 from cluster.records.balancing import certificate_trouble, is_ssl_policy
@@ -229,16 +230,22 @@ async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, au
         await it.aws("admin", "batch:SubmitJob", jobName="j", jobQueue="q", jobDefinition="j")
 
 
-@pytest.mark.parametrize(("port", "groups"), [(80, ["2"]), (81, [])])
-async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, groups):
+@pytest.mark.parametrize(
+    ("port", "kind", "groups"), [(80, "ip", ["2"]), (81, "ip", []), (80, "instance", [])]
+)
+async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, kind, groups):
     async with cluster(tmp_path) as it:
         crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
-        it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
+        it.runtime.on_start = lambda local, _: crashed if local.task.family == "e" else None
         breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
         await create(it, desiredCount=1, deploymentConfiguration=breaker, **network("a"), **behind("1"))
         await trio.sleep(10)
         await balance(it, "2")
-        await it.aws("admin", "UpdateService", service="s", **network("b"), **behind("2", port))
+        await put(it, Kind.TARGET_GROUP, "web", TargetGroup(name="web", id="2", target_type=TargetType(kind)))
+        await it.define("e", container={"portMappings": [{"containerPort": port}]}, networkMode="bridge")
+        here = [{"type": "memberOf", "expression": f"attribute:{SECURITY_GROUPS.attribute} exists"}]
+        release = {"taskDefinition": "e", "networkConfiguration": {}, "placementConstraints": here}
+        await it.aws("admin", "UpdateService", service="s", **release, **behind("2", port))
         await it.until(lambda state: state.service(CLUSTER, "s").service.primary.rolls_back)
         service = it.state.service(CLUSTER, "s").service
         assert [each.target_group_arn[-1] for each in service.load_balancers] == groups
