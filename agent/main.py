@@ -318,7 +318,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         if network is not None and network.subnet:
             nursery.start_soon(keep_routes, around, agent.instance, network, log)
         if options.dns != OFF:
-            await nursery.start(
+            dns = await nursery.start(
                 serve_names,
                 options.dns,
                 options.dns_upstreams,
@@ -330,6 +330,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
                 network,
                 log,
             )
+            agent.presence.set_attribute(DNS_ATTRIBUTE, options.attributes.get(DNS_ATTRIBUTE, str(dns)))
         keeper = await _log_keeper(options, folder, agent, engine, clock.earliest, log)
         await nursery.start(keeper.run, partial(_log_rules, journal, clock))
         read_log = with_executors_logs(agent, keeper.read)
@@ -543,7 +544,7 @@ def registration_of(
     size = size or measure()
     cpu = size.cpu if options.cpu is None else options.cpu
     memory = size.memory if options.memory is None else options.memory
-    dns = DnsMode.OFF if options.dns == OFF else DnsMode.UNPRIVILEGED if os.geteuid() else DnsMode.ON
+    dns = DnsMode.OFF if options.dns == OFF else DnsMode.ON
     given = {
         **(machine_attributes() if known is None else known),
         "os": "linux",

@@ -22,7 +22,7 @@ from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.offers.instances import change_alive
-from cluster.records import Alive, ContainerInstance, InstanceStatus, resources
+from cluster.records import Alive, ContainerInstance, InstanceStatus, attributes, resources
 from journal.client import Journal, Lease, OfferRejected
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
@@ -104,6 +104,11 @@ class Presence:
         self._ttl_s = ttl_s
         self._measured = measured
         self._trouble_changed = trio.Event()
+
+    def set_attribute(self, name: str, value: str) -> None:
+        """Change an attribute that the instance is to register with. Call it before the agent runs."""
+        given = {each.name: each.value or "" for each in self._wanted.attributes}
+        self._wanted = replace(self._wanted, attributes=attributes(given | {name: value}))
 
     def set_trouble(self, why: str, *, takes_processes: bool = False) -> None:
         """Have no task placed here, or only processes, for this reason; "": have all placed again."""

@@ -6,6 +6,7 @@ a restart: other agents and resolvers may share the machine and its gateways.
 
 from __future__ import annotations
 
+import os
 import zlib
 from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_address, ip_interface
@@ -19,7 +20,7 @@ from agent.dns.upstream import PORT, Address
 from agent.net.network import run
 from agent.serve.task_metadata import BACKLOG
 from cluster.aliases import FOR_CONTAINERS
-from cluster.records.names import PORT_MAX
+from cluster.records.names import PORT_MAX, DnsMode
 from journal.endpoints import endpoint_of
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
@@ -53,6 +54,8 @@ class Listening(ExitStack):
         self.addresses: set[Address] = set()
         self.local: list[IPv4Interface | IPv6Interface] = [LOOPBACK]
         """The networks that this machine and its containers ask from, and its address in each."""
+        self.mode = DnsMode.ON
+        """ON unless something that containers need has failed."""
         self._log = log
 
     async def at(self, address: Address) -> None:
@@ -85,7 +88,7 @@ class Listening(ExitStack):
         try:
             await self._bind((str(host), PORT))
         except OSError as error:
-            self._log.warning("dns.not_for_containers", reason=f"{host}:{PORT}: {error.strerror}")
+            self._failed(f"{host}:{PORT}: {error.strerror}")
             return ""
         return str(host)
 
@@ -93,9 +96,13 @@ class Listening(ExitStack):
         try:
             await trio.to_thread.run_sync(run, *command)
         except OSError as error:
-            self._log.warning("dns.not_for_containers", reason=error.strerror)
+            self._failed(error.strerror)
             return False
         return True
+
+    def _failed(self, reason: str | None) -> None:
+        self.mode = DnsMode.UNPRIVILEGED if os.geteuid() else DnsMode.FAILED
+        self._log.warning("dns.not_for_containers", reason=reason)
 
     async def _bind(self, address: Address) -> None:
         if address in self.addresses:

@@ -19,6 +19,7 @@ from agent.docker.routed import RoutedBridges
 from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
 from agent.serve.task_metadata import engine_bridge
+from cluster.records.names import DnsMode
 from journal.endpoints import endpoint_of
 
 
@@ -33,7 +34,7 @@ async def serve_names(
     network: TaskNetwork | None,
     log: FilteringBoundLogger,
     *,
-    task_status: trio.TaskStatus[None],
+    task_status: trio.TaskStatus[DnsMode],
 ) -> None:
     """Serve until cancelled; started once the agent knows what to tell containers. Raises ``AgentError``."""
     with Listening(log) as listening:
@@ -62,5 +63,5 @@ async def serve_names(
             if isinstance(bridges, RoutedBridges):
                 bridges.resolver, surroundings.on_names = agent.resolvers.bridge, bridges.wake
                 nursery.start_soon(bridges.guard, surroundings.names, log)
-            task_status.started()
+            task_status.started(listening.mode)
             await server.serve(listening.sockets)

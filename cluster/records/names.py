@@ -30,6 +30,8 @@ class DnsMode(StrEnum):
     OFF = "off"
     UNPRIVILEGED = "unprivileged"
     """It serves DNS, but needs root to be its tasks' resolver."""
+    FAILED = "failed"
+    """It serves DNS as root, but not to all its tasks: port 53 is taken, or it cannot mount or add routes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

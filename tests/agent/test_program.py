@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import subprocess
@@ -17,6 +18,7 @@ import structlog
 import trio
 
 from agent.client.places import TaskElsewhere, find_place
+from agent.dns.listening import Listening
 from agent.host.folder import AgentFolder, FolderError, log_files
 from agent.main import AgentOptions, registration_of, run
 from agent.supervisor import start_time
@@ -26,6 +28,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import Journal, connect
 from schedulers.run_task import RunResult, run_command
 from synod.local import LocalCluster
+from synod.local.state import free_ports
 
 CLUSTER = "default"
 DEADLINE_S = 40.0
@@ -287,3 +290,20 @@ def test_what_an_agent_offers_is_registered(tmp_path: Path) -> None:
     assert registration_of(known).attribute("volume.fs-1") == "/mnt"
     with pytest.raises(ValueError, match="its own option"):
         replace(options, resources={"CPU": 1}).validate()
+
+
+@pytest.mark.parametrize("mode", ["on", "failed"])
+async def test_an_agent_registers_whether_it_got_port_53(cluster, tmp_path, mode):
+    assert os.geteuid() == 0, "this test binds port 53: run it as root"
+    AgentFolder.open(tmp_path, mode, "i").close()
+    port, upstream = map(str, free_ports(2))
+    command = [sys.executable, "-m", "synod", "agent", "--endpoints", *cluster.endpoints, "--dir", tmp_path]
+    command += ["--cluster-name", mode, "--task-subnet", "off", "--dns", port, "--dns-upstream", upstream]
+    with Listening(structlog.get_logger()) as rival:
+        if mode == "failed":
+            await rival.for_containers("i", None, None, is_docker=True)
+        async with console(cluster) as here, trio.open_nursery() as nursery:
+            nursery.start_soon(trio.run_process, command)
+            await here.until(lambda state: state.instances(mode))
+            assert here.feed.state.instance(mode, "i").attributes["synod.dns"] == mode
+            nursery.cancel_scope.cancel()
