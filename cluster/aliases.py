@@ -59,10 +59,15 @@ def connect_of(service: Service) -> ServiceConnect | None:
     return found if found and found.enabled else None
 
 
+def given_namespace(state: ClusterState, cluster: str, connect: ServiceConnect) -> str:
+    """Return the name or ARN that a service gives, or else its cluster's default; "" for none."""
+    at = state.cluster(cluster)
+    return connect.namespace or str((at and at.record.service_connect_defaults.get("namespace")) or "")
+
+
 def namespace_of(state: ClusterState, cluster: str, connect: ServiceConnect) -> str:
     """Return the name of the namespace, given by name or ARN or as the cluster's default; "" for none."""
-    at = state.cluster(cluster)
-    given = connect.namespace or str((at and at.record.service_connect_defaults.get("namespace")) or "")
+    given = given_namespace(state, cluster, connect)
     if not given.startswith("arn:"):
         return given.lower()
     known = state.names.namespaces.get(given.rpartition("/")[2])

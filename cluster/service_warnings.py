@@ -3,6 +3,7 @@
 They cannot be refused: programs of earlier releases give ids that exist only at AWS, and what a setting names
 may come or go later. So the service scheduler announces each as an event. A team reads those, so they name
 nothing of other owners. They avoid the word "unable", which ecs-deploy takes for a failed deployment.
+A record that is read here belongs in ``schedulers.service.references``, so that its change is noticed.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ _SUBNET_ID = re.compile(r"subnet-[0-9a-f]{17}")
 _NO_DNS = {
     DnsMode.OFF: "runs without --dns; for a local cluster, run `synod up --dns 8600` as root and redeploy",
     DnsMode.UNPRIVILEGED: "does not run as root",
+    DnsMode.FAILED: "cannot serve them on port 53; dns.not_for_containers in its log says why",
 }
 
 
@@ -39,16 +41,16 @@ def warnings_of(state: ClusterState, cluster: str, service: Service) -> tuple[st
 
 def _network(state: ClusterState, service: Service) -> Iterator[str]:
     membership = service.primary.membership if service.primary else None
-    for group in _ids(service, "securityGroups"):
+    for group in network_ids(service, "securityGroups"):
         if membership is None or group not in membership.groups:
             why = "redeploy the service" if is_group(state, group) else "no group has that id"
             yield f"security group {_quoted(group)} is not enforced: {why}"
-    for subnet in _ids(service, "subnets"):
+    for subnet in network_ids(service, "subnets"):
         if subnet not in state.records(Kind.SUBNET) and not _SUBNET_ID.fullmatch(subnet):
             yield f"subnet {_quoted(subnet)} does not exist, and is ignored"
 
 
-def _ids(service: Service, field: str) -> list[str]:
+def network_ids(service: Service, field: str) -> list[str]:
     value: object = service.extra
     for name in ("networkConfiguration", "awsvpcConfiguration", field):
         value = value.get(name) if isinstance(value, Mapping) else None
@@ -65,10 +67,25 @@ def _names(state: ClusterState, cluster: str, service: Service) -> Iterator[str]
             yield f"Cloud Map has no service {_quoted(entry.registry_arn)}, so no task is registered there"
     if connect:
         yield from _connect(state, cluster, connect)
-    for mode, why in _NO_DNS.items() if needs_dns else ():
-        views = (state.instance(cluster, it) for it in state.instance_ids_with(cluster, DNS_ATTRIBUTE, mode))
-        if any(view and view.status is not InstanceStatus.INACTIVE for view in views):
+    if needs_dns:
+        yield from _dns(state, cluster, service)
+
+
+def _dns(state: ClusterState, cluster: str, service: Service) -> Iterator[str]:
+    """Once some agent of the cluster serves DNS, only those that run the service's tasks count."""
+    modes = {mode.value for mode in DnsMode if _has_agent(state, cluster, mode)}
+    if DnsMode.ON in modes and len(modes) > 1:
+        tasks = state.service_tasks(cluster, service.service_name)
+        hosts = (state.instance(cluster, task.instance) for task in tasks if not task.stopped)
+        modes &= {host.attributes.get(DNS_ATTRIBUTE) for host in hosts if host}
+    for mode, why in _NO_DNS.items():
+        if mode in modes:
             yield f"Service Connect and Cloud Map names do not resolve in tasks whose agent {why}"
+
+
+def _has_agent(state: ClusterState, cluster: str, mode: DnsMode) -> bool:
+    views = (state.instance(cluster, it) for it in state.instance_ids_with(cluster, DNS_ATTRIBUTE, mode))
+    return any(view and view.status is not InstanceStatus.INACTIVE for view in views)
 
 
 def _connect(state: ClusterState, cluster: str, connect: ServiceConnect) -> Iterator[str]:
@@ -91,7 +108,7 @@ def _balancing(state: ClusterState, service: Service) -> Iterator[str]:
             yield f"target group {_quoted(arn)} does not exist"
             continue
         group = group_of_arn(arn)
-        listeners = [at.record for at in state.listeners.values() if group in at.record.groups]
+        listeners = [at.record for at in state.forwarding.get(group, {}).values()]
         if not listeners:
             yield f"no listener forwards to target group {group}"
         for listener in sorted(listeners, key=lambda it: (it.port, it.id)):

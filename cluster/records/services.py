@@ -339,7 +339,9 @@ class Rollout(Record):
     unmoved_until: float | None = None
     """A move between zones has failed: no other begins before then."""
     warnings: tuple[str, ...] = ()
-    """Those that were announced and still hold: see ``cluster.service_warnings``."""
+    """Those that hold: see ``cluster.service_warnings``."""
+    postponed: tuple[str, ...] = ()
+    """The warnings that returned too soon after their last event, and are still to be announced."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

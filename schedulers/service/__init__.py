@@ -39,5 +39,6 @@ Modules, all PURE: ``bounds`` (numbers), ``rolling`` (which tasks to start and s
 ``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
 ``registrations`` (events of targets), ``images`` (one digest for each deployment),
 ``zones`` and ``moves`` (rebalancing), ``view`` (records to members), ``making``, ``reconcile``, ``offer``;
-``controller`` runs them. ``absences`` and ``secrets`` are controllers of their own.
+``controller`` runs them, and wakes services by their ``references``.
+``absences`` and ``secrets`` are controllers of their own.
 """

@@ -1,7 +1,8 @@
 """The service scheduler as a controller. Its keys are (cluster, service). PURE.
 
 A change of a service, of its index or of one of its tasks concerns that service; of an instance, or of a
-task on one that is draining, all of its cluster's; of what is left somewhere, those that wait for room.
+task on one that is draining, all of its cluster's; of what is left somewhere, those that wait for room;
+of a target group, a namespace or the like, those that refer to it.
 What concerns a service also concerns those that wait to start after it.
 """
 
@@ -11,7 +12,7 @@ from collections.abc import Iterable
 from math import inf
 
 from cluster import strategies
-from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
@@ -20,36 +21,26 @@ from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import STARTS_MAX, reconcile
+from schedulers.service.references import REFERENCED, References
 from schedulers.service.zones import LOOK_AGAIN_S
 
 _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
-_NAMED = (Kind.NAMESPACE, Kind.REGISTRY, Kind.TARGET_GROUP, Kind.BALANCER)
-"""What services' warnings depend on."""
 _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
 
 
 class ServiceController(Controller):
     name = "service"
-    kinds = (
-        *_OWN,
-        *_TASK,
-        *_INSTANCE,
-        *_VOLUME,
-        *_ROOM,
-        *_NAMED,
-        Kind.LISTENER,
-        Kind.BALANCER_PROCESS,
-        Kind.ALARM_STATE,
-    )
+    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, *REFERENCED, Kind.ALARM_STATE)
 
     def __init__(
         self, *, grace_s: float = GRACE_S_DEFAULT, healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
     ) -> None:
         self._healthy_after_s = healthy_after_s
         self._losses = Losses(grace_s)
+        self._references = References()
         self._next_loss_at = -inf
         """Monotonic; -inf: an instance has changed since ``_losses`` looked."""
         self._waiting: set[Key] = set()
@@ -73,9 +64,12 @@ class ServiceController(Controller):
             if instance is not None and instance.status is InstanceStatus.DRAINING:
                 return _services(state, cluster)  # daemons leave when all others have
             return self._and_dependents((cluster, task.task.service)) if task and task.task.service else []
-        if kind in _ROOM:
-            waiting, self._waiting = self._waiting, set()
-            return waiting
+        if kind in _ROOM or kind in REFERENCED:  # a cluster's record is both
+            services = self._references.services(state, changed)
+            woken = {key for service in services for key in self._and_dependents(service)}
+            if kind in _ROOM:
+                woken, self._waiting = woken | self._waiting, set()
+            return woken
         if kind is Kind.ALARM_STATE:
             views = (view for name in state.clusters for view in state.services(name))
             return [
@@ -83,7 +77,7 @@ class ServiceController(Controller):
             ]
         if kind in _INSTANCE:
             self._next_loss_at = -inf
-        return _services(state, cluster) if kind in (*_INSTANCE, *_VOLUME) else [ALL]
+        return _services(state, cluster)
 
     def _and_dependents(self, key: Key) -> list[Key]:
         return [key, *self._dependents.pop(key, ())]
@@ -98,6 +92,7 @@ class ServiceController(Controller):
         if monotonic >= self._next_loss_at:
             self._losses.look(state, state.clusters, monotonic)
             self._next_loss_at = self._losses.wake_at(monotonic)
+        self._references.update(state, cluster, name)
         self._waiting.discard(key)
         if monotonic >= self._uneven_until.get(key, inf):
             del self._uneven_until[key]

@@ -155,7 +155,7 @@ def reconcile(
         progress.fail_on_exit(tasks.members)
         alarms.watch(state, progress)
         progress.break_circuit(state, cluster)
-        progress.warn(warnings_of(state, cluster, progress.service))
+        making.wake(progress.warn(warnings_of(state, cluster, progress.service)))
         _await_others(making)
         progress.drop_superseded({member.deployment for member in tasks.members})
         if view.service.is_replica:

@@ -59,6 +59,7 @@ class Progress:
         self.registered = rollout.registered
         self.ran_last = rollout.ran_last
         self._warnings = rollout.warnings
+        self._postponed = rollout.postponed
         self.broke = False
         """Whether the circuit breaker gave a deployment up or rolled it back in this very step."""
         self.bake_s = 0.0
@@ -131,6 +132,7 @@ class Progress:
             ran_last=self.ran_last,
             moves=self.moves,
             warnings=self._warnings,
+            postponed=self._postponed,
             unmoved_until=self.unmoved_until,
         )
 
@@ -166,21 +168,24 @@ class Progress:
         self.tell(message)
         return None
 
-    def warn(self, warnings: tuple[str, ...]) -> None:
+    def warn(self, warnings: tuple[str, ...]) -> float | None:
         """Announce each warning when it begins to hold, and again with each new deployment.
 
-        One that comes and goes, as with a balancer that keeps restarting, must not push out other events.
+        One that comes and goes, as with a balancer that keeps restarting, must not push out other events:
+        it is postponed. Return when the next of those is due.
         """
         is_new, count = self._before.deployment(self.primary.id) is None, len(self._events)
+        announced, postponed = set(self._warnings) - set(self._postponed), {}
         for warning in warnings:
             message = events.warning(self.service.service_name, warning)
             if is_new:
                 self.tell(message)
-            elif warning not in self._warnings:
-                self.tell_again(message, events.shortened(message))
+            elif warning not in announced and (due := self.tell_again(message, events.shortened(message))):
+                postponed[warning] = due
         if len(self._events) > count:
             self.steady = False  # announced again: scripts look for it in the newest event
-        self._warnings = warnings
+        self._warnings, self._postponed = warnings, tuple(postponed)
+        return min(postponed.values(), default=None)
 
     def tell_unhealthy(self, tasks: Sequence[str], how: str) -> float | None:
         """Tell that these tasks fail their health checks, unless the last event of that kind named them all;
