@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from math import inf
 
 from cluster import strategies
-from cluster.controller import Context, Controller, Key, Result
+from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
@@ -26,6 +26,7 @@ from schedulers.service.zones import LOOK_AGAIN_S
 
 _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
+_HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
 _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
@@ -33,7 +34,7 @@ _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategie
 
 class ServiceController(Controller):
     name = "service"
-    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, *REFERENCED, Kind.ALARM_STATE)
+    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, *REFERENCED, Kind.SEEN_REGISTERED, Kind.ALARM_STATE)
 
     def __init__(
         self, *, grace_s: float = GRACE_S_DEFAULT, healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
@@ -58,6 +59,10 @@ class ServiceController(Controller):
         state, kind, cluster = context.state, changed.kind, changed.cluster
         if kind in _OWN:
             return self._and_dependents((cluster, changed.service))
+        if kind in _HOLDS and not (state.balancer_processes or state.holds):
+            return [ALL]  # the last balancer is forgotten, so no task waits for its verdict any more
+        if kind is Kind.SEEN_REGISTERED:
+            return []
         if kind in _TASK:
             task = state.task(cluster, changed.task)
             instance = state.instance(cluster, task.instance) if task else None

@@ -8,7 +8,7 @@ from api import elbv2
 from cluster.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
 from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
-from cluster.records.balancing import certificate_trouble, is_ssl_policy
+from cluster.records.balancing import SeenTargets, certificate_trouble, is_ssl_policy
 from cluster.records.services import WARNING
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_id
 from journal.offers import Delete, Offer
@@ -251,3 +251,17 @@ async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_cl
         assert [each.target_group_arn[-1] for each in service.load_balancers] == groups
         assert service.primary.load_balancers == service.load_balancers
         assert await events(it, "target group web no longer exists")
+
+
+@pytest.mark.parametrize(
+    "hold", [Kind.SEEN_REGISTERED.key("other", "dead"), Kind.SEEN_TARGETS.key("other", "i", "t", "dead")]
+)
+async def test_a_deployment_goes_on_when_the_last_dead_balancer_is_forgotten(tmp_path, autojump_clock, hold):
+    async with cluster(tmp_path) as it:
+        await balance(it, "1")
+        await it.here.journal.put(hold, SeenTargets().pack())
+        await create(it, desiredCount=1, **network("a"), **behind("1"))
+        await trio.sleep(60)
+        assert not await events(it, "steady state")
+        await it.here.journal.delete(hold)
+        assert await events(it, "steady state")
