@@ -41,6 +41,10 @@ class LogsRemoved(LogsAway):
         super().__init__(why, is_gone=True)
 
 
+class ReceiverAway(LogsAway):
+    """A machine that may have this moved log has failed. Other logs of the same origin may be elsewhere."""
+
+
 class LogReader(trio.abc.AsyncResource):
     """Asks agents. Close it, or use it as a context. ``access``: as whom to ask; None: plain."""
 
@@ -49,6 +53,12 @@ class LogReader(trio.abc.AsyncResource):
     ) -> None:
         self._agents = Agents(timeout_s, access)
         self._teams = teams
+        self._silent: dict[tuple[str, str], str] | None = None
+        """Why receivers have not answered in this round, by cluster and id. None: there are no rounds."""
+
+    def begin_round(self) -> None:
+        """Until the next round, ask a silent receiver of moved logs only once: that can take a timeout."""
+        self._silent = {}
 
     async def aclose(self) -> None:
         await self._agents.aclose()
@@ -78,11 +88,16 @@ class LogReader(trio.abc.AsyncResource):
         where = f"the agent of container instance {home.id}"
         if not home.connected:
             raise LogsAway(f"{where} is disconnected")
+        if self._silent and (why := self._silent.get((home.cluster, home.id))):
+            raise LogsAway(why)
         query = {"instance": home.id, "cluster": cluster, "task": task, "container": container}
         try:
             response = await self._agents.get(home, MOVED_PATH, query | wanted.to_query())
         except AgentAway as error:
-            raise LogsAway(f"{where} does not answer at {error}") from error
+            why = f"{where} does not answer at {error}"
+            if self._silent is not None:
+                self._silent[home.cluster, home.id] = why
+            raise LogsAway(why) from error
         if response.status_code in (httpx.codes.GONE, httpx.codes.NOT_FOUND):
             return None
         return _lines_in(response, where, home.record.logs)
@@ -112,7 +127,7 @@ class LogReader(trio.abc.AsyncResource):
         machine = f"container instance {view.instance}" if view.instance else "the machine"
         left = f"{machine} of task {view.id} is not registered any more"
         if failures:  # no record says that the log did not go there
-            raise LogsAway(f"{left}; another may have its log, but {min(failures)}")
+            raise ReceiverAway(f"{left}; another may have its log, but {min(failures)}")
         raise LogsRemoved(f"{left}, and no other has its log")
 
     async def kept(

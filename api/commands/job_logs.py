@@ -11,7 +11,7 @@ import trio
 
 from agent.client.deletions import Deletions
 from agent.client.follow import FOLLOW_INTERVAL_S
-from agent.client.logs import LogReader, LogsAway, LogsRemoved
+from agent.client.logs import LogReader, LogsAway, LogsRemoved, ReceiverAway
 from agent.client.merge import Stream, merged
 from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
@@ -259,6 +259,7 @@ class _Sender:
     async def send_open(self) -> None:
         self._silent_since = {instance: self._silent_since[instance] for instance in self._silent}
         self._silent.clear()
+        self._reader.begin_round()
         attempts, self._open = self._open, []
         for attempt, streams in attempts:
             await self._send(attempt, streams)
@@ -270,7 +271,9 @@ class _Sender:
         is_pending = is_open and (task is None or task.last_status is LastStatus.PENDING)
         for stream in streams:
             stream.view = task or stream.view
-        trouble, is_awaited = self._silent.get(attempt.instance) or await self._read(attempt, streams), False
+        trouble, is_awaited = self._silent.get(attempt.instance), False
+        if trouble is None or isinstance(trouble, ReceiverAway):
+            trouble = await self._read(attempt, streams)
         if isinstance(trouble, LogsRemoved) and is_pending:  # its agent has not heard of it yet
             trouble = None
             for stream in streams:

@@ -2,14 +2,15 @@
 
 The scheduler marks a drained machine as empty, and waits until this has reported in the machine's record.
 A log is stored whole or not at all, and one that has arrived is not sent again. So any process may be killed,
-and the lock on a machine only saves work. It is held for one attempt: another process may reach an agent
-that this one cannot.
+and the lock on a machine only saves work. It is held for one attempt, and the wait for it is limited:
+another process may reach an agent that its holder cannot.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -30,10 +31,12 @@ from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
 from cluster.update import change
 from journal.offers import Offer
-from journal.recipes import lock
+from journal.recipes import NotInTime, lock
 from schedulers.pools.provider_plan import Host
 
 PAUSE_S = 1.0
+LOCK_WAIT_S = HANDOVER_S_MAX / 4
+"""After this long, a process goes ahead without the lock."""
 MACHINES_AT_ONCE = 16
 LOGS_MAX = 10_000
 """Of one machine. The newest go first."""
@@ -75,7 +78,9 @@ class Mover:
         logged, name = None, Kind.LOG_MOVER.key("/".join(host)).removesuffix(b"/line/")
         while (at := host.record(self._api.live.state)) and at.record.awaits_handover:
             try:
-                async with self._machines, lock(self._api.journal, name):
+                async with self._machines, AsyncExitStack() as held:
+                    with suppress(NotInTime):
+                        await held.enter_async_context(lock(self._api.journal, name, timeout_s=LOCK_WAIT_S))
                     with trio.move_on_after(HANDOVER_S_MAX):
                         await self.move(host)
             except Exception as error:  # no answer of an agent may end the API

@@ -19,13 +19,14 @@ from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PUSHED_PATH, STREAMS_PATH,
 from api.auth.policy.principals import Attached, User, user_key
 from api.logs import mover
 from api.logs.agents import LogAgents
-from cluster import keys
+from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
-from cluster.records import Cluster, InstanceStatus
+from cluster.records import Alive, Cluster, InstanceStatus
+from cluster.records.jobs import Attempt
 from cluster.records.pools import Machine, MachineState, PoolStatus
 from cluster.state import TaskView
-from journal.http import Request, text
+from journal.http import Request, listeners, text
 from journal.program.logs import get_logger
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller
@@ -33,9 +34,12 @@ from schedulers.pools.provider_plan import Host
 from synod.cli.merged_logs import log_reader
 from tests.agent.test_log_moved import KEPT, LIMITS, packed
 from tests.agent.test_log_pushed import PART
+from tests.agent.world import CLUSTER
 from tests.api.logs.test_filters import counted, put_filter, write
-from tests.api.logs.test_writing import GROUP, NOW, with_stream
+from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
+from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Failed
+from tests.support.api.tenants import shared_cluster
 
 API = Caller(Identity("c", Role.API, "api"), is_secret=True)
 MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
@@ -382,3 +386,50 @@ async def test_logs_that_cannot_be_sent_do_not_block_the_api(tmp_path, monkeypat
         with trio.CancelScope() as scope:
             await move(logs, leaving)
         assert len(searches) == 1
+
+
+async def test_a_process_that_is_stuck_with_the_lock_loses_no_logs(tmp_path, monkeypatch):
+    monkeypatch.setattr(mover, "LOCK_WAIT_S", 0.1)
+    async with with_stream(tmp_path) as logs, trio.open_nursery() as nursery:
+        api, leaving, is_stuck = logs.call.app.api, await agent(logs, "a", of_pool=True), trio.Event()
+        write(leaving, "line")
+
+        async def hang_once(_):
+            if not is_stuck.is_set():
+                is_stuck.set()
+                await trio.sleep_forever()
+
+        monkeypatch.setattr(mover, "TIMEOUT_S", mover.HANDOVER_S_MAX)  # as a timeout for each of many logs
+        intercept(await agent(logs, "b"), hang_once)
+        await empty(logs, leaving)
+        await api.live.latest()
+        with trio.fail_after(20):
+            nursery.start_soon(mover.Mover(api).run)
+            await is_stuck.wait()
+            nursery.start_soon(mover.Mover(api).run)
+            while list(mover.waiting(await api.live.latest())):
+                await trio.lowlevel.checkpoint()
+        assert leaving.host.record(api.live.state).record.log_loss == ""
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_dead_receiver_is_asked_once_and_hides_no_other_log_of_a_job(tmp_path):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        logs, calls = Logs(it.here, it.app), []
+        healthy, sockets = await agent(logs, "healthy"), await listeners("127.0.0.1:0")
+
+        async def hang_up(stream):
+            calls.append(await stream.receive_some())
+
+        it.here.nursery.start_soon(trio.serve_listeners, hang_up, sockets)
+        record = (await it.app.api.live.latest()).instance("default", "healthy").record
+        record = replace(record, logs=f"127.0.0.1:{sockets[0].socket.getsockname()[1]}")
+        await it.here.journal.offer(offers.register_instance(CLUSTER, "dead", record))
+        await it.here.journal.put(keys.alive(CLUSTER, "dead"), Alive(incarnation="1").pack())
+        job = (await it.command("admin", "SubmitJob", submission=job_file()))["job"]
+        for number in range(1, 5):
+            attempt = Attempt(step="a", index=0, number=number, task=f"t{number}", instance="released")
+            await it.here.journal.put(keys.attempt(CLUSTER, job, "a", 0, number), attempt.pack())
+        healthy.keeper.moved.put(replace(KEPT, cluster=CLUSTER, task="t3"), await packed(b"moved"))
+        result = await it.command("admin", "GetJobLogs", job=job)
+        assert (result.get("lines"), result["unreachable"], len(calls)) == (["moved"], 3, 1)
