@@ -1,13 +1,16 @@
 """Compute environments, on virtual time. tests/conformance runs a job on a machine that is started for it."""
 
 import json
+from dataclasses import replace
 from itertools import permutations, product
 
 import pytest
 import trio
 
 from api.ecs import SERVICE as ECS
+from cluster import keys, offers
 from cluster.kinds import Kind
+from cluster.records import Alive, attributes
 from cluster.records.batch import JobQueue
 from cluster.records.shares import HoldGuard
 from cluster.records.vpcs import SecurityGroup
@@ -341,6 +344,35 @@ async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp
         await it.aws("admin", "DeleteCluster", cluster="e_Batch")
         await cause_event(it, "data")
         assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("INACTIVE", 0)
+
+
+@pytest.mark.parametrize("sink", ["queue", "template", "task"])
+async def test_a_former_tenants_rule_starts_nothing_in_the_next_cluster(tmp_path, autojump_clock, sink):
+    async with shared_cluster(tmp_path) as it:
+        cluster = (await it.aws("admin", "CreateCluster", clusterName="next"))["cluster"]["clusterArn"]
+        await it.quota("data", cluster="next")
+        queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("next"))
+        await it.aws("data", "batch:RegisterJobDefinition", **definition("data"))
+        template = await it.command("data", "PutTemplate", cluster="next", submission=job_file())
+        arn, target = {
+            "queue": (queue["jobQueueArn"], {"BatchParameters": {"JobDefinition": "data", "JobName": "j"}}),
+            "template": (template["arn"], {}),
+            "task": (cluster, {"EcsParameters": {"TaskDefinitionArn": "data-f"}}),
+        }[sink]
+        assert not await rule(it, "data", "data-r", arn, **target)
+        await it.aws("admin", "DeleteCluster", cluster="next")
+        await it.aws("admin", "CreateCluster", clusterName="next")
+        record = it.state.instances(CLUSTER)[0].record
+        able = {each.name: each.value or "" for each in record.attributes} | {"runtime": "docker"}
+        record = replace(record, attributes=attributes(able))
+        await it.here.journal.offer(offers.register_instance("next", "m", record))
+        await it.here.journal.put(keys.alive("next", "m"), Alive(incarnation="1").pack())
+        await cause_event(it, "data")
+        await trio.sleep(60)
+        assert not it.state.tasks("next")
+        await it.quota("data", cluster="next")
+        await trio.sleep(15)
+        assert it.state.tasks("next"), "only the share was missing"
 
 
 def before_next_offer(it, monkeypatch, rival):
