@@ -18,7 +18,9 @@ from cluster.memberships import is_group
 from cluster.names import registries_of
 from cluster.records import InstanceStatus, Listener, Service
 from cluster.records.balancing import certificate_trouble, is_ssl_policy
+from cluster.records.logs import AWSLOGS, group_of
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode, ServiceConnect, namespace_id
+from cluster.records.tasks import NO_CREDENTIALS
 from cluster.state import ClusterState
 from cluster.targets import group_of_arn, has_group
 
@@ -35,8 +37,28 @@ _NO_DNS = {
 
 def warnings_of(state: ClusterState, cluster: str, service: Service) -> tuple[str, ...]:
     """Return sentences without their full stop."""
-    warnings = chain(_network(state, service), _names(state, cluster, service), _balancing(state, service))
+    warnings = chain(
+        _network(state, service),
+        _names(state, cluster, service),
+        _balancing(state, service),
+        _logs(state, service),
+    )
     return tuple(islice(dict.fromkeys(warnings), WARNINGS_MAX))
+
+
+def missing_roles(state: ClusterState, cluster: str, name: str) -> list[str]:
+    """Return why running tasks have no keys. It reads every task, so the scheduler does not announce it."""
+    statuses = (task.status for task in state.service_tasks(cluster, name) if not task.stopped)
+    reasons = {it.reason or "" for status in statuses if status for it in status.containers}
+    return sorted(it for it in reasons if it.startswith(NO_CREDENTIALS))[:WARNINGS_MAX]
+
+
+def _logs(state: ClusterState, service: Service) -> Iterator[str]:
+    definition = state.definition(service.task_definition)
+    for container in definition.record.container_definitions if definition else ():
+        logs = container.log_configuration
+        if logs and logs.log_driver == AWSLOGS and not group_of(container):
+            yield f"container {_quoted(container.name)} has no awslogs-group, so no log group has its output"
 
 
 def _network(state: ClusterState, service: Service) -> Iterator[str]:

@@ -17,6 +17,7 @@ from cluster.records import (
     StopCode,
     TaskStatus,
 )
+from cluster.records.tasks import NO_CREDENTIALS
 
 _ORDER = list(LastStatus)
 _BY_SIGNAL = 128
@@ -73,7 +74,7 @@ def noting_role(
 
     ``given``: None after the agent's restart. A job's attempts are judged by their final reasons.
     """
-    reason = f"NoCredentials: task role {local.role} did not exist, or did not trust tasks, at the start"
+    reason = f"{NO_CREDENTIALS}: task role {local.role} did not exist, or did not trust tasks, at the start"
     was_noted = before is not None and any(it.reason == reason for it in before.containers)
     if status.last_status is LastStatus.PENDING or not (given.lacks_keys if given else was_noted):
         return status

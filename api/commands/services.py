@@ -16,6 +16,7 @@ from cluster.progress import awaited_check, keeps_failing, service_progress, tas
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.scaling import scaled
+from cluster.service_warnings import missing_roles
 from cluster.state import ClusterState, Phase, ServiceView
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
@@ -38,7 +39,9 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
         **_described(state, view),
         "tasks": [task.id for task in state.service_tasks(cluster, name)],
         "events": [{"at": event.created_at, "message": event.message} for event in view.rollout.events],
-        "warnings": [] if is_inactive(view) else list(view.rollout.warnings),
+        "warnings": []
+        if is_inactive(view)
+        else [*view.rollout.warnings, *missing_roles(state, cluster, name)],
         "scaling": scaling_shown(state, cluster, name),
     }
 

@@ -22,6 +22,8 @@ TAKEN_IN = "taken-in"
 """What started a task that was taken in, as ``startedBy`` says it."""
 NOWHERE = "unplaced"
 """In place of the instance, of a task that waited as PROVISIONING and never had one."""
+NO_CREDENTIALS = "NoCredentials"
+"""What a container's reason begins with if its task has a role, and got no keys."""
 INTERRUPTED = "DockerInterruptedError"
 """Begins the reason of a task that failed to start because its engine went away meanwhile."""
 

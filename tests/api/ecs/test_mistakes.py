@@ -1,10 +1,13 @@
 """A wrong reference is refused, or announced as a service event. On virtual time."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
 from api import elbv2
+from cluster import keys
 from cluster.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
 from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
@@ -118,6 +121,33 @@ async def test_a_warning_that_comes_and_goes_does_not_flood_the_events(tmp_path,
             assert len(await events(it)) == 1
             assert len(await events(it, "steady state")) == 2
             assert it.state.service(CLUSTER, "s").rollout.warnings
+
+
+@pytest.mark.parametrize(("option", "count"), [("awslogs-group", 0), ("awslogs-gruop", 1)])
+async def test_awslogs_without_a_group_is_announced(tmp_path, autojump_clock, option, count):
+    async with cluster(tmp_path) as it:
+        await it.define(
+            "d", container={"logConfiguration": {"logDriver": "awslogs", "options": {option: "g"}}}
+        )
+        await it.aws("admin", "CreateService", serviceName="s", taskDefinition="d", desiredCount=0)
+        assert len(await events(it, "container 'main' has no awslogs-group")) == count
+
+
+async def test_a_service_shows_that_its_running_tasks_have_no_keys(tmp_path, autojump_clock):
+    reason = "NoCredentials: task role r did not exist"
+    async with cluster(tmp_path) as it:
+        agent = await it.here.start_agent(memory_runtime(), "d", attrs={"own": "yes"})
+        there = [{"type": "memberOf", "expression": "attribute:own exists"}]
+        await create(it, desiredCount=3, placementConstraints=there)
+        await trio.sleep(10)
+        agent.scope.cancel()  # or it would correct the statuses
+        await agent.ended.wait()
+        for task, why in zip(
+            list(it.state.service_tasks(CLUSTER, "s")), (reason, reason, "other"), strict=True
+        ):
+            status = replace(task.status, containers=(replace(task.status.containers[0], reason=why),))
+            await it.here.journal.put(keys.status(CLUSTER, task.instance, task.id), status.pack())
+        assert (await it.command("admin", "DescribeService", name="s"))["warnings"] == [reason]
 
 
 def test_an_ssl_policy_is_known_by_its_form():
