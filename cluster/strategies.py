@@ -161,7 +161,7 @@ def problem_in(state: ClusterState, cluster: str, items: Sequence[Item]) -> str 
     usable = [name for name in listed if name in state.records(Kind.POOL)]
     for name in (item.capacity_provider for item in items):
         if name not in ANY_MACHINE and name not in usable:
-            has = ", ".join(usable) or "none"
+            has = ", ".join(dict.fromkeys((*usable, *sorted(ANY_MACHINE))))
             return f"{name[:255]} is not a capacity provider of cluster {cluster}, which has {has}"
     return problem(items)
 

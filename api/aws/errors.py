@@ -43,7 +43,10 @@ REFUSALS = {DENIED, EXPIRED, INCOMPLETE, SIGNATURE, UNKNOWN_KEY, UNSIGNED}
 
 
 class ApiError(Exception):
-    """A call failed as AWS would have it fail. ``fields``: further members of the error's shape."""
+    """A call failed as AWS would have it fail. ``fields``: further members of the error's shape.
+
+    ``subject``: the name that AWS's own message leaves out. Programs compare such messages, so they stay.
+    """
 
     def __init__(
         self,
@@ -53,6 +56,7 @@ class ApiError(Exception):
         status: int = 400,
         fields: Mapping[str, Any] | None = None,
         kind: str = "",
+        subject: str = "",
     ) -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
@@ -60,6 +64,12 @@ class ApiError(Exception):
         self.status = status
         self.kind = kind
         self.fields = dict(fields or {})
+        self.subject = subject
+
+    @property
+    def explained(self) -> str:
+        """The message with its subject, for quoting in an error of our own."""
+        return f"{self.message.removesuffix('.')}: {self.subject[:300]}." if self.subject else self.message
 
     def named(self, names: Mapping[str, str]) -> ApiError:
         """Return the same error under the name that ``names`` has for its kind, or else for its code."""

@@ -263,7 +263,7 @@ def _at(place: str) -> Iterator[None]:
     except ApiError as error:
         if error.code == DENIED or error.status >= 500:
             raise ApiError(error.code, f"{place[:400]}: {error.message}", status=error.status) from None
-        raise Misused(f"{place[:400]}: {error.message}") from None
+        raise Misused(f"{place[:400]}: {error.explained}") from None
     except (Misused, ValueError) as error:
         raise Misused(f"{place[:400]}: {error}") from None
 

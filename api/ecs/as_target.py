@@ -98,7 +98,7 @@ def run_of(
         check_trigger(call.state, cluster, queued)
         return cluster, queued
     except ApiError as error:
-        raise invalid(f"Target: {error.message}") from None
+        raise invalid(f"Target: {error.explained}") from None
 
 
 def needs_of(call: calls.Call[Any], target: Mapping[str, Any]) -> Iterable[Need]:

@@ -18,17 +18,17 @@ def invalid(message: str) -> ApiError:
     return ApiError("InvalidParameterException", message)
 
 
-def client(message: str) -> ApiError:
+def client(message: str, *, subject: str = "") -> ApiError:
     """Return the error of an action that cannot be taken, such as on what is inactive."""
-    return ApiError("ClientException", message)
+    return ApiError("ClientException", message, subject=subject)
 
 
 def unsupported(message: str) -> ApiError:
     return ApiError("UnsupportedFeatureException", message)
 
 
-def cluster_not_found(message: str = "Cluster not found.") -> ApiError:
-    return ApiError("ClusterNotFoundException", message)
+def cluster_not_found(message: str = "Cluster not found.", *, subject: str = "") -> ApiError:
+    return ApiError("ClusterNotFoundException", message, subject=subject)
 
 
 def service_not_found() -> ApiError:

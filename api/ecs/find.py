@@ -34,9 +34,9 @@ def require_cluster(state: ClusterState, name: str) -> None:
     """Raise ``ClusterNotFoundException`` unless there is an ACTIVE cluster of that name."""
     at = state.cluster(name)
     if at is None:
-        raise cluster_not_found()
+        raise cluster_not_found(subject=name)
     if at.record.status is not ClusterStatus.ACTIVE:
-        raise cluster_not_found("The referenced cluster was inactive.")
+        raise cluster_not_found("The referenced cluster was inactive.", subject=name)
 
 
 def only_teams(call: Call, cluster: str, resource: str = "*") -> tuple[str, ...] | None:
@@ -125,9 +125,9 @@ def definition_of(state: ClusterState, arns: EcsArns, given: str) -> TaskDefinit
     """Return the ACTIVE task definition of ``family``, ``family:revision`` or an ARN, to run it."""
     at = state.definition(arns.read_definition(given))
     if at is None:
-        raise client("TaskDefinition not found.")
+        raise client("TaskDefinition not found.", subject=given)
     if at.record.status is not DefinitionStatus.ACTIVE:
-        raise client("TaskDefinition is inactive")
+        raise client("TaskDefinition is inactive", subject=given)
     return at.record
 
 

@@ -72,8 +72,11 @@ def fargate_problem(record: TaskDefinition) -> str:
             return f"Fargate requires that '{name}' be defined at the task level."
     if any(container.privileged for container in record.container_definitions):
         return "Fargate does not support privileged containers."
-    if record.memory not in MEMORY_MIB.get(record.cpu or 0, ()):
-        return f"No Fargate configuration exists for given values: {record.cpu} CPU, {record.memory} memory."
+    if record.memory not in (sizes := MEMORY_MIB.get(record.cpu or 0, ())):
+        return (
+            f"No Fargate configuration exists for given values: {record.cpu} CPU, {record.memory} memory."
+            f" Expected {'memory' if sizes else 'CPU'} {', '.join(map(str, sizes or MEMORY_MIB))}."
+        )
     return ""
 
 

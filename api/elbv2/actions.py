@@ -60,9 +60,10 @@ _FORMS = {
 }
 
 
-def check_form(text: str, form: str, where: str) -> None:
+def check_form(text: str, form: str, where: str, in_words: str = "") -> None:
     if not re.fullmatch(form, text):
-        raise invalid(f"{where}: {text[:60]!r} does not match {form}")
+        why = f"is not {in_words}" if in_words else f"does not match {form}"
+        raise invalid(f"{where}: {text[:60]!r} {why}")
 
 
 def actions_of(call: Call, given: Sequence[Answer]) -> tuple[Action, ...]:

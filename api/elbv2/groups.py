@@ -68,9 +68,12 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
         raise not_served(
             f"An {new.health_check_protocol} check of {new.protocol_version} targets that use {new.protocol}"
         )
-    check_form(new.health_check_path, r"/[!-~]*", "HealthCheckPath")
-    check_form(new.health_check_port, r"traffic-port|[1-9][0-9]{0,4}", "HealthCheckPort")
-    check_form(new.matcher, f"{_STATUSES[member]}(,{_STATUSES[member]}){{0,19}}", f"Matcher.{member}")
+    check_form(new.health_check_path, r"/[!-~]*", "HealthCheckPath", "a URL's path, such as /health")
+    check_form(
+        new.health_check_port, r"traffic-port|[1-9][0-9]{0,4}", "HealthCheckPort", "a port or traffic-port"
+    )
+    codes = f"a list of at most 20 codes or ranges, such as {'0,3-5' if new.is_grpc else '200,202-299'}"
+    check_form(new.matcher, f"{_STATUSES[member]}(,{_STATUSES[member]}){{0,19}}", f"Matcher.{member}", codes)
     if new.health_check_port.isdecimal() and int(new.health_check_port) > 65_535:
         raise invalid("HealthCheckPort must be traffic-port, or between 1 and 65535")
     if any(first > last for first, last in new.healthy_statuses):

@@ -70,6 +70,8 @@ async def find_policy(call: Call, source: Source, parameter: str = "PolicyArn") 
     policy = AWS_POLICIES.get(name) if is_of_aws else await POLICIES.get(source, name)
     if policy is None or policy.path != path:
         hint = " (ListPolicies shows which of AWS's policies exist here)" if is_of_aws else ""
+        if is_of_aws and policy:
+            hint = f" (its path is {policy.path})"
         raise missing(f"The policy {call.get(parameter)}{hint}")
     return policy
 

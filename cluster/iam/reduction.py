@@ -71,8 +71,10 @@ def _check_form(given: Any, where: str) -> None:
         if (name in given) == (f"Not{name}" in given):
             raise DocumentInvalid(f"{where}: expected either {name} or Not{name}")
         items = listed(given.get(name, given.get(f"Not{name}")))
-        if not items or not all(isinstance(it, str) and re.fullmatch(rf"\*|{form}", it) for it in items):
-            raise DocumentInvalid(f'{where}.{name}: expected one or more strings such as "*" or {example}')
+        for item in items or ["none"]:
+            if not (isinstance(item, str) and re.fullmatch(rf"\*|{form}", item)):
+                expected = f'one or more strings such as "*" or {example}'
+                raise DocumentInvalid(f"{where}.{name}: expected {expected}, got {documents.shown(item)}")
 
 
 def _widened(given: Mapping[str, Any], where: str) -> tuple[Statement, list[str]]:

@@ -178,7 +178,7 @@ async def test_strategies_are_checked_and_every_kind_of_work_follows_its_own(tmp
         with pytest.raises(Refused, match="--pool: expected a pool as NAME"):
             await it.command("admin", "RunCommand", **given, pools=["small:x"])
         await it.command("admin", "SubmitJob", submission=job("[small:3, large]"))
-        with pytest.raises(Refused, match=r"tasks.a: other is not a capacity provider"):
+        with pytest.raises(Refused, match=r"tasks.a: other is not a capacity provider.*FARGATE_SPOT"):
             await it.command("admin", "SubmitJob", submission=job("other"))
         with pytest.raises(ValueError, match=r"tasks.a.pool: small is named twice"):
             job("[small, small]")

@@ -118,7 +118,7 @@ async def test_a_job_of_the_most_steps_that_all_differ(tmp_path, autojump_clock)
 @pytest.mark.parametrize(
     ("task", "error"),
     [
-        ({"task_definition": "web"}, "TaskDefinition not found"),
+        ({"task_definition": "web"}, "TaskDefinition not found: web"),
         ({"command": "x", "stop_timeout": 1, "container": {"startTimeout": 0}}, "Invalid task definition"),
         ({"command": "x", "sandbox": True, "role": "r"}, "a sandbox cannot have taskRoleArn"),
         ({"command": "x", "constraints": ["distinctInstance"] * 11}, "at most 10 items"),

@@ -130,6 +130,7 @@ def test_grpc_groups_and_alpn_policies(world):
     for wrong in ({"HttpCode": "200"}, {"GrpcCode": "100"}, {"GrpcCode": "5-1"}):
         fails("ValidationError", elb.modify_target_group, **it, Matcher=wrong)
     fails("InvalidConfigurationRequest", elb.modify_target_group, **it, HealthCheckProtocol="HTTPS")
+    assert "such as 200,202-299" in fails("ValidationError", world.group, Matcher={"HttpCode": "2xx"})
     assert "takes HttpCode" in fails("ValidationError", world.group, Matcher={"GrpcCode": "0"})
     fails("ValidationError", world.group, Protocol="TCP", ProtocolVersion="GRPC")
 

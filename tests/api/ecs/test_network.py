@@ -90,8 +90,8 @@ def test_a_service_on_a_fargate_capacity_provider(ecs: Ecs) -> None:
             "match",
         ),
         ({**FARGATE, "networkMode": "bridge"}, "only supports network mode"),
-        ({**FARGATE, "memory": "300"}, "No Fargate configuration"),
-        ({**FARGATE, "cpu": "300"}, "No Fargate configuration"),
+        ({**FARGATE, "memory": "300"}, "300 memory. Expected memory 512, 1024, 2048."),
+        ({**FARGATE, "cpu": "300"}, "memory. Expected CPU 256, 512, 1024,"),
         (
             {"requiresCompatibilities": ["FARGATE"], "networkMode": "awsvpc", "memory": "512"},
             "'cpu' be defined",

@@ -214,6 +214,14 @@ async def test_an_allow_in_another_account_is_noted(callers, statement, is_noted
         assert all("account 999999999999 grants nothing: this account is 123456789012" in it for it in notes)
 
 
+async def test_errors_name_what_is_wrong_with_a_policy(callers):
+    async with callers() as (boss, _):
+        await boss.role()
+        without_path = EXECUTION.replace("service-role/", "")
+        await boss("AttachRolePolicy", "its path is /service-role/", RoleName="web", PolicyArn=without_path)
+        await boss.put(allow(["sqs:*"], "*", "jobs"), fails="or an ARN, got jobs")
+
+
 async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
     async with callers() as (boss, team):
         await team.role()

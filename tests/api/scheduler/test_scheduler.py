@@ -158,10 +158,10 @@ async def test_what_cannot_run_is_refused_with_the_place(tmp_path, autojump_cloc
             ),
             ({**wanted(), "ScheduleExpressionTimezone": "Mars"}, "unknown time zone"),
             ({**wanted(), "GroupName": "none"}, "ResourceNotFoundException"),
-            (wanted(cluster="none"), "Cluster not found"),
+            (wanted(cluster="none"), "Cluster not found: none"),
             (wanted(Arn="arn:aws:lambda:us-east-1:123456789012:function:f"), "must name a cluster"),
             (wanted(Arn="arn:aws:scheduler:::aws-sdk:batch:submitJob"), "Batch job queue"),
-            (wanted(EcsParameters={"TaskDefinitionArn": "none"}), "TaskDefinition not found"),
+            (wanted(EcsParameters={"TaskDefinitionArn": "none"}), "TaskDefinition not found: none"),
             (wanted(Input="{"), "Input must be RunTask's overrides"),
             (wanted(Input='{"containerOverrides": [1]}'), r"containerOverrides\[0\]"),
         ):
