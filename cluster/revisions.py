@@ -12,7 +12,7 @@ from cluster.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.names import registries_of
 from cluster.records import Deployment, Service
 from cluster.state import ClusterState
-from cluster.targets import accepts, group_of_arn, has_group
+from cluster.targets import group_of_arn, has_group
 
 REGISTRIES = "serviceRegistries"
 _CONNECT = "serviceConnectConfiguration"
@@ -91,7 +91,8 @@ def without_lost_names(
 def without_lost_groups(state: ClusterState, failed: Service, restored: Service) -> tuple[Service, list[str]]:
     """Return a rolled-back service without the target groups that were deleted, and the reasons.
 
-    The failed release's groups for the same container and port take their place, if their type suits.
+    The failed release's groups for the same container and port take their place, whatever their target
+    type: either type carries traffic.
     """
     entries, present = restored.load_balancers, failed.load_balancers
     changed = (it for it in entries if it.target_group_arn and it not in present)
@@ -100,16 +101,8 @@ def without_lost_groups(state: ClusterState, failed: Service, restored: Service)
         return restored, []
     ports = {(it.container_name, it.container_port) for it in gone}
     kept = [it for it in entries if it not in gone]
+    kept += [it for it in present if it not in entries and (it.container_name, it.container_port) in ports]
     reasons = [f"target group {group_of_arn(it.target_group_arn)} no longer exists" for it in gone]
-    definition = state.definition(restored.task_definition)
-    for entry in present:
-        if entry in entries or (entry.container_name, entry.container_port) not in ports:
-            continue
-        group = state.target_groups.get(group_of_arn(entry.target_group_arn))
-        if group and definition and not accepts(group.record, definition.record):
-            reasons.append(f"target group {group.record.name} needs the target type ip for awsvpc tasks")
-        else:
-            kept.append(entry)
     return _into_primary(replace(restored, load_balancers=tuple(kept))), reasons
 
 

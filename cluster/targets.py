@@ -22,7 +22,6 @@ from cluster.records import (
     TargetGroup,
     TargetState,
     TargetType,
-    TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 
@@ -55,11 +54,6 @@ def has_group(state: ClusterState, arn: str) -> bool:
     if at := state.target_groups.get(name):
         return arn.endswith(f"/{at.record.id}")
     return bool(NAME.fullmatch(name)) and Kind.TARGET_GROUP.key(name) in state.invalid
-
-
-def accepts(group: TargetGroup, definition: TaskDefinition) -> bool:
-    """Say whether a group's target type suits a definition's network mode."""
-    return definition.network_mode is not NetworkMode.AWSVPC or group.target_type is TargetType.IP
 
 
 def entries_of(service: Service) -> tuple[LoadBalancer, ...]:

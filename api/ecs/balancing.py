@@ -8,9 +8,9 @@ from dataclasses import replace
 from api.auth.policy.needs import Need
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
-from cluster.records import LoadBalancer, TaskDefinition
+from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
 from cluster.state import ClusterState
-from cluster.targets import accepts, group_of_arn, used_groups
+from cluster.targets import group_of_arn, used_groups
 
 GROUPS_MAX = 5
 
@@ -43,7 +43,7 @@ def check_groups(
             raise invalid(
                 f"The target group with targetGroupArn {arn} does not have an associated load balancer."
             )
-        if not accepts(at.record, definition):
+        if definition.network_mode is NetworkMode.AWSVPC and at.record.target_type is not TargetType.IP:
             raise invalid(
                 f"The provided target group {arn} has target type instance, which is incompatible with the"
                 " awsvpc network mode specified in the task definition."

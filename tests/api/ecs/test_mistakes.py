@@ -261,7 +261,7 @@ async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, au
 
 
 @pytest.mark.parametrize(
-    ("port", "kind", "groups"), [(80, "ip", ["2"]), (81, "ip", []), (80, "instance", [])]
+    ("port", "kind", "groups"), [(80, "ip", ["2"]), (81, "ip", []), (80, "instance", ["2"])]
 )
 async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, kind, groups):
     async with cluster(tmp_path) as it:
