@@ -10,7 +10,16 @@ from api import elbv2
 from cluster import keys
 from cluster.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
-from cluster.records import Action, Balancer, BalancerProcess, ForwardTo, Listener, TargetGroup, TargetType
+from cluster.records import (
+    Action,
+    Balancer,
+    BalancerProcess,
+    ForwardTo,
+    LastStatus,
+    Listener,
+    TargetGroup,
+    TargetType,
+)
 from cluster.records.balancing import SeenTargets, certificate_trouble, is_ssl_policy
 from cluster.records.services import WARNING
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_id
@@ -148,6 +157,10 @@ async def test_a_service_shows_that_its_running_tasks_have_no_keys(tmp_path, aut
             status = replace(task.status, containers=(replace(task.status.containers[0], reason=why),))
             await it.here.journal.put(keys.status(CLUSTER, task.instance, task.id), status.pack())
         assert (await it.command("admin", "DescribeService", name="s"))["warnings"] == [reason]
+        for task in list(it.state.service_tasks(CLUSTER, "s")):
+            status = replace(task.status, last_status=LastStatus.STOPPED)
+            await it.here.journal.put(keys.status(CLUSTER, task.instance, task.id), status.pack())
+        assert (await it.command("admin", "DescribeService", name="s"))["warnings"] == []
 
 
 def test_an_ssl_policy_is_known_by_its_form():
