@@ -22,6 +22,7 @@ from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.cluster.test_indexes import C, some_change
 
 ARGUMENTS = {
+    "source": "",
     "cluster": C,
     "instance": "i",
     "task": "t1",
