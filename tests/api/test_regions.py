@@ -16,8 +16,6 @@ from tests.api.virtual import Client, Failed, api_process, call_with
 from tests.support.api.served import served
 from tests.support.controllers import run_controllers
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 EU, US = "eu-west-1", "us-east-1"
 
 
@@ -84,7 +82,9 @@ async def site(path):
         ({"$or": [{"source": ["aws.ecs"]}, {"detail.tags.clusterArn": [CLUSTER.replace(EU, US)]}]}, EU),
     ],
 )
-async def test_a_rule_sees_events_in_the_region_that_it_was_written_for(tmp_path, pattern, region):
+async def test_a_rule_sees_events_in_the_region_that_it_was_written_for(
+    tmp_path, autojump_clock, pattern, region
+):
     async with site(tmp_path) as here:
         await here.rule(EventPattern=json.dumps(pattern))
         await here.run_task()
@@ -93,7 +93,7 @@ async def test_a_rule_sees_events_in_the_region_that_it_was_written_for(tmp_path
         assert {EU: US, US: EU}[region or EU] not in json.dumps(event)
 
 
-async def test_a_rule_keeps_its_region_if_its_pattern_is_put_again_from_another(tmp_path):
+async def test_a_rule_keeps_its_region_if_its_pattern_is_put_again_from_another(tmp_path, autojump_clock):
     async with site(tmp_path) as here:
         await here.rule(EventPattern=(pattern := json.dumps({"detail": {"clusterArn": [CLUSTER]}})))
         await here.us("events:PutRule", Name="r", EventPattern=pattern)
@@ -101,7 +101,7 @@ async def test_a_rule_keeps_its_region_if_its_pattern_is_put_again_from_another(
         assert (await here.delivered())["region"] == EU
 
 
-async def test_a_rule_of_an_earlier_release_sees_the_apis_region(tmp_path):
+async def test_a_rule_of_an_earlier_release_sees_the_apis_region(tmp_path, autojump_clock):
     async with site(tmp_path) as here:
         await here.rule(EventPattern=json.dumps({"source": ["aws.ecs"]}))
         await here.rewrite(Rule, rule_key("r"), region="")
@@ -109,7 +109,7 @@ async def test_a_rule_of_an_earlier_release_sees_the_apis_region(tmp_path):
         assert (await here.delivered())["region"] == US
 
 
-async def test_what_users_wrote_is_not_translated(tmp_path):
+async def test_what_users_wrote_is_not_translated(tmp_path, autojump_clock):
     text = CLUSTER.replace(EU, US)
     async with site(tmp_path) as here:
         await here.rule(EventPattern=json.dumps({"region": [EU], "detail": {"startedBy": ["me"]}}))
@@ -124,7 +124,7 @@ async def test_what_users_wrote_is_not_translated(tmp_path):
         assert (await here.delivered())["detail"]["overrides"]["containerOverrides"][0]["command"] == [text]
 
 
-async def test_a_scheduled_event_names_its_rule_as_its_author_does(tmp_path):
+async def test_a_scheduled_event_names_its_rule_as_its_author_does(tmp_path, autojump_clock):
     template = '["<arn>", "<aws.events.rule-arn>"]'
     transformer = {"InputPathsMap": {"arn": "$.resources[0]"}, "InputTemplate": template}
     async with site(tmp_path) as here:
@@ -135,7 +135,7 @@ async def test_a_scheduled_event_names_its_rule_as_its_author_does(tmp_path):
         assert await here.delivered() == [arn("events", "rule/r")] * 2
 
 
-async def test_an_allow_and_its_conditions_hold_in_every_region(tmp_path, monkeypatch):
+async def test_an_allow_and_its_conditions_hold_in_every_region(tmp_path, autojump_clock, monkeypatch):
     in_cluster = allow(["ecs:ListTasks"], arn_like={"ecs:cluster": [CLUSTER]})
     async with site(tmp_path) as here:
         await here.eu("ecs:CreateCluster", clusterName="default")
@@ -146,7 +146,7 @@ async def test_an_allow_and_its_conditions_hold_in_every_region(tmp_path, monkey
             await here.us("ecs:ListTasks", cluster="other")
 
 
-async def test_a_redrive_policy_reads_back_as_it_was_written(tmp_path):
+async def test_a_redrive_policy_reads_back_as_it_was_written(tmp_path, autojump_clock):
     def policy(target):
         return {"RedrivePolicy": json.dumps({"deadLetterTargetArn": target})}
 
@@ -165,7 +165,7 @@ async def test_a_redrive_policy_reads_back_as_it_was_written(tmp_path):
         assert await shown(here.eu) == arn("sqs", "other")
 
 
-async def test_filters_by_arn_ignore_its_region(tmp_path):
+async def test_filters_by_arn_ignore_its_region(tmp_path, autojump_clock):
     metric = {"Namespace": "n", "MetricName": "m", "Statistic": "Sum", "Period": 60, "EvaluationPeriods": 1}
     alarm = {**metric, "AlarmName": "a", "Threshold": 1, "ComparisonOperator": "GreaterThanThreshold"}
     async with site(tmp_path) as here:
@@ -177,14 +177,14 @@ async def test_filters_by_arn_ignore_its_region(tmp_path):
             assert len(rules["RuleNames"]) == len(alarms["MetricAlarms"]) == count
 
 
-async def test_the_default_subnets_of_one_region_are_found_from_another(tmp_path):
+async def test_the_default_subnets_of_one_region_are_found_from_another(tmp_path, autojump_clock):
     async with site(tmp_path) as here:
         subnets = (await here.eu("ec2:DescribeSubnets"))["Subnets"]
         found = await here.us("ec2:DescribeSubnets", SubnetIds=[it["SubnetId"] for it in subnets])
         assert {it["AvailabilityZone"] for it in found["Subnets"]} == {"local", f"{EU}a", f"{EU}b"}
 
 
-async def test_a_listeners_certificate_is_the_same_in_every_region(tmp_path, monkeypatch):
+async def test_a_listeners_certificate_is_the_same_in_every_region(tmp_path, autojump_clock, monkeypatch):
     def named(name, region=EU):
         return [{"CertificateArn": arn("secretsmanager", f"secret:{name}", region)}]
 
@@ -206,7 +206,7 @@ async def test_a_listeners_certificate_is_the_same_in_every_region(tmp_path, mon
         assert len((await call("elbv2:DescribeListenerCertificates"))["Certificates"]) == 1
 
 
-async def test_a_zones_name_begins_with_its_region(tmp_path):
+async def test_a_zones_name_begins_with_its_region(tmp_path, autojump_clock):
     async with site(tmp_path) as here:
         listed = await here.eu(
             "ec2:DescribeAvailabilityZones", Filters=[{"Name": "region-name", "Values": [EU]}]
