@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.calls import Api
-from api.sqs.replica import queues_of
+from api.core.queues import queues_of
 from cluster.measure.depths import SAMPLE_S
 from cluster.measure.queues import QueueMetrics
 from cluster.messages.backlog import Backlog

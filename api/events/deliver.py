@@ -10,6 +10,7 @@ from typing import Any
 from api.aws.errors import ApiError
 from api.batch.as_target import job_of
 from api.core.calls import Api
+from api.core.queues import queues_of
 from api.ecs.arns import EcsArns
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
@@ -20,7 +21,6 @@ from api.events.targets import dead_letter_arn
 from api.events.templates import job_for_event
 from api.events.timing import started_by
 from api.sqs import bodies
-from api.sqs.replica import queues_of
 from cluster import keys, offers
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full

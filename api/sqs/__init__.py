@@ -11,9 +11,9 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Call, Handler, Service
+from api.core.queues import queues_of
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
-from api.sqs.replica import queues_of
 from api.sqs.upkeep import Deduplication, Upkeep
 
 

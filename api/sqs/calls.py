@@ -11,7 +11,7 @@ from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.sqs.replica import Queues, queues_of
+from api.core.queues import Queues, queues_of
 from cluster import update
 from cluster.iam.resource_policies import from_user
 from cluster.messages.records import (

@@ -11,10 +11,10 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
+from api.core.queues import Queues, queues_of
 from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, change, name_of, queue_of
-from api.sqs.replica import Queues, queues_of
 from cluster.iam import resource_policies
 from cluster.keys import NameInvalid
 from cluster.messages import offers

@@ -20,12 +20,12 @@ from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
+from api.core.queues import Queues, Store, queues_of
 from api.core.quotas import NOTHING, ONE, SHARE_RULE, Usage
 from api.sqs import bodies
 from api.sqs.attributes import WAIT_S_MAX
 from api.sqs.calls import BATCH_MAX, FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import md5, md5_of_attributes, sequence_number, shown_attribute
-from api.sqs.replica import Queues, Store, queues_of
 from cluster.keys import uuid_of
 from cluster.messages import offers
 from cluster.messages.offers import Stored

@@ -11,11 +11,11 @@ from typing import NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.core.calls import Call
+from api.core.queues import Queues, queues_of
 from api.sqs import bodies
 from api.sqs.attributes import DELAY_S_MAX
 from api.sqs.calls import FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import checked_text, md5, md5_of_attributes, read_attributes, sequence_number
-from api.sqs.replica import Queues, queues_of
 from cluster.keys import uuid_of
 from cluster.messages.records import MESSAGE_BYTES_MAX, Message, Queue, Sent, sent_key
 from cluster.offers import together

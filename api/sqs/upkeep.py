@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
-from api.sqs.replica import Queues
+from api.core.queues import Queues
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Reading
 from cluster.controller.scan import Page, Scan

@@ -11,8 +11,8 @@ import trio
 
 from agent.decide.model import ContainerState
 from agent.decide.stamps import Stamps
+from api.core.queues import Queues
 from api.events import timing
-from api.sqs.replica import Queues
 from cluster import keys
 from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Queue, Sent

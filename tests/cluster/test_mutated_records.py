@@ -22,11 +22,11 @@ from api.auth import replays
 from api.aws.arns import Arns
 from api.cloudwatch.composite_controller import CompositeController
 from api.cloudwatch.store import ExpiredBuckets, ExpiredMetrics
+from api.core.queues import Queues
 from api.core.settings import ApiSettings
 from api.ecs.sweep import Sweep
 from api.events.timers import RuleTimers
 from api.secretsmanager.secrets import Erasure
-from api.sqs.replica import Queues
 from api.sqs.upkeep import Deduplication, Upkeep
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside

@@ -15,14 +15,14 @@ from api.auth.gate import OPEN
 from api.auth.limits import Shares
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import Teams
+from api.core import queues
+from api.core.queues import queues_of
 from api.core.quotas import Tally, Usage
 from api.events import backlog, store
 from api.events.backlog import Backlog
 from api.events.dispatcher import Dispatcher
 from api.services import BUILTIN
 from api.sqs import queues as queue_calls
-from api.sqs import replica as queues
-from api.sqs.replica import queues_of
 from api.sqs.upkeep import SWEEP_S
 from cluster.iam import documents
 from cluster.messages.offers import put_queue

@@ -6,10 +6,10 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from api.core.queues import SWEPT_AT_ONCE, queues_of
 from api.core.quotas import Usage
 from api.events.dispatcher import Dispatcher
 from api.sqs import bodies
-from api.sqs.replica import SWEPT_AT_ONCE, queues_of
 from api.sqs.upkeep import SWEEP_S
 from cluster.messages import offers
 from cluster.messages.records import MESSAGE_BYTES_MAX, SQS, UPLOAD_S_MAX, Envelope, Message
@@ -86,7 +86,7 @@ async def test_an_upload_is_either_sent_or_swept(tmp_path, autojump_clock, monke
 
 
 async def test_nothing_is_uploaded_to_a_full_queue(tmp_path, autojump_clock, monkeypatch):
-    monkeypatch.setattr("api.sqs.replica.QUEUE_MAX", Usage(10, MESSAGE_BYTES_MAX))
+    monkeypatch.setattr("api.core.queues.QUEUE_MAX", Usage(10, MESSAGE_BYTES_MAX))
     async with served(tmp_path, monkeypatch) as (app, _):
         await (await new_queue(app, "dead")).send("in the way")
         work = await new_queue(app, "work", **LARGE, RedrivePolicy=redrive("dead"))

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.sqs.replica import queues_of
+from api.core.queues import queues_of
 from api.sqs.upkeep import SWEEP_S
 from cluster import keys
 from cluster.messages import offers
