@@ -112,12 +112,12 @@ from journal.endpoints import host_port
 from journal.program.clock import FIRST_COMPARISON_S, Clock
 from journal.program.logs import get_logger
 from journal.program.process import leaves, on_signal
-from journal.program.skeleton import Program, open_program, run_with
+from journal.program.skeleton import EXIT_FAILED, EXIT_OK, Program, open_program, run_with
 from journal.program.watched import Watched, version
 from journal.security.access import Access
 from journal.security.identity import Role
 
-__all__ = ["AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run"]
+__all__ = ["EXIT_FAILED", "EXIT_OK", "AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run"]
 
 
 def run(options: AgentOptions) -> int:

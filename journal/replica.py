@@ -1,5 +1,5 @@
 """A door that programs know: ``Replica`` lives in ``journal.client.replica``."""
 
-from journal.client.replica import Replica
+from journal.client.replica import Listener, Replica, log
 
-__all__ = ["Replica"]
+__all__ = ["Listener", "Replica", "log"]

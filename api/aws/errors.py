@@ -71,6 +71,10 @@ class ApiError(Exception):
         """The message with its subject, for quoting in an error of our own."""
         return f"{self.message.removesuffix('.')}: {self.subject[:300]}." if self.subject else self.message
 
+    def body(self) -> dict[str, Any]:
+        """Return it as the JSON protocol has it."""
+        return {"__type": self.code, "message": self.message, **self.fields}
+
     def named(self, names: Mapping[str, str]) -> ApiError:
         """Return the same error under the name that ``names`` has for its kind, or else for its code."""
         code = names.get(self.kind) or names.get(self.code, self.code)

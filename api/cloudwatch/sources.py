@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.calls import Api
-from api.core.queues import queues_of
 from cluster.measure.depths import SAMPLE_S
 from cluster.measure.queues import QueueMetrics
 from cluster.messages.backlog import Backlog
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 
 class Sampler:
     def __init__(self, api: Api) -> None:
-        self._api, self._queues = api, queues_of(api)
+        self._api, self._queues = api, api.queues
         self.metrics = QueueMetrics(api.journal, self, api.wall)
         self.is_running = False
         """False in a command, which has no copy of the queues."""

@@ -22,6 +22,7 @@ from api.aws import pages
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, contended, invalid, server
 from api.core.live import LiveState
+from api.core.queues import Queues
 from api.core.quotas import Tally
 from api.core.settings import ApiSettings
 from cluster import update
@@ -45,6 +46,8 @@ CHANGES_MAX = update.ATTEMPTS_MAX
 
 Decide = update.Decide[ClusterState, T]
 
+_NO_QUEUES = Queues()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Api:
@@ -60,10 +63,16 @@ class Api:
     teams: Teams = NO_TEAMS
     access: Access | None = None
     """As whom the process asks agents and balancers for metrics; None: as nobody."""
+    queues: Queues = _NO_QUEUES
+    """This process's copy of the message queues. By default a new one, which knows ``teams``."""
     long_polls: Tally = field(default_factory=Tally)
     """The calls that are waiting by design, by team. They do not count among the requests being served."""
     _reported: set[str] = field(default_factory=set)
     _local: dict[Callable[[Api], Any], Any] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if self.queues is _NO_QUEUES:
+            object.__setattr__(self, "queues", Queues(self.teams))
 
     def arns(self, kind: type[A]) -> A:
         """Return the ARNs of this process's own region, for what no request names a region for."""

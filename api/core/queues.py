@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
@@ -12,7 +12,6 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from api.auth.policy.teams import NO_TEAMS, Teams
-from api.core.calls import Api
 from api.core.quotas import SHARE_RULE, Tally, Usage
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
@@ -161,8 +160,8 @@ class Queues:
         label = f"queue {queue.name}: reset {len(reset)} from the future"
         return offers.hide(queue, reset)._replace(label=label) if reset else None
 
-    async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
-        """Follow the journal until cancelled."""
+    async def run(self, journal: Journal, wall: Callable[[], float], log: FilteringBoundLogger) -> None:
+        """Follow the journal until cancelled. ``wall`` is as released: ``api.sqs.upkeep`` does the expiry."""
         async with journal.replica(QUEUES, ENVELOPES, UPLOADS) as replica:
             replica.subscribe(partial(self._hear, log))
             for number, key in enumerate([key for key, _ in replica.scan()]):
@@ -215,12 +214,3 @@ class Queues:
             self.by_name[name] = queue, record.mod
             self.store(queue.store).queue = name
         self._unreadable.discard(name)
-
-
-def queues_of(api: Api) -> Queues:
-    """Return this process's copy."""
-    return api.local(_create)
-
-
-def _create(api: Api) -> Queues:
-    return Queues(api.teams)

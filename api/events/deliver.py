@@ -10,7 +10,6 @@ from typing import Any
 from api.aws.errors import ApiError
 from api.batch.as_target import job_of
 from api.core.calls import Api
-from api.core.queues import queues_of
 from api.ecs.arns import EcsArns
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
@@ -123,7 +122,7 @@ class Courier:
         return queue
 
     async def _send(self, queue: Queue, messages: Sequence[Message], done: Offer) -> None:
-        if refusal := queues_of(self.api).refusal(queue, messages):
+        if refusal := self.api.queues.refusal(queue, messages):
             raise Undelivered(f"queue {queue.name} is full: {refusal}")
         try:
             await self.api.journal.offer(

@@ -11,7 +11,6 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Call, Handler, Service
-from api.core.queues import queues_of
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
 from api.sqs.upkeep import Deduplication, Upkeep
@@ -22,7 +21,7 @@ def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
 
     @wraps(handler)
     async def handle(call: Call[Arns]) -> Mapping[str, Any]:
-        await queues_of(call.api).reached(await call.api.journal.revision())
+        await call.api.queues.reached(await call.api.journal.revision())
         return await handler(call)
 
     return handle
@@ -50,6 +49,6 @@ SERVICE = Service(
     reads_state=False,
     waits_s={"ReceiveMessage": WAIT_S_MAX},
     background=lambda api: Background(
-        [Upkeep(queues_of(api)), Deduplication()], [partial(queues_of(api).run, api.journal, api.log)]
+        [Upkeep(api.queues), Deduplication()], [partial(api.queues.run, api.journal, api.wall, api.log)]
     ),
 )

@@ -11,7 +11,7 @@ from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.core.queues import Queues, queues_of
+from api.core.queues import Queues
 from cluster import update
 from cluster.iam.resource_policies import from_user
 from cluster.messages.records import (
@@ -50,7 +50,7 @@ def queue_of(call: Call[Arns]) -> tuple[Queue, int]:
 
     Each decision begins here, so a new policy also ends a long poll. Raises ``ApiError``.
     """
-    found = queues_of(call.api).by_name.get(name_of(call))
+    found = call.api.queues.by_name.get(name_of(call))
     if found is None:
         raise ApiError("QueueDoesNotExist", "The specified queue does not exist.")
     if found[0].policy and not _is_exempt(call, found[0]):
@@ -77,7 +77,7 @@ async def change(call: Call[Arns], decide: update.Decide[Queues, T]) -> T:
     """As ``Call.change``, on this process's copy of the queues. Raises ``ApiError``."""
     try:
         return await update.change(
-            call.api.journal, queues_of(call.api), decide, final={*update.FINAL, Reason.BOUNDS}
+            call.api.journal, call.api.queues, decide, final={*update.FINAL, Reason.BOUNDS}
         )
     except OfferInvalid as error:
         raise invalid(f"The request is too large to be stored: {error}") from None

@@ -11,7 +11,7 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.core.queues import Queues, queues_of
+from api.core.queues import Queues
 from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, change, name_of, queue_of
@@ -72,9 +72,7 @@ async def list_dead_letter_source_queues(call: Call[Arns]) -> Mapping[str, Any]:
 @acts_on("QueueUrl AttributeNames")
 async def get_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
     queue, _ = queue_of(call)
-    every = attributes.shown(
-        queue, queues_of(call.api).store(queue.store).backlog.counts(call.now()), call.arns
-    )
+    every = attributes.shown(queue, call.api.queues.store(queue.store).backlog.counts(call.now()), call.arns)
     wanted = set(call.get("AttributeNames", []))
     if strange := wanted - {"All", *every}:
         raise attributes.unknown(min(strange))
@@ -132,7 +130,7 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
     if "RedrivePolicy" in given:
         queue = replace(queue, dead_letter_arn=attributes.foreign_target(given["RedrivePolicy"], call.arns))
     if given.get("RedrivePolicy"):
-        dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
+        dead, _ = call.api.queues.by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:
             why = f"{queue.dead_letter_queue} must be another existing queue of the same type"
             raise attributes.bad_value("RedrivePolicy", why)
@@ -149,7 +147,7 @@ def _tagged(call: Call[Arns], queue: Queue) -> Queue:
 
 
 def _listed(call: Call[Arns], member: str, is_wanted: Callable[[Queue], bool]) -> dict[str, Any]:
-    queues = queues_of(call.api).by_name
+    queues = call.api.queues.by_name
     names, more = call.paginate(queues, keep=lambda name: is_wanted(queues[name][0]), most=QUEUES_MAX)
     return {member: [_url(call, name) for name in names], **more} if names else {}
 

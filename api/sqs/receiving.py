@@ -20,7 +20,7 @@ from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.core.queues import Queues, Store, queues_of
+from api.core.queues import Queues, Store
 from api.core.quotas import NOTHING, ONE, SHARE_RULE, Usage
 from api.sqs import bodies
 from api.sqs.attributes import WAIT_S_MAX
@@ -55,14 +55,14 @@ async def receive_message(call: Call[Arns]) -> Mapping[str, Any]:
     wait_s = within(call.params, "WaitTimeSeconds", 0, WAIT_S_MAX, queue.receive_message_wait_time_seconds)
     deadline = trio.current_time() + wait_s
     began = call.now()
-    while queues_of(call.api).expiry(queue_of(call)[0], began):
+    while call.api.queues.expiry(queue_of(call)[0], began):
         await change(call, lambda queues: (queues.expiry(queue_of(call)[0], began), None))
     if _attempt_key(call, queue) and (taken := await change(call, lambda _: _retried(call, hidden_s))):
         return {"Messages": taken}
     is_long_poll = False
     with ExitStack() as places:
         while True:
-            store = queues_of(call.api).store(queue_of(call)[0].store)
+            store = call.api.queues.store(queue_of(call)[0].store)
             if store.backlog.ready_at() <= call.now():
                 async with store.receiving:
                     taken = await _take(call, count, hidden_s)
@@ -117,7 +117,7 @@ async def _take(call: Call[Arns], count: int, hidden_s: int) -> list[Entry]:
 async def _taking(call: Call[Arns], count: int, hidden_s: int, *, dead_letters: bool) -> Taking:
     """``dead_letters``: whether to move messages that were received too often; not to a full queue."""
     (queue, _), now = queue_of(call), call.now()
-    ready = list(islice(queues_of(call.api).store(queue.store).backlog.ready(now), count))
+    ready = list(islice(call.api.queues.store(queue.store).backlog.ready(now), count))
     while sum(it.envelope.size for it in ready) > RECEIVED_BYTES_MAX and len(ready) > 1:
         ready.pop()
     if not ready:
@@ -174,13 +174,13 @@ async def _retried(call: Call[Arns], hidden_s: int) -> Taking:
 
 async def _dead_letter(call: Call[Arns], queue: Queue, stored: Stored, body: bodies.Body) -> Offer | None:
     """Return the offer that moves a message to the dead-letter queue, if it was received too often."""
-    dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
+    dead, _ = call.api.queues.by_name.get(queue.dead_letter_queue, (None, 0))
     if dead is None or stored.envelope.receives < queue.max_receive_count:
         return None
     message = body.message
-    if queues_of(call.api).upload_refusal(dead, [message]):
+    if call.api.queues.upload_refusal(dead, [message]):
         return None
-    if message.id in queues_of(call.api).store(dead.store).backlog.messages:
+    if message.id in call.api.queues.store(dead.store).backlog.messages:
         message = replace(message, id=uuid_of(call.new_id()))
     system = {**message.system, "DeadLetterQueueSourceArn": call.arns.arn("sqs", queue.name)}
     sending = await bodies.prepare(
@@ -268,7 +268,7 @@ def _message_of(call: Call[Arns], queue: Queue, handle: str) -> Stored | None:
     parts = _HANDLE.fullmatch(handle)
     if parts is None:
         raise ApiError("ReceiptHandleIsInvalid", f"{handle[:100]!r} is not a receipt handle.")
-    messages = queues_of(call.api).store(queue.store).backlog.messages
+    messages = call.api.queues.store(queue.store).backlog.messages
     return messages.get(parts["id"]) if handle.startswith(queue.store) else None
 
 

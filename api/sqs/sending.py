@@ -11,7 +11,7 @@ from typing import NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.core.calls import Call
-from api.core.queues import Queues, queues_of
+from api.core.queues import Queues
 from api.sqs import bodies
 from api.sqs.attributes import DELAY_S_MAX
 from api.sqs.calls import FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
@@ -92,7 +92,7 @@ async def _fifo_ids(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> 
 async def _sending(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer:
     """Return the offer that sends messages. Raises ``ApiError`` if the queue's team has no room for them."""
     messages = [it.message for it in drafts]
-    if refusal := queues_of(call.api).refusal(queue, messages):
+    if refusal := call.api.queues.refusal(queue, messages):
         raise ApiError(FULL, f"The queue is full: {refusal}.", status=403)
     return await bodies.prepare(
         call.api, queue, messages, () if queue.is_fifo else [it.delay_s for it in drafts]

@@ -89,6 +89,7 @@ class Tail(Generic[E]):
         self.current = Revision(0)
         """The journal's revision as last reported by the tail's node."""
         self.interest = interest(prefixes, keys)
+        self.prefixes = self.interest.prefixes
         self._router = router
         self._reads = reads
         self._config = router.config

@@ -143,6 +143,15 @@ class Paxos:
     # -- what the shell may ask ---------------------------------------------------------
 
     @property
+    def sated(self) -> bool:
+        """The released name of ``is_backlogged``."""
+        return self.is_backlogged
+
+    @sated.setter
+    def sated(self, is_backlogged: bool) -> None:
+        self.is_backlogged = is_backlogged
+
+    @property
     def role(self) -> Role:
         if self._lead is not None:
             return Role.LEADER

@@ -174,6 +174,7 @@ class ControlChaos:
         cluster.start_extras()
         cluster.start_api(free_ports(1)[0])
         self.ecs = aws.client(cluster)
+        self.endpoint: str = self.ecs.meta.endpoint_url
         self._call("list_clusters")
         for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
             self.create(service, tasks)

@@ -16,7 +16,7 @@ from synod.cli.values import to_json
 from tests.released.make import unpack
 
 HERE = Path(__file__).parent
-FIRST, SECOND = "fb476e4", "45a87bd"
+FIRST, SECOND, THIRD = "fb476e4", "45a87bd", "735d3f7d"
 READY_S = 60.0
 
 
@@ -80,3 +80,9 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Released:
 def second(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return the source and the promises of the second release."""
     return Released(SECOND, tmp_path_factory.mktemp("second"))
+
+
+@pytest.fixture(scope="session")
+def third(tmp_path_factory: pytest.TempPathFactory) -> Released:
+    """Return what the third release left."""
+    return Released(THIRD, tmp_path_factory.mktemp("third"))

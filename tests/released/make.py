@@ -48,8 +48,9 @@ def main(revision: str, *, code_only: bool = False) -> None:
         present = _git("ls-tree", "--name-only", revision, *PACKAGES).decode().split()
         archive = _git("archive", revision, *present, "scripts/examples")
         (target / "source.tar.xz").write_bytes(lzma.compress(archive, preset=9))
-        with tarfile.open(fileobj=io.BytesIO(archive)) as source:
-            unpack(source, work / "source")
+        for part in (archive, _git("archive", revision, "README.md", "docs")):  # the manual promises too
+            with tarfile.open(fileobj=io.BytesIO(part)) as source:
+                unpack(source, work / "source")
         release = Release(work / "source", work / "cluster")
         promises = json.loads(release.python("-P", str(HERE / "promises.py")))
         (target / "promises.json").write_text(in_lines(promises))

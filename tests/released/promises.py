@@ -10,9 +10,11 @@ import importlib
 import inspect
 import json
 import pkgutil
+import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 PACKAGES = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
 
@@ -36,6 +38,9 @@ DOORS = [
     "cluster.query",
     "cluster.records",
     "cluster.keys",
+    "cluster.arn",
+    "cluster.update",
+    "cluster.controller.scan",
     "schedulers.sdk",
     "schedulers.placement",
     "agent.runtime",
@@ -52,18 +57,24 @@ DOORS = [
     "journal.status",
     "journal.security.credentials",
 ]
-"""The public modules, whose signatures are kept. An early release does not have all of them."""
+"""Modules that are public even without an ``__all__``. An early release does not have all of them."""
 ONLY = {"journal.versions": ["Record"]}
 """Of these modules they name no more."""
 
 
 def promises() -> dict[str, Any]:
-    """Return all of it."""
+    """Return all of it. The manual is expected beside the packages."""
     import journal
 
-    modules = dict(sources(Path(journal.__file__).parents[1]))
-    doors = {door: _door(door) for door in DOORS if door in modules}
-    return {"wire": sorted(_wire()), "doors": doors, "commands": _commands()}
+    root = Path(journal.__file__).parents[1]
+    files = dict(sources(root))
+    public = {*exported(root), *documented(root)}
+    for module in files.keys() & DOORS:
+        public |= {(module, name) for name in ONLY.get(module) or _public_names(module)}
+    doors: dict[str, dict[str, Any]] = {}
+    for module, name in sorted(public):
+        doors.setdefault(module, {})[name] = described(getattr(importlib.import_module(module), name))
+    return {"wire": sorted(wire()), "doors": doors, "commands": commands()}
 
 
 def sources(root: Path) -> Iterator[tuple[str, Path]]:
@@ -76,7 +87,9 @@ def sources(root: Path) -> Iterator[tuple[str, Path]]:
 def exported(root: Path) -> Iterator[tuple[str, str]]:
     """Yield (module, name) for every entry of every ``__all__`` in a source tree, without running it."""
     for module, file in sources(root):
-        for statement in ast.parse(file.read_bytes()).body:
+        if b"__all__" not in (source := file.read_bytes()):
+            continue
+        for statement in ast.parse(source).body:
             match statement:
                 case ast.Assign(targets=[ast.Name(id="__all__")], value=names):
                     yield from ((module, name) for name in ast.literal_eval(names))
@@ -85,7 +98,7 @@ def exported(root: Path) -> Iterator[tuple[str, str]]:
 # -- the protocols ---------------------------------------------------------------------
 
 
-def _wire() -> Iterator[str]:
+def wire() -> Iterator[str]:
     """Yield a line for each method, field and enum value: its names, its number, its kind."""
     from journal.rpc import pb
 
@@ -124,25 +137,60 @@ def _enum(enum: Any) -> Iterator[str]:
 # -- what programs import --------------------------------------------------------------
 
 
-def _door(name: str) -> dict[str, Any]:
-    """Return how each public name of a module is called."""
-    module = importlib.import_module(name)
-    own = [each for each, found in vars(module).items() if getattr(found, "__module__", None) == name]
-    return {
-        each: described(getattr(module, each))
-        for each in ONLY.get(name, sorted(getattr(module, "__all__", own)))
-        if not each.startswith("_")
-    }
+def documented(root: Path) -> Iterator[tuple[str, str]]:
+    """Yield (module, name) for what the manual and the examples import or cite."""
+    modules = dict(sources(root))
+    pages = [root / "README.md", *root.glob("docs/*.md"), *root.glob("scripts/examples/**/*.py")]
+    text = "\n".join(page.read_text() for page in pages)
+    paths = set(re.findall(r"`(\w+(?:\.\w+)+)", text))
+    for module, names in re.findall(r"from ([\w.]+) import (\([^)]*|[\w, ]+)", text):
+        paths |= {f"{module}.{name}" for name in re.findall(r"\w+", names)}
+    for path in paths:
+        module, name = path, ""
+        while module and module not in modules:
+            module, _, name = module.rpartition(".")
+        if module and hasattr(importlib.import_module(module), name):
+            yield module, name
 
 
-def described(found: Any) -> Any:
-    """Return how ``found`` is called; of a class, its methods and attributes, too."""
-    if not inspect.isclass(found):
-        return _parameters(found)
-    members = {
-        name: _parameters(getattr(found, name)) for name in sorted(dir(found)) if not name.startswith("_")
-    }
-    return {"()": _parameters(found), **members}
+def _public_names(path: str) -> list[str]:
+    """Return a module's ``__all__``, or else what it defines, constants included."""
+    module = importlib.import_module(path)
+    names = [name for name, value in vars(module).items() if getattr(value, "__module__", None) == path]
+    for statement in _syntax(path).body:
+        match statement:
+            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+                if not isinstance(getattr(module, name), TypeVar | ParamSpec):
+                    names.append(name)
+    return [name for name in getattr(module, "__all__", names) if not name.startswith("_")]
+
+
+def described(value: Any) -> Any:
+    """Return how ``value`` is called; of a class, its methods and its instances' attributes, too."""
+    if not inspect.isclass(value):
+        return _parameters(value)
+    names = sorted(name for name in {*dir(value), *_attributes(value)} if not name.startswith("_"))
+    return {"()": _parameters(value), **{name: _parameters(getattr(value, name, None)) for name in names}}
+
+
+def _attributes(cls: type) -> Iterator[str]:
+    """Yield the attributes that only instances have: annotated in the class, or assigned to ``self``."""
+    for base in cls.__mro__:
+        if base.__module__.partition(".")[0] not in PACKAGES:
+            continue
+        yield from inspect.get_annotations(base)
+        for statement in _syntax(base.__module__).body:
+            if isinstance(statement, ast.ClassDef) and statement.name == base.__name__:
+                for node in ast.walk(statement):
+                    match node:
+                        case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):
+                            yield node.attr
+
+
+@cache
+def _syntax(module: str) -> ast.Module:
+    file = Path(inspect.getfile(importlib.import_module(module)))
+    return ast.parse(file.with_name(f"{file.name.partition('.')[0]}.py").read_bytes())  # it may be compiled
 
 
 def _parameters(called: Any) -> list[list[Any]] | None:
@@ -157,7 +205,7 @@ def _parameters(called: Any) -> list[list[Any]] | None:
 # -- commands --------------------------------------------------------------------------
 
 
-def _commands() -> dict[str, list[str]]:
+def commands() -> dict[str, list[str]]:
     """Return the options and arguments of each command, by its words."""
     import click
 

@@ -9,19 +9,21 @@ from typing import Any
 
 import pytest
 
-from tests.released.conftest import FIRST, SECOND, Released
-from tests.released.promises import described, exported, promises
+from tests.released.conftest import FIRST, SECOND, THIRD, Released
+from tests.released.promises import commands, described, exported, wire
 
 
-@pytest.fixture(params=[FIRST, SECOND])
-def release(request: pytest.FixtureRequest, released: Released, second: Released) -> Released:
-    return released if request.param == FIRST else second
+@pytest.fixture(params=[FIRST, SECOND, THIRD])
+def release(
+    request: pytest.FixtureRequest, released: Released, second: Released, third: Released
+) -> Released:
+    return {FIRST: released, SECOND: second, THIRD: third}[request.param]
 
 
 @pytest.fixture(scope="module")
 def today() -> dict[str, Any]:
     """Return today's promises, in the form in which the release's were kept."""
-    return promises()
+    return {"wire": list(wire()), "commands": commands()}
 
 
 def test_every_method_field_and_value_of_the_protocols_is_there(
@@ -49,10 +51,10 @@ def test_everything_that_programs_import_is_called_as_it_was(release: Released) 
     assert not broken, "\n".join(broken)
 
 
-def test_every_name_that_any_module_exported_can_be_imported(release: Released) -> None:
-    names = list(exported(release.source()))
+def test_the_signature_of_every_name_that_any_module_exported_is_recorded(release: Released) -> None:
+    names, doors = list(exported(release.source())), release.promises["doors"]
     assert ("journal.client", "connect") in names
-    assert [f"{module}.{name}" for module, name in names if _found(module, name) == "gone"] == []
+    assert [f"{module}.{name}" for module, name in names if name not in doors.get(module, ())] == []
 
 
 def _found(door: str, name: str) -> Any:
@@ -72,7 +74,7 @@ def _broken(was: Any, now: Any) -> Iterator[str]:
             for why in _broken(called, now.get(member, "gone") if isinstance(now, dict) else "gone"):
                 yield f"{member} {why}"
     elif was is not None and now is not None:
-        yield from _uncallable(was, now)
+        yield from _uncallable(was, now["()"] if isinstance(now, dict) else now)
 
 
 def _uncallable(was: list[list[Any]], now: list[list[Any]]) -> Iterator[str]:
@@ -106,6 +108,13 @@ def _uncallable(was: list[list[Any]], now: list[list[Any]]) -> Iterator[str]:
 )
 def test_a_broken_call_is_noticed(now: list[list[Any]], why: list[str]) -> None:
     assert list(_uncallable([["key", 1, False], ["at", 3, True]], now)) == why
+
+
+def test_a_lost_attribute_of_instances_is_noticed() -> None:
+    from api.aws.errors import ApiError
+
+    assert not hasattr(ApiError, "status")
+    assert list(_broken({"status": None, "lost": None}, described(ApiError))) == ["lost is gone"]
 
 
 def test_exported_names_are_the_ones_in_use() -> None:

@@ -27,7 +27,7 @@ class Json(Protocol):
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
         name, headers = (error.code, {}) if model and model.former else in_query_mode(model, error)
-        body = {"__type": name, "message": error.message, **error.fields}
+        body = {**error.body(), "__type": name}
         status = 400 if error.status == 403 else error.status  # only XML and rest know who is forbidden
         headers["x-amzn-errortype"] = name
         if model is not None and error.code in model.former_codes:

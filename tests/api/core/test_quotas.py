@@ -16,7 +16,6 @@ from api.auth.limits import Shares
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import Teams
 from api.core import queues
-from api.core.queues import queues_of
 from api.core.quotas import Tally, Usage
 from api.events import backlog, store
 from api.events.backlog import Backlog
@@ -113,10 +112,10 @@ async def test_schedules_do_not_send_past_a_teams_share(shared, autojump_clock, 
 async def test_a_process_that_knows_no_teams_removes_marks_that_cannot_be_true(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
         await new_queue(app, "q")
-        queue, revision = queues_of(app.api).by_name["q"]
+        queue, revision = app.api.queues.by_name["q"]
         await app.api.journal.offer(put_queue(replace(queue, is_over_share=True), queue, revision))
         await trio.sleep(SWEEP_S + 1)
-        assert not queues_of(app.api).by_name["q"][0].is_over_share
+        assert not app.api.queues.by_name["q"][0].is_over_share
 
 
 async def test_rules_do_not_send_past_a_teams_share(shared, autojump_clock, monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from api.core.queues import SWEPT_AT_ONCE, queues_of
+from api.core.queues import SWEPT_AT_ONCE
 from api.core.quotas import Usage
 from api.events.dispatcher import Dispatcher
 from api.sqs import bodies
@@ -67,7 +67,7 @@ async def test_the_largest_batch_arrives_once_and_in_order(tmp_path, autojump_cl
 
 async def test_an_upload_is_either_sent_or_swept(tmp_path, autojump_clock, monkeypatch):
     async with served(tmp_path, monkeypatch) as (app, _):
-        queue, replica, journal = await new_queue(app, "q", **LARGE), queues_of(app.api), app.api.journal
+        queue, replica, journal = await new_queue(app, "q", **LARGE), app.api.queues, app.api.journal
         record, _ = replica.by_name["q"]
         sent = await bodies.prepare(app.api, record, [Message(id="sent", body=LARGEST)])
         assert await queue.bodies() == []

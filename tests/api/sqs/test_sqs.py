@@ -6,11 +6,12 @@ import json
 import random
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 import trio
 
-from api.core.queues import queues_of
+from api.core.queues import Queues
 from api.sqs.upkeep import SWEEP_S
 from cluster import keys
 from cluster.messages import offers
@@ -41,6 +42,16 @@ def queues(tmp_path):
 
 def test_no_replica_of_the_clusters_state_follows_queues():
     assert not SQS.startswith(keys.PREFIXES)
+
+
+async def test_an_api_answers_from_the_copy_of_the_queues_that_it_is_given(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app, trio.open_nursery() as nursery:
+        api = replace(app.api, queues=(given := Queues()))
+        assert api.queues is given is not app.api.queues
+        nursery.start_soon(api.queues.run, api.journal, api.wall, api.log)  # as 0.2.0's programs start it
+        await Client(replace(app, api=api), "sqs")("CreateQueue", QueueName="q")
+        assert list(given.by_name) == ["q"]
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_message_comes_again_until_it_is_deleted(queues, autojump_clock):
@@ -118,7 +129,7 @@ async def test_consumers_that_race_and_fail_handle_each_resources_events_once_an
         async with trio.open_nursery() as nursery:
             for queue in (one, two, one, two):
                 nursery.start_soon(consume, queue)
-            record, _ = queues_of(one.app.api).by_name["q"]
+            record, _ = one.app.api.queues.by_name["q"]
             for first in range(0, 90, 9):  # neither ids nor the sender's clock are in order
                 events = [
                     Message(id=f"{rng.random()}", body=f"{n}", group=f"r{n % 3}")
@@ -220,7 +231,7 @@ async def test_an_expired_handle_of_a_fifo_queue_is_refused(queues, autojump_clo
 async def test_a_stale_handle_does_not_release_a_group_of_a_standard_queue(queues, autojump_clock):
     async with queues() as (one, two):
         events = [Message(id=body, body=body, group="task") for body in "12"]
-        await one.app.api.journal.offer(offers.send(queues_of(one.app.api).by_name["q"][0], events, 0))
+        await one.app.api.journal.offer(offers.send(one.app.api.queues.by_name["q"][0], events, 0))
         (stale,) = await one.receive(1, VisibilityTimeout=0)
         assert await two.bodies(1) == ["1"]
         await one.delete(stale)
