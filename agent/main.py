@@ -86,9 +86,10 @@ from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
 from agent.volumes.store import Store
-from cluster.aliases import FOR_CONTAINERS
-from cluster.confinement import CONFINES
-from cluster.demands import (
+from cluster.containers.confinement import CONFINES
+from cluster.containers.images import KEEPS_IMAGES
+from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
+from cluster.fit.demands import (
     FILE_SYSTEM,
     HOOKS,
     JOB_DIRECTORIES,
@@ -97,15 +98,14 @@ from cluster.demands import (
     SECURITY_GROUPS,
     SHARED_DIRECTORIES,
 )
-from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import USE
+from cluster.network.aliases import FOR_CONTAINERS
 from cluster.peers import own_address
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
-from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.endpoints import host_port

@@ -26,7 +26,7 @@ from agent.process.spec import (
     unprivileged_user,
 )
 from agent.serve.introspection import OFF, Names
-from cluster.confinement import CONFINED, Confinement
+from cluster.containers.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
@@ -88,7 +88,7 @@ class AgentOptions(ProgramOptions):
     """How long an agent that has an input or a checkpoint may be unreachable before that counts as lost."""
     runtime: RuntimeKind = RuntimeKind.PROCESS
     confine: bool = False
-    """Run only tasks that cannot take this machine over: ``cluster.confinement``."""
+    """Run only tasks that cannot take this machine over: ``cluster.containers.confinement``."""
     allowed_users: tuple[str, ...] = ()
     """Values of ``user`` that confined processes may have, besides nobody."""
     docker_socket: Path = SOCKET_DEFAULT

@@ -31,11 +31,11 @@ from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.sandbox.process import probe
 from agent.serve.introspection import OFF
-from cluster.demands import LINUX, SECURITY_GROUPS, escape_by_engine
-from cluster.networks import REACH
+from cluster.containers.runtimes import DOCKER, PROCESS
+from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
+from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
 from cluster.peers import own_address
-from cluster.runtimes import DOCKER, PROCESS
-from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
+from cluster.syntax.networks import REACH
 
 
 @dataclass(frozen=True, slots=True)

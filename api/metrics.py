@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import HistogramMetricFamily
 
-from cluster.metrics import metrics_of as metrics_of_state
+from cluster.reports.metrics import metrics_of as metrics_of_state
 from journal.program.families import add, gauge
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""Service Connect's aliases as ports of this balancer (``cluster.aliases``). PURE.
+"""Service Connect's aliases as ports of this balancer (``cluster.network.aliases``). PURE.
 
 Each named port of a service is a target group that exists only here. So its tasks are checked, held and
 drained like any other targets.
@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from balancer.wanted import AliasPort, Wanted
-from cluster.aliases import Alias, addresses_of, aliases_of, ports_of
 from cluster.keys import uuid_of
+from cluster.network.aliases import Alias, addresses_of, aliases_of, ports_of
+from cluster.network.targets import Target, targets_of_task
 from cluster.records import HealthStatus, LoadBalancer, TargetGroup
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.state import ClusterState
-from cluster.targets import Target, targets_of_task
 
 DRAIN_S = 30
 CHECK_S = 10

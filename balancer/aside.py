@@ -11,9 +11,9 @@ from collections.abc import Iterator
 
 from balancer.wanted import Wanted
 from cluster import keys
+from cluster.network.targets import Target
 from cluster.records import DesiredStatus, TargetState
 from cluster.state import ClusterState
-from cluster.targets import Target
 
 
 def with_set_aside(state: ClusterState, wanted: Wanted, before: Wanted, name: str) -> Wanted:

@@ -14,15 +14,15 @@ from balancer.holds import place_of
 from balancer.slots import Place
 from balancer.wanted import AliasPort, Wanted
 from cluster import keys
-from cluster.aliases import FOR_CONTAINERS
-from cluster.group_rules import Grant, Members, Rules, covers
 from cluster.kinds import NAME, Kind
-from cluster.memberships import membership_of
+from cluster.network.aliases import FOR_CONTAINERS
+from cluster.network.group_rules import Grant, Members, Rules, covers
+from cluster.network.memberships import membership_of
+from cluster.network.targets import Target
 from cluster.records import Listener
 from cluster.records.memberships import Member, Membership
 from cluster.records.vpcs import EVERYWHERE
 from cluster.state import ClusterState
-from cluster.targets import Target
 
 LOOPBACK = frozenset({"127.0.0.0/8", "::1/128"})
 

@@ -16,9 +16,9 @@ from dataclasses import replace
 from balancer.slots import Place
 from balancer.wanted import Wanted
 from cluster import keys, offers
+from cluster.network.targets import Target
 from cluster.records import SeenTarget, SeenTargets, TargetState
 from cluster.state import ClusterState
-from cluster.targets import Target
 from journal.offers import Delete, Offer, Put
 
 OFFER_HOLDS_MAX = 50

@@ -34,12 +34,12 @@ from balancer.slots import Address, Place, Slot, arrange, fitting, grown
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
 from cluster.feed import SharedFeed
-from cluster.invalid import logging_invalid
+from cluster.network.targets import Target
 from cluster.peers import address_towards
 from cluster.records import BalancerProcess, SeenTarget
 from cluster.records.balancing import TLS_PROTOCOLS
 from cluster.records.memberships import ipv4_or_empty
-from cluster.targets import Target
+from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reach import delayed
 from journal.endpoints import endpoint_of

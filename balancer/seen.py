@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from balancer.slots import Slot
+from cluster.network.targets import Target
 from cluster.records import SeenTarget, TargetGroup, TargetState
-from cluster.targets import Target
 
 DENIED = "DENIED"
 """The failure of a check that security groups forbid. The reason follows a slash."""

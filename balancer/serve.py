@@ -9,10 +9,10 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from balancer.meter import Meter
+from cluster.access.revoked import Revoked
 from cluster.measure.recorder import READERS, Recorder
 from cluster.measure.shapes import PATH
 from cluster.peers import why_not
-from cluster.revoked import Revoked
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import Door, HttpServer, Reply, Request, text

@@ -9,10 +9,10 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from balancer.slots import Place
+from cluster.network.targets import Target, balanced_services, targets_of, used_groups
 from cluster.records import Balancer, Listener, TargetGroup
 from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
 from cluster.state import ClusterState
-from cluster.targets import Target, balanced_services, targets_of, used_groups
 
 IDLE_S = 60
 TCP_IDLE_S = 350

@@ -1,7 +1,7 @@
 """Every kind of record, declared once. PURE.
 
 From these follow ``cluster.keys.parse``, the tables of ``ClusterState``, the permissions in
-``cluster.roles``, what the API's reset deletes, and the tables in ``docs/reference.md``.
+``cluster.access.roles``, what the API's reset deletes, and the tables in ``docs/reference.md``.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ class Declaration:
     agent: str = ""
     balancer: str = ""
     """How each role may write it: ``put delete``, or several rules, ``delete; create, as taken in`` (see
-    ``cluster.roles.Write``). An agent writes its own ``<instance>``, a balancer its own ``<process>``."""
+    ``cluster.access.roles.Write``). An agent writes its own ``<instance>``, a balancer its ``<process>``."""
     agent_reads: str = ""
-    """The pattern of ``cluster.roles`` by which agents may read it."""
+    """The pattern of ``cluster.access.roles`` by which agents may read it."""
 
 
 def _on_demand(pattern: str, record: str, holds: str, **options: Any) -> Declaration:
@@ -435,7 +435,7 @@ class Kind(StrEnum):
         "an API process to which agents relay tasks' calls; bound to its lease", reset=False,
         agent_reads="iam/api/**")
 
-    # Written by operators only; task roles also by the API (``cluster.roles``)
+    # Written by operators only; task roles also by the API (``cluster.access.roles``)
     WEBHOOK = "webhook", _on_demand(
         "webhook/<webhook>", "records.events.Webhook", "an address that events may be sent to", api=False,
         reset=False)

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from cluster import keys, offers
+from cluster.containers.sandbox import sandboxed
 from cluster.feed import Feed
-from cluster.health import Health, State, task_health, tasks_health
 from cluster.kinds import Kind
 from cluster.records import (
     ContainerDefinition,
@@ -24,9 +24,9 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
-from cluster.sandbox import sandboxed
+from cluster.records.transitions import INSTANCE, check
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.transitions import INSTANCE, check
+from cluster.status.health import Health, State, task_health, tasks_health
 from cluster.update import R, Table, change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
@@ -101,7 +101,7 @@ class TaskRow:
     agent_away_since: float | None = None
     """None where no scheduler has taken note of it yet."""
     health: str = ""
-    """Its ``cluster.health.State``."""
+    """Its ``cluster.status.health.State``."""
     health_reason: str = ""
     mesos: dict[str, str] | None = None
     """Of a framework's task: ``FrameworkTask.shown``."""

@@ -9,9 +9,9 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from cluster.feasible import VOLUME, Judge, Need, Refusal, over_quota
+from cluster.fit.feasible import VOLUME, Judge, Need, Refusal, over_quota
+from cluster.fit.strategies import allowed_pools
 from cluster.state import ClusterState, InstanceView
-from cluster.strategies import allowed_pools
 from schedulers.placement import ZONE_ATTRIBUTE, Plan, Request, place, registered
 
 CHANGES_MAX = 5

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from cluster import keys
-from cluster.aliases import Alias, aliases_of, connect_of
 from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
-from cluster.memberships import balancer_member, task_member
+from cluster.network.aliases import Alias, aliases_of, connect_of
+from cluster.network.memberships import balancer_member, task_member
 from cluster.records.memberships import Member
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put

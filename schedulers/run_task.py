@@ -17,10 +17,10 @@ from typing import Any, Protocol
 import trio
 
 from cluster import offers
-from cluster.feasible import POOL
+from cluster.containers.runtimes import ATTACH_LABEL, CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.feed import Feed
+from cluster.fit.feasible import POOL
 from cluster.keys import DEFAULT_CLUSTER
-from cluster.networks import NETWORKS_LABEL, networks_label
 from cluster.ops import ensure_definition
 from cluster.records import (
     CapacityProviderStrategyItem,
@@ -34,8 +34,8 @@ from cluster.records import (
     TaskOverride,
     task_of,
 )
-from cluster.runtimes import ATTACH_LABEL, CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.state import ClusterState, TaskView
+from cluster.syntax.networks import NETWORKS_LABEL, networks_label
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
 from journal.offers import Offer, Reason, Rejected, Verdict

@@ -18,8 +18,8 @@ from typing import Self
 import trio
 
 from cluster import offers
-from cluster.feasible import Judge, need_of
 from cluster.feed import ClusterFeed, follow
+from cluster.fit.feasible import Judge, need_of
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, stop_task
 from cluster.query import compiled, facts_of

@@ -13,8 +13,8 @@ from agent.client.reach import AgentAway
 from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.serve import MOVED_PATH, PATH, PUSHED_PATH, STREAMS_PATH
-from cluster.log_homes import homes_of, may_hold, was_released
 from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.storage.log_homes import homes_of, may_hold, was_released
 from cluster.update import resolved
 from journal.security.access import Access
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from agent.host.folder import FolderError, Identity, read_identity
 from agent.supervision.state import read_json
+from cluster.containers.runtimes import DOCKER
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
-from cluster.runtimes import DOCKER
 from cluster.state import ClusterState, TaskView
 
 

@@ -24,8 +24,8 @@ from agent.net.network import TaskNetwork, address_of, links, run
 from agent.repeat import repeat
 from cluster import keys
 from cluster.feed import follow
-from cluster.group_rules import PROXIES, Members
 from cluster.keys import Kind
+from cluster.network.group_rules import PROXIES, Members
 from cluster.records.memberships import ipv4_or_empty
 from cluster.state import ClusterState
 from journal.client import Journal

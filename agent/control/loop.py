@@ -60,7 +60,7 @@ from agent.host.task_inputs import Giver
 from agent.net.ports import busy_ports
 from agent.runtime import Runtime
 from cluster import keys, offers
-from cluster.confinement import Confinement
+from cluster.containers.confinement import Confinement
 from cluster.records import (
     ContainerInstance,
     DesiredStatus,

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.decide.nat import NAT_TTL_MAX, Untranslated
-from cluster.aliases import FOR_CONTAINERS
-from cluster.group_rules import ALIASED, PROXIES, Grant, Members, Rules, covers
+from cluster.network.aliases import FOR_CONTAINERS
+from cluster.network.group_rules import ALIASED, PROXIES, Grant, Members, Rules, covers
 from cluster.records.memberships import Member
 from cluster.records.vpcs import ALL_PROTOCOLS, ANY, EVERYWHERE, PROTOCOL_NUMBERS, SecurityGroupRule
 from cluster.state import ClusterState

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from cluster.containers.runtimes import PROCESS
 from cluster.records import (
     ContainerDefinition,
     HealthStatus,
@@ -15,8 +16,7 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
-from cluster.runtimes import PROCESS
-from cluster.task_keys import task_role
+from cluster.secrets.task_keys import task_role
 from journal.types import Revision
 
 PID_DIGITS_MAX = 10
@@ -111,7 +111,7 @@ class LocalTask:
     """Where the task's record stood in the journal."""
     definition: TaskDefinition
     runtime: str = field(default="", compare=False)
-    """Chosen when it is written down, for life: ``cluster.runtimes``. "": whichever its agent has."""
+    """Chosen when it is recorded, for life: ``cluster.containers.runtimes``. "": whichever its agent has."""
     given: Given = field(default=NOTHING_GIVEN, compare=False, repr=False)
     """Never written down: there when a container is started."""
     reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)

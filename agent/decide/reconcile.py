@@ -43,7 +43,8 @@ from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Si
 from agent.decide.statuses import is_news, never_there, noting_role, stopped_last, task_status
 from agent.decide.traffic import is_reachable, picks_port
 from cluster import offers
-from cluster.confinement import Confinement, hazards_of
+from cluster.containers.confinement import Confinement, hazards_of
+from cluster.containers.runtimes import needs_container, runtime_for
 from cluster.records import (
     DesiredStatus,
     LastStatus,
@@ -54,7 +55,6 @@ from cluster.records import (
 )
 from cluster.records.container_hooks import DRAIN_LABEL
 from cluster.records.pins import shared_volumes, with_replaced_volumes
-from cluster.runtimes import needs_container, runtime_for
 from cluster.secrets.references import needs
 from cluster.state import At
 from journal.types import Revision

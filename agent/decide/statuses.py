@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from agent.decide.lifecycle import End, States, has_ended, restarts
 from agent.decide.model import ContainerState, Given, LocalTask, Phase
-from cluster.networks import NETWORKS_LABEL
 from cluster.records import (
     ContainerDefinition,
     ContainerStatus,
@@ -18,6 +17,7 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.tasks import NO_CREDENTIALS
+from cluster.syntax.networks import NETWORKS_LABEL
 
 _ORDER = list(LastStatus)
 _BY_SIGNAL = 128

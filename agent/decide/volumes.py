@@ -28,7 +28,7 @@ from cluster.records.pins import (
     shared_volumes,
     with_image_volumes,
 )
-from cluster.volumes import SHOWN, vanished
+from cluster.storage.volumes import SHOWN, vanished
 
 INVENTORY_VOLUMES_MAX = 1_000
 """Volumes that an instance reports; those that an agent created, or reported before, go first."""

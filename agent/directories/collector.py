@@ -18,8 +18,8 @@ from agent.directories.model import Archive, Content, is_obsolete
 from agent.directories.sources import PAGE_TASKS
 from agent.directories.store import LocalStore, Store
 from cluster import keys
+from cluster.batch.jobs import ended_attempts
 from cluster.codec import RecordInvalid
-from cluster.jobs import ended_attempts
 from cluster.kinds import Kind
 from cluster.records.jobs import Attempt, Job, JobState, JobStatus, StepProgress
 from journal.client import Journal

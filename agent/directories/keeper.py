@@ -39,10 +39,10 @@ from agent.host.job_directories import (
 )
 from agent.host.trees import remove
 from agent.supervisor import write_json
-from cluster import index_sets
 from cluster.codec import RecordInvalid
 from cluster.records import TaskStatus
 from cluster.records.tasks import JobTask
+from cluster.syntax import index_sets
 from journal.files import sync_path
 
 T = TypeVar("T")

@@ -8,9 +8,9 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cluster.codec import Record
-from cluster.index_sets import COUNT_MAX, unpacked
 from cluster.kinds import NAME
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step, StepProgress
+from cluster.syntax.index_sets import COUNT_MAX, unpacked
 
 BATCH_ARCHIVES_MAX = 500
 """Of one request."""

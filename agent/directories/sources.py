@@ -9,7 +9,7 @@ import trio
 
 from agent.directories.model import Source, checkpoints, outputs, place_of, without_failed
 from cluster import keys
-from cluster.jobs import ended_attempts
+from cluster.batch.jobs import ended_attempts
 from cluster.kinds import Kind
 from cluster.records.jobs import Job, StepProgress, When
 from cluster.records.tasks import JobTask

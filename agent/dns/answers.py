@@ -9,8 +9,8 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from agent.dns.wire import ANY, ASKED, SOA, SRV, A, Answer, Code, Query, name, record
-from cluster.aliases import addresses_of
-from cluster.names import usable
+from cluster.network.aliases import addresses_of
+from cluster.network.names import usable
 from cluster.records import HealthStatus
 from cluster.records.names import (
     Endpoint,

@@ -19,7 +19,7 @@ from agent.decide.resolvers import Resolvers
 from agent.dns.upstream import PORT, Address
 from agent.net.network import run
 from agent.serve.task_metadata import BACKLOG
-from cluster.aliases import FOR_CONTAINERS
+from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records.names import PORT_MAX, DnsMode
 from journal.endpoints import endpoint_of
 

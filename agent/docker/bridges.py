@@ -33,7 +33,7 @@ from agent.decide.volumes import Unfit
 from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.spec import INSTANCE, LABEL
 from agent.repeat import repeat
-from cluster.networks import NETWORKS_LABEL, internal_in, names_in
+from cluster.syntax.networks import NETWORKS_LABEL, internal_in, names_in
 
 CLUSTER, NETWORK, KEY, TENANT = (LABEL + name for name in ("cluster", "network", "key", "tenant"))
 """Labels of a network. Agents find it by its key."""

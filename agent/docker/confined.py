@@ -1,4 +1,4 @@
-"""What a confined agent adds to the rules of ``cluster.confinement`` when it creates a container."""
+"""What a confined agent adds to ``cluster.containers.confinement`` when it creates a container."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ from agent.docker.notes import Notes
 from agent.docker.spec import Image
 from agent.host.task_inputs import login_of
 from agent.supervisor import write_json
-from cluster.images import is_built
+from cluster.containers.images import is_built
 from cluster.records import ContainerDefinition
 
 IMAGES_PULLED_MAX = 10_000

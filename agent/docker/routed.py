@@ -18,8 +18,8 @@ from agent.docker.api import DockerApi
 from agent.docker.bridges import CLUSTER, NETWORK, OPTION, TENANT, Bridges, Provided, digest, gateway_of, ipam
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.network import TaskNetwork
-from cluster.networks import ROUTED, is_cut_off, names_in
 from cluster.state.names import NameTable
+from cluster.syntax.networks import ROUTED, is_cut_off, names_in
 
 HAS_RESOLVERS, IS_CUT_OFF = LABEL + "has-resolvers", LABEL + "is-cut-off"
 RETRY_S = 1.0

@@ -33,8 +33,8 @@ from agent.sandbox.limits import (
 )
 from agent.sandbox.task import checked_limits, user_of
 from agent.supervision.reasons import OUT_OF_MEMORY
+from cluster.containers.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE, memory_mib
 from cluster.records import Sandbox
-from cluster.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE, memory_mib
 
 GVISOR = "runsc"
 GVISOR_THREADS, GVISOR_THREADS_EACH = 512, 32

@@ -14,6 +14,7 @@ from agent.docker.log_driver import LogDefaults, log_config
 from agent.docker.network import joining, of_pause
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import own_address, variables_of
+from cluster.containers.runtimes import ATTACH_LABEL
 from cluster.records import (
     ContainerDefinition,
     HealthCheck,
@@ -26,7 +27,6 @@ from cluster.records import (
 )
 from cluster.records.container_options import port_key
 from cluster.records.pins import pinned_volumes
-from cluster.runtimes import ATTACH_LABEL
 
 LABEL = "io.synod."
 INSTANCE, TASK, CONTAINER = LABEL + "instance", LABEL + "task", LABEL + "container"

@@ -33,8 +33,8 @@ from agent.docker.spec import Image
 from agent.docker.turns import STARTS_A_CORE, Turns
 from agent.host.folder import container_folder
 from agent.mesos import fetching
+from cluster.containers.runtimes import ATTACH_LABEL
 from cluster.records.tasks import INTERRUPTED
-from cluster.runtimes import ATTACH_LABEL
 
 EXIT_NOT_STARTED = 128
 REFUSALS_MAX = 5
@@ -62,7 +62,7 @@ class Starter:
 
     def __post_init__(self) -> None:
         self.provide_volumes: ProvideVolumes | None = None
-        """For the ``VOLUME`` of images: see ``cluster.image_volumes``."""
+        """For the ``VOLUME`` of images: see ``cluster.storage.image_volumes``."""
         self._turns = Turns(STARTS_A_CORE * (os.cpu_count() or 1))
         self._preparing: dict[tuple[str, str], trio.CancelScope] = {}
         """Containers on their way to a start that was not asked for yet: a stop still prevents it."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cluster.demands import CPU_ARCHITECTURE, LINUX, OS_FAMILY, OS_TYPE
+from cluster.fit.demands import CPU_ARCHITECTURE, LINUX, OS_FAMILY, OS_TYPE
 
 CLOUD_INIT = Path("/run/cloud-init/instance-data.json")
 INSTANCE_TYPE, ZONE, AMI = "ecs.instance-type", "ecs.availability-zone", "ecs.ami-id"

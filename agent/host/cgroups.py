@@ -25,8 +25,8 @@ from pathlib import Path
 from agent.decide.model import LocalTask
 from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
+from cluster.containers.sandbox import memory_mib
 from cluster.records import ContainerDefinition
-from cluster.sandbox import memory_mib
 
 PARENT_DEFAULT = "synod"
 MEMORY_MIB_MIN = 6

@@ -1,4 +1,4 @@
-"""Prepares an agent's directory for confined tasks. ``cluster.confinement`` has the rules."""
+"""Prepares an agent's directory for confined tasks. ``cluster.containers.confinement`` has the rules."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from agent.host.acls import Unsupported, close_except_to
 from agent.host.folder import AgentFolder, FolderError
 from agent.supervision.state import is_alive, read_json
 from agent.supervisor import write_json
-from cluster.confinement import CONFINES, Confinement
-from cluster.runtimes import DOCKER
+from cluster.containers.confinement import CONFINES, Confinement
+from cluster.containers.runtimes import DOCKER
 
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""

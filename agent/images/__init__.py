@@ -1,4 +1,4 @@
-"""Keeps the images that `synod apply` has built (``cluster.images``), and passes them on.
+"""Keeps the images that `synod apply` has built (``cluster.containers.images``), and passes them on.
 
 * ``archive``: checks an image that was received, before the engine sees it.
 * ``store``: the images in this machine's engine.

@@ -18,7 +18,7 @@ import zlib
 from collections.abc import Iterator, Mapping
 from typing import IO, Any, cast
 
-from cluster.images import content_digest, how_it_runs
+from cluster.containers.images import content_digest, how_it_runs
 
 JSON_BYTES_MAX = 4 << 20
 ENTRIES_MAX = 10_000

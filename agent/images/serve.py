@@ -17,7 +17,7 @@ from agent.sessions.frames import Kind, numbered
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster.codec import Record
-from cluster.images import is_built
+from cluster.containers.images import is_built
 from journal.http import Reply, Request
 from journal.security.audit import Audit
 from journal.security.identity import Role

@@ -21,7 +21,7 @@ from agent.repeat import repeat
 from agent.serve.listener import Port
 from cluster import keys
 from cluster.codec import RecordInvalid
-from cluster.images import keepers
+from cluster.containers.images import keepers
 from cluster.records import ContainerInstance
 from journal.client import Journal
 from journal.errors import JournalError

@@ -15,7 +15,7 @@ import trio
 from agent.docker.api import DockerApi, DockerRefused
 from agent.images.archive import ImageError, checked
 from agent.volumes.store import Send
-from cluster.images import is_built
+from cluster.containers.images import is_built
 
 BUILDS_KEPT = 5
 """Of one service, for rollbacks, beside those that containers use."""

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.decide.model import LocalTask
-from cluster.demands import MESOS_SANDBOXES
+from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.records import NetworkBinding
 from cluster.records.frameworks import DISK
 

@@ -14,7 +14,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.supervisor import join_network
-from cluster.demands import escape_from_groups
+from cluster.fit.demands import escape_from_groups
 
 T = TypeVar("T")
 

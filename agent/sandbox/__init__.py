@@ -1,4 +1,4 @@
-"""Sandboxes for untrusted code. ``cluster.sandbox`` says which tasks have one.
+"""Sandboxes for untrusted code. ``cluster.containers.sandbox`` says which tasks have one.
 
 The kernel enforces the limits on memory, processes and ``/tmp``. Time and output need a *guard*: a small
 process beside each sandbox, out of its reach, that outlives the agent. It kills the sandbox at any limit, and

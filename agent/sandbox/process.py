@@ -18,8 +18,8 @@ from agent.host.cgroups import Cgroups, Group
 from agent.sandbox import bubblewrap, seccomp
 from agent.sandbox.limits import SCRATCH, read_verdict
 from agent.sandbox.task import checked_limits, user_of
+from cluster.containers.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE
 from cluster.records import ContainerDefinition, Sandbox
-from cluster.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE
 
 PROBE = ".probe"
 """In place of a task's id, which never begins with a dot."""

@@ -6,8 +6,8 @@ import hashlib
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
+from cluster.containers.sandbox import refusal
 from cluster.records import Sandbox
-from cluster.sandbox import refusal
 
 FIRST_USER, USERS = 0x6FC0_0000, 0x0040_0000
 """Below the ids of ``agent.process.accounts``."""

@@ -18,7 +18,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.mesos import reading
 from agent.mesos.sandbox import STREAMS, sandbox_of
-from cluster.mesos_paths import Run, parse
+from cluster.storage.mesos_paths import Run, parse
 from journal.http import Reply, Request, Respond, text
 
 PATH = re.compile(r"/files/(debug|browse|read|download)(?:\.json)?")

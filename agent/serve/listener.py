@@ -15,10 +15,10 @@ from agent.sessions.command import Start
 from agent.sessions.serve import PATH, Sessions
 from agent.volumes import serve as volumes
 from agent.volumes.keeper import VolumeKeeper
+from cluster.access.revoked import Revoked
 from cluster.measure import shapes
 from cluster.measure.recorder import READERS
 from cluster.peers import why_not
-from cluster.revoked import Revoked
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import Door, HttpServer, Limits, Reply, Request, Respond, text

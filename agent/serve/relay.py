@@ -18,7 +18,7 @@ import trio
 
 from cluster.kinds import Kind
 from cluster.records.api_processes import ApiProcess
-from cluster.task_keys import RELAYED
+from cluster.secrets.task_keys import RELAYED
 from cluster.update import Table
 from journal.client import Journal
 from journal.errors import JournalError

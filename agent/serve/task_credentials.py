@@ -1,4 +1,4 @@
-"""Gives a task the access keys of its role, as AWS's SDKs fetch them (``cluster.task_keys``).
+"""Gives a task the access keys of its role, as AWS's SDKs fetch them (``cluster.secrets.task_keys``).
 
 SDKs accept a plain ``AWS_CONTAINER_CREDENTIALS_FULL_URI`` on loopback only. So the agent listens on the
 machine's loopback, and on that of each container with a role and a network of its own. ECS redirects a
@@ -31,7 +31,7 @@ from agent.serve.introspection import Names
 from agent.serve.relay import REQUEST_BYTES_MAX, Relay
 from agent.supervisor import join_network
 from cluster import keys
-from cluster.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
+from cluster.secrets.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import HttpServer, Limits, Reply, Request, text

@@ -21,10 +21,10 @@ from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.store import Export, Found, Receive, Send, Store, StoreUnavailable, VolumeError, flush
+from cluster.containers.runtimes import PROCESS
 from cluster.records import DockerVolume, HostVolume, Volume
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import pinned_volumes
-from cluster.runtimes import PROCESS
 
 IGNORED = "ignored-volumes"
 """In the agent's directory: a file for each Docker volume that is ignored."""

@@ -29,8 +29,8 @@ from cluster.records import DockerVolume, VolumeCopy, VolumeHome, VolumeInventor
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
 from cluster.state import At
+from cluster.storage.volumes import SHOWN, as_recorded, in_use
 from cluster.update import transact
-from cluster.volumes import SHOWN, as_recorded, in_use
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied

@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from api.apply.steps import PlanInvalid
-from cluster.handover import Overlapping, unstopped, uses_in, uses_of
-from cluster.projects import is_active, service_name, services_of
+from cluster.containers.runtimes import DOCKER, PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
+from cluster.deployments.projects import is_active, service_name, services_of
 from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.pins import (
     COMPOSE_MEMORY_MIB,
@@ -21,9 +21,9 @@ from cluster.records.pins import (
     pinned_volumes,
     shared_volumes,
 )
-from cluster.runtimes import DOCKER, PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
 from cluster.state import ClusterState, ServiceView
-from cluster.volumes import Whereabouts, named
+from cluster.storage.handover import Overlapping, unstopped, uses_in, uses_of
+from cluster.storage.volumes import Whereabouts, named
 from journal.offers import Offer
 
 _BY_CONTAINER = ("loadBalancers", "serviceRegistries")

@@ -1,7 +1,7 @@
 """Applying a Compose project: its definitions, its services and its record change in one offer.
 
 So a command that is killed has changed everything or nothing, and of two at once one comes after the other.
-What takes time is left to the service scheduler: see ``cluster.lifecycle`` and ``cluster.handover``.
+The service scheduler does what takes time: see ``cluster.status.lifecycle`` and ``cluster.storage.handover``.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
 from api.ecs.definitions import checked_definition
 from api.ecs.find import require_cluster
 from cluster import keys, offers
-from cluster.confinement import owner_of
-from cluster.handover import Handover, handover, lingering, unstopped, uses_in
+from cluster.autoscaling.scaling import scaled
+from cluster.containers.confinement import owner_of
+from cluster.deployments.projects import is_active, projects_of, service_name, services_of
 from cluster.keys import Kind, check_name
-from cluster.lifecycle import progress_of
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
 from cluster.offers.tasks import stopping
-from cluster.projects import is_active, projects_of, service_name, services_of
 from cluster.records import LoadBalancer, Service, ServiceStatus, StopCode, TaskDefinition
 from cluster.records.projects import Project, ProjectMember
 from cluster.records.services import Condition, Dependency
-from cluster.scaling import scaled
 from cluster.state import ServiceView
+from cluster.status.lifecycle import progress_of
+from cluster.storage.handover import Handover, handover, lingering, unstopped, uses_in
 from journal.offers import Offer, prefix_range
 
 MEMBERS_MAX = 100

@@ -21,7 +21,7 @@ from api.aws.model import Operation
 from api.aws.protocols import JSON
 from api.aws.requests import Asked, credential
 from api.aws.signature import Signature
-from cluster.task_keys import RELAYED, read_token
+from cluster.secrets.task_keys import RELAYED, read_token
 from journal.client import Journal
 from journal.http import Request
 from journal.http.door import is_loopback

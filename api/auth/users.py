@@ -19,12 +19,12 @@ from api.auth.policy.teams import Teams
 from api.aws.errors import server
 from cluster.codec import RecordInvalid
 from cluster.iam.documents import DocumentInvalid
+from cluster.secrets.task_keys import USERS, Session, role_secret_key, task_role
 from cluster.state import ClusterState
-from cluster.task_keys import USERS, Session, role_secret_key, task_role
 from journal.client import Journal
+from journal.client.replica import Replica
 from journal.errors import JournalError
 from journal.offers import INT64_MAX
-from journal.replica import Replica
 from journal.security.policy import Caller
 from journal.security.records import revoked_below, revoked_key
 from journal.versions import Record

@@ -1,4 +1,4 @@
-"""Application Auto Scaling for ECS services, as a translation to the records of ``cluster.scaling``.
+"""Application Auto Scaling for ECS services, translated to the records of ``cluster.autoscaling.scaling``.
 
 It decides nothing: ``schedulers.scaling`` acts on these records, as on those of ``synod service autoscale``.
 

@@ -11,8 +11,8 @@ from api.autoscaling import lookup
 from api.autoscaling.lookup import TARGET, Call
 from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
+from cluster.autoscaling.scaling import Scaled
 from cluster.records.scaling import ACTIONS_MAX, Scaling, ScheduledAction
-from cluster.scaling import Scaled
 from schedulers.scaling.timetable import next_at
 from schedulers.schedule.expression import normalized, times
 from schedulers.schedule.fields import ExpressionInvalid

@@ -11,9 +11,9 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, shortened, translate
 from api.core import calls
 from api.ecs.rights import on_service
+from cluster.autoscaling.scaling import Scaled, all_scaled, put_scaling, scaled
 from cluster.codec import RecordInvalid
 from cluster.records.scaling import Scaling
-from cluster.scaling import Scaled, all_scaled, put_scaling, scaled
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
 

@@ -12,9 +12,9 @@ from api.aws.errors import invalid
 from api.aws.parameters import acts_on
 from api.cloudwatch.alarm_rights import may_describe
 from api.stream.alarms import alarm_arn
+from cluster.autoscaling.scaling import Scaled, alarms_by_service, policy_arn, policy_at
 from cluster.records.alarms import Alarm
 from cluster.records.scaling import POLICIES_MAX, Adjustment, Policy, Scaling, Step, Steps
-from cluster.scaling import Scaled, alarms_by_service, policy_arn, policy_at
 
 STEPS, TRACKING = "StepScalingPolicyConfiguration", "TargetTrackingScalingPolicyConfiguration"
 PREDICTIVE = "PredictiveScalingPolicyConfiguration"

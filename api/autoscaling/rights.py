@@ -15,7 +15,7 @@ from api.autoscaling.lookup import Call
 from api.autoscaling.policies import TRACKING
 from api.cloudwatch.rights import to_read
 from api.ecs.rights import on_service
-from cluster.scaling import scaled
+from cluster.autoscaling.scaling import scaled
 
 PREFIX = "application-autoscaling"
 

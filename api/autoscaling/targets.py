@@ -11,9 +11,9 @@ from api.autoscaling.lookup import LISTED_MAX, TARGET, Call
 from api.aws import tags
 from api.aws.errors import ApiError, invalid, shortened
 from api.aws.parameters import acts_on
+from cluster.autoscaling.scaling import Scaled, delete_scaling, new_scaling, scaled
 from cluster.records import ServiceStatus
 from cluster.records.scaling import Activity, NotScaled, Scaling
-from cluster.scaling import Scaled, delete_scaling, new_scaling, scaled
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
 from schedulers.service.events import steady

@@ -16,12 +16,12 @@ from api.batch.checks import Json, record_of, refuse, unsupported
 from api.ecs.log_groups import check_log_options
 from api.ecs.run_task import ALWAYS_EXEC
 from cluster import offers
+from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
 from cluster.offers.common import put_if
 from cluster.records import DefinitionStatus
 from cluster.records.batch import JobDefinition, JobSettings
 from cluster.state import ClusterState
-from cluster.strategies import FARGATE
 from journal.offers import Offer
 
 SETTINGS = """parameters propagateTags timeout.attemptDurationSeconds

@@ -16,13 +16,13 @@ from api.batch.checks import Json, refuse, unsupported
 from api.batch.find import BatchJob
 from api.batch.rights import may_see, visible_job
 from api.batch.statuses import Status, Statuses, status_of, statuses_of
-from cluster import index_sets
-from cluster.jobs import ended_attempts
+from cluster.batch.jobs import ended_attempts
 from cluster.offers import jobs as job_offers
 from cluster.offers.tasks import stopping
 from cluster.records import StopCode
 from cluster.records.jobs import Cancellation
 from cluster.state import ClusterState
+from cluster.syntax import index_sets
 from journal.offers import Offer
 from schedulers.job import why
 

@@ -14,13 +14,13 @@ from api.batch import containers
 from api.batch.arns import JOB, QUEUE, BatchArns
 from api.batch.find import BatchJob
 from api.batch.statuses import Status, Statuses, status_of
-from cluster.index_sets import unpacked
 from cluster.kinds import Kind
 from cluster.records import ContainerDefinition
 from cluster.records.batch import JobDefinition, definition_id
 from cluster.records.jobs import Attempt, Outcome
 from cluster.records.logs import group_of, stream_name
 from cluster.state import ClusterState
+from cluster.syntax.index_sets import unpacked
 
 DEPENDENCY_FAILED = "Dependent Job failed"
 CHILD_FAILED = "Array Child Job failed"

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from api.batch.find import BatchJob
-from cluster.index_sets import below, unpacked
 from cluster.records.jobs import JobState, Step
 from cluster.state import ClusterState, JobView
+from cluster.syntax.index_sets import below, unpacked
 
 
 class Status(StrEnum):
@@ -29,7 +29,7 @@ class Status(StrEnum):
 
 
 Statuses = Mapping[Status, int]
-"""The tasks of a job by status, as ``cluster.index_sets``. Each task is in exactly one."""
+"""The tasks of a job by status, as ``cluster.syntax.index_sets``. Each task is in exactly one."""
 
 
 def statuses_of(state: ClusterState, view: JobView) -> Statuses:

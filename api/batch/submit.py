@@ -19,7 +19,9 @@ from api.batch.definitions import NO_CONSUMABLES, ONE_CONTAINER, SETTINGS
 from api.batch.environments import membership_in, providing
 from api.batch.rights import to_run_in, visible_job
 from api.ecs.log_groups import check_log_groups
-from cluster.jobs import new_job_id
+from cluster.batch.jobs import new_job_id
+from cluster.containers.runtimes import ignored_image
+from cluster.fit.strategies import FARGATE
 from cluster.kinds import NAME, Kind
 from cluster.offers import together
 from cluster.offers.jobs import submit_job as submitting
@@ -34,9 +36,7 @@ from cluster.records.batch import (
     RetryStrategy,
 )
 from cluster.records.jobs import Dependency, Job, Outcome, RetryRule, Step
-from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
-from cluster.strategies import FARGATE
 from journal.offers import Offer
 
 STEP = "main"

@@ -27,9 +27,9 @@ from api.ecs.rights import to_run
 from api.secretsmanager.lookup import exactly
 from cluster import update
 from cluster.codec import Record, RecordInvalid
+from cluster.deployments.rollback import digests_of
 from cluster.offers import together
 from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Release, environment_key
-from cluster.rollback import digests_of
 from cluster.state import ClusterState
 from cluster.update import SetAside, Table
 from journal.http import Reply

@@ -16,8 +16,8 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, is_whole, proves_alarm, window
-from cluster import alarms
-from cluster.alarms import AlarmView
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AlarmView
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed

@@ -1,4 +1,4 @@
-"""DescribeAlarmHistory. The history is read from the journal on demand; ``cluster.alarms`` writes it."""
+"""DescribeAlarmHistory reads the journal on demand; ``cluster.autoscaling.alarms`` writes the history."""
 
 from __future__ import annotations
 

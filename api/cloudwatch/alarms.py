@@ -28,13 +28,13 @@ from api.cloudwatch.alarm_rules import SETTLE_S
 from api.cloudwatch.forms import METRIC, QUERY, read_metric
 from api.core.calls import Call
 from api.core.quotas import share_refusal
-from cluster import alarms
-from cluster.alarms import AlarmView, AnyView, CompositeView
 from cluster.arn import Arn, unscoped
-from cluster.composites import with_descendants
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AlarmView, AnyView, CompositeView
+from cluster.autoscaling.composites import with_descendants
+from cluster.autoscaling.scaling import policy_at, policy_in, scaled
 from cluster.kinds import Kind
 from cluster.records.alarms import Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue
-from cluster.scaling import policy_at, policy_in, scaled
 from cluster.state import ClusterState
 from cluster.update import SetAside
 from journal.offers import Offer, prefix_range

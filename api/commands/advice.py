@@ -14,11 +14,11 @@ from api.commands.job_logs import LAST_LINES, LAST_LINES_TIMEOUT_S, LINE_CHARACT
 from api.commands.session import Json, Session
 from api.console.viewer import Viewer
 from api.ecs.arns import EcsArns
-from cluster.health import last_failed
-from cluster.progress import Cause, cause_of
+from cluster.deployments.rollback import NothingEarlier, previous_release
 from cluster.records import LastStatus
-from cluster.rollback import NothingEarlier, previous_release
 from cluster.state import ClusterState, ServiceView, TaskView
+from cluster.status.health import last_failed
+from cluster.status.progress import Cause, cause_of
 
 _LOGS = "See `synod logs --service {name}`"
 _HINTS = {

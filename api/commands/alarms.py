@@ -7,14 +7,14 @@ from collections.abc import Sequence
 import trio
 
 from api.commands.session import Json, Session
-from cluster import alarms
-from cluster.alarms import AlarmView, AnyView
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AlarmView, AnyView
 from cluster.measure.catalog import why_never
 from cluster.measure.namespaces import APPLICATION, ECS, NETWORK
 from cluster.measure.reader import open_reader
-from cluster.processes import warnings
 from cluster.records.alarms import Alarm, CompositeAlarm
 from cluster.state import ClusterState
+from cluster.status.processes import warnings
 
 DESCRIBE = "cloudwatch:DescribeAlarms"
 CHECK_S = 3.0

@@ -16,10 +16,10 @@ from api.marathon.change import Change
 from api.marathon.fields import Fields
 from api.marathon.requests import put_app, put_group
 from api.marathon.spec import app_id
-from cluster.health import service_health
+from cluster.deployments.projects import failure_of, is_up
 from cluster.keys import check_name
-from cluster.projects import failure_of, is_up
 from cluster.state import ClusterState
+from cluster.status.health import service_health
 from schedulers.marathon.steps import deployments_of, service_of
 
 

@@ -10,13 +10,13 @@ from api.auth.policy.charging import check_service_change
 from api.commands.services import permitted_service, scaling_shown
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from cluster import update
+from cluster.autoscaling.scaling import Scaled, delete_scaling, new_scaling, put_scaling, scaled
 from cluster.codec import RecordInvalid
 from cluster.messages.records import queue_key
 from cluster.ops import find_service, near
 from cluster.records import ServiceStatus
 from cluster.records.metrics import Metric
 from cluster.records.scaling import COUNT_MAX, WAIT_S_MAX, Measure, Policy, Scaling, Tracking
-from cluster.scaling import Scaled, delete_scaling, new_scaling, put_scaling, scaled
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
 from schedulers.scaling.facts import tracked

@@ -25,7 +25,6 @@ from api.ecs.definitions import checked_definition
 from api.ecs.services import COUNT_MAX
 from cluster import offers
 from cluster.keys import check_name
-from cluster.lifecycle import progress_of
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus, TaskDefinition
 from cluster.records.pins import pinned_volumes
@@ -34,6 +33,7 @@ from cluster.records.shares import TEAM_TAG
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ClusterState, ServiceView
+from cluster.status.lifecycle import progress_of
 from cluster.update import change
 from journal.offers import Offer
 

@@ -28,6 +28,7 @@ from api.elbv2.listeners import LISTENERS_MAX, RULES_MAX, SSL_POLICY, check_cert
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
 from api.elbv2.targets import health_in
 from cluster import keys
+from cluster.network.targets import balanced_services, group_of_arn, used_groups
 from cluster.ops import ServiceNotFound
 from cluster.records import (
     Action,
@@ -42,7 +43,6 @@ from cluster.records import (
 )
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.state import ClusterState, ServiceView
-from cluster.targets import balanced_services, group_of_arn, used_groups
 from journal.offers import Delete, Mutation
 
 DRAIN_S = 30

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from cluster.feasible import Judge, Need
+from cluster.fit.feasible import Judge, Need
 from cluster.records import InstanceStatus
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from cluster.records.shares import UNLIMITED, Amounts, charge_of

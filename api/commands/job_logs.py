@@ -17,11 +17,12 @@ from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
 from api.commands.job_lookup import current, require_reading, selected, to_read, visible_job
 from api.commands.session import Json, Session, validating
-from cluster import index_sets, jobs
+from cluster.batch import jobs
 from cluster.feed import Feed
 from cluster.records import LastStatus, Task, TaskStatus
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Step
 from cluster.state import At, ClusterState, JobView, TaskView
+from cluster.syntax import index_sets
 from journal.errors import Unavailable
 from journal.types import Revision
 

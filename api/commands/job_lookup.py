@@ -8,7 +8,7 @@ from api.auth.policy.charging import on_work
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError
 from api.commands.session import Misused, Session
-from cluster import jobs
+from cluster.batch import jobs
 from cluster.ops import ClusterError, near
 from cluster.records.jobs import Step
 from cluster.records.logs import group_of

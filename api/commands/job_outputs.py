@@ -14,10 +14,10 @@ from agent.directories.model import Source, batches, place_of
 from agent.directories.sources import step_outputs
 from api.commands.job_lookup import require_reading, selected, visible_job
 from api.commands.session import Json, Misused, Session
-from cluster import index_sets
-from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
+from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
+from cluster.syntax import index_sets
 
 PART_BYTES = 192 * 1024
 LISTED_AT_ONCE = 500
@@ -38,7 +38,7 @@ async def get_job_outputs(
     """Send each output's archive, as ``data`` in Base64, or the ``trouble`` with it.
 
     With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place.
-    ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.index_sets``.
+    ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.syntax.index_sets``.
     """
     view, state = await visible_job(session, cluster, job), (await session.feed()).state
     result, chosen = {"job": view.id, "state": str(view.state)}, []

@@ -15,12 +15,13 @@ from api.auth.policy.charging import check_backlog, check_restart
 from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
 from api.commands.session import Json, Rejected, Session
 from api.console import job_rows
-from cluster import index_sets, jobs
+from cluster.batch import jobs
+from cluster.batch.submission import Submission
 from cluster.offers import jobs as job_offers
 from cluster.records.jobs import Attempt, Cancellation, Job, Outcome
+from cluster.records.transitions import IllegalTransition
 from cluster.state import ClusterState, JobView
-from cluster.submission import Submission
-from cluster.transitions import IllegalTransition
+from cluster.syntax import index_sets
 from cluster.update import change
 from journal.offers import Offer
 

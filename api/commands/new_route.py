@@ -16,9 +16,9 @@ from api.commands import expose
 from api.commands.session import Failed, Rejected, Session
 from api.console.viewer import BALANCERS
 from cluster.codec import Record
+from cluster.network.targets import balanced_services
 from cluster.records import LoadBalancer
 from cluster.state import ClusterState
-from cluster.targets import balanced_services
 
 APPEAR_S_MAX = 2.0
 """How long a balancer gets that was started just now, as by ``synod up``."""

@@ -14,12 +14,13 @@ from api.commands.session import Failed, Json, Misused, Rejected, Session, valid
 from api.ecs.strategies import listing, strategies_in_use
 from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.fargate import fargate_settings
+from cluster.fit.strategies import ANY_MACHINE, FARGATE
 from cluster.keys import DEFAULT_CLUSTER, Kind, check_name
 from cluster.offers.common import delete_if, put_if
 from cluster.ops import find_cluster, near
 from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools, pool_names
-from cluster.providers import providers_of
+from cluster.pools.fargate import fargate_settings
+from cluster.pools.providers import providers_of
 from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus
 from cluster.records.pools import (
     Act,
@@ -30,7 +31,6 @@ from cluster.records.pools import (
     Switch,
 )
 from cluster.state import At, ClusterState
-from cluster.strategies import ANY_MACHINE, FARGATE
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision

@@ -17,16 +17,24 @@ from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Sess
 from api.commands.waiting import wait_showing
 from api.compose.project import ProjectSpec
 from cluster import offers
-from cluster.health import service_health
+from cluster.containers.runtimes import needs_container, no_docker
+from cluster.deployments.projects import (
+    failure_of,
+    is_active,
+    is_up,
+    one_shots,
+    projects_of,
+    service_name,
+    services_of,
+)
 from cluster.keys import Kind, check_name
 from cluster.offers.common import delete_if
 from cluster.ops import ProjectNotFound, near
-from cluster.processes import may_have_older_scheduler
-from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, service_name, services_of
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
-from cluster.runtimes import needs_container, no_docker
 from cluster.state import ClusterState, Phase, ServiceView
+from cluster.status.health import service_health
+from cluster.status.processes import may_have_older_scheduler
 from journal.offers import Offer
 from journal.status import NodeStatus
 from schedulers.service.placing import desired_count

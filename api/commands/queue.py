@@ -8,12 +8,12 @@ from dataclasses import asdict, replace
 from api.commands.job_lookup import SEE, TOUCH
 from api.commands.session import Json, Session
 from cluster import keys, offers
-from cluster.index_sets import below, members
 from cluster.ops import near
-from cluster.provisioning import any_task, ending, is_waiting
+from cluster.pools.provisioning import any_task, ending, is_waiting
 from cluster.records import StopCode
 from cluster.records.jobs import Cancellation
 from cluster.state import ClusterState, JobView
+from cluster.syntax.index_sets import below, members
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.job.why import ITS_TURN, Waiting, waiting

@@ -10,13 +10,13 @@ from typing import Any
 from api.auth.policy.needs import Need
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from cluster import offers
+from cluster.batch.sharing import standing_of, total_of
 from cluster.keys import check_name
 from cluster.keys import cluster as cluster_key
 from cluster.ops import find_cluster, near
 from cluster.records import ClusterStatus, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts, Share
-from cluster.sharing import standing_of, total_of
 from cluster.state import ClusterState
 from cluster.update import change
 from journal.offers import Offer

@@ -22,9 +22,9 @@ from api.commands.services import is_inactive, listed, permitted_service, progre
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
 from api.elbv2.lookup import SERVICE, Call, change, default_rule
+from cluster.network.targets import balanced_services, group_of_arn
 from cluster.records import Listener, Rule
 from cluster.state import ClusterState, ServiceView
-from cluster.targets import balanced_services, group_of_arn
 from journal.offers import Mutation
 
 

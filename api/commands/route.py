@@ -31,9 +31,9 @@ from api.ecs.rights import to_read, to_run
 from api.secretsmanager.lookup import exactly
 from api.stream.hub import Hub
 from api.stream.route import Stream
+from cluster.access.upgrades import with_advice
 from cluster.feed import SharedFeed
 from cluster.ops import ClusterError
-from cluster.upgrades import with_advice
 from journal.errors import JournalError
 from journal.http import Reply
 from journal.security.access import Access

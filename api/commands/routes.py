@@ -9,9 +9,9 @@ from api.commands.session import Json, Session
 from api.console.viewer import BALANCERS
 from api.elbv2.lookup import default_rule
 from api.elbv2.targets import health_in
-from cluster.health import State, balancer_health, balancer_names, process_health
+from cluster.network.targets import forwarded_to
 from cluster.state import ClusterState
-from cluster.targets import forwarded_to
+from cluster.status.health import State, balancer_health, balancer_names, process_health
 
 
 async def list_routes(session: Session, *, port: int | None = None) -> Json:

@@ -12,11 +12,12 @@ from api.auth.policy.charging import check_backlog
 from api.commands.job_lookup import current, visible_job
 from api.commands.session import Json, Session
 from api.commands.waiting import wait_showing
-from cluster import jobs, keys, offers, ops
-from cluster.progress import tasks_progress
+from cluster import keys, offers, ops
+from cluster.batch import jobs
 from cluster.records import ConstraintType, LastStatus, PlacementConstraint, QueuedRun, task_of
 from cluster.records.jobs import Attempt, Job
 from cluster.state import ClusterState, JobView
+from cluster.status.progress import tasks_progress
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.job.runs import ID_DIGITS, job_of_run

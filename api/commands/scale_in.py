@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from api.commands.session import Misused, Rejected, Session
 from cluster import update
+from cluster.autoscaling.scaling import scaled
 from cluster.offers.common import TOGETHER_TASKS_MAX
 from cluster.offers.services import scale_in
 from cluster.records import DesiredStatus
-from cluster.scaling import scaled
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer
 

@@ -18,13 +18,13 @@ from api.auth.policy.tenants import team_of_schedule
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
+from cluster.batch.submission import Submission
+from cluster.containers.runtimes import ignored_image
 from cluster.ops import ClusterError, find_cluster, find_definition, near
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
 from cluster.records.jobs import Job, JobState
 from cluster.records.schedules import SCHEDULES_MAX
-from cluster.runtimes import ignored_image
 from cluster.state import ClusterState, ScheduleView
-from cluster.submission import Submission
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision

@@ -12,13 +12,13 @@ from dataclasses import dataclass, replace
 
 from api.commands.session import Json, Misused
 from cluster.codec import Record, RecordInvalid, empty_map
+from cluster.containers.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.keys import uuid_of
-from cluster.networks import NETWORKS_LABEL, is_network, names_in, networks_label
 from cluster.ops import near
 from cluster.records import container_hooks as hooks
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
-from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
+from cluster.syntax.networks import NETWORKS_LABEL, is_network, names_in, networks_label
 
 IMAGE_CHARACTERS_MAX = 512
 HEALTH_INTERVAL_S = 5

@@ -9,15 +9,15 @@ from typing import Any
 from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
-from cluster.health import State, service_health, tasks_health
-from cluster.lifecycle import awaited, left_to_run, progress_of
+from cluster.autoscaling.scaling import scaled
+from cluster.deployments.rollback import NothingEarlier, digests_of, previous_release
+from cluster.deployments.service_warnings import missing_roles
 from cluster.ops import find_cluster, find_definition, find_service
-from cluster.progress import awaited_check, keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
-from cluster.rollback import NothingEarlier, digests_of, previous_release
-from cluster.scaling import scaled
-from cluster.service_warnings import missing_roles
 from cluster.state import ClusterState, Phase, ServiceView
+from cluster.status.health import State, service_health, tasks_health
+from cluster.status.lifecycle import awaited, left_to_run, progress_of
+from cluster.status.progress import awaited_check, keeps_failing, service_progress, tasks_progress
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
 

@@ -186,7 +186,7 @@ class Session(ABC):
 
     async def no_scheduler(self, *, for_jobs: bool = False) -> str:
         """Return that warning; empty if a scheduler is running."""
-        from cluster.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
+        from cluster.status.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
 
         statuses = await self.statuses_until("scheduler")
         if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):

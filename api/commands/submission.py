@@ -28,8 +28,20 @@ from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import definition_of, tags_of
 from api.ecs.strategies import items_of
-from cluster import keys, offers, sandbox
-from cluster.confinement import owner_of
+from cluster import keys, offers
+from cluster.batch.submission import MAIN, Submission, SubmittedStep
+from cluster.containers import sandbox
+from cluster.containers.confinement import owner_of
+from cluster.containers.runtimes import (
+    DOCKER,
+    PROCESS,
+    RUNTIME,
+    RUNTIMES,
+    as_containers,
+    ignored_image,
+    kinds_in,
+)
+from cluster.fit.strategies import problem_in
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.by_content import Revisions, content_of, digested, needs_writing, using
 from cluster.offers.shares import set_share
@@ -45,10 +57,7 @@ from cluster.records import (
 )
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
-from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES, as_containers, ignored_image, kinds_in
 from cluster.state import At, ClusterState
-from cluster.strategies import problem_in
-from cluster.submission import MAIN, Submission, SubmittedStep
 from cluster.update import change
 from journal.limits import Limits
 from journal.offers import Offer

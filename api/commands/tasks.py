@@ -14,15 +14,15 @@ from api.commands.service_edits import check_image, check_networks
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from cluster import ops
-from cluster.feasible import POOL
+from cluster.containers.runtimes import no_docker
+from cluster.containers.sandbox import limits_of
+from cluster.fit.feasible import POOL
+from cluster.fit.strategies import Item, placed_of, problem_in, read_items
 from cluster.keys import check_name
-from cluster.progress import tasks_progress
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
 from cluster.records.jobs import GANG_TASKS_MAX as QUEUED_GANG_TASKS_MAX
-from cluster.runtimes import no_docker
-from cluster.sandbox import limits_of
 from cluster.state import ClusterState, TaskView
-from cluster.strategies import Item, placed_of, problem_in, read_items
+from cluster.status.progress import tasks_progress
 
 if TYPE_CHECKING:
     from schedulers.run_task import RunResult

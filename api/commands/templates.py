@@ -11,12 +11,12 @@ from api.commands.job_lookup import SEE, TOUCH
 from api.commands.session import Failed, Json, Session, validating
 from api.commands.submission import prepare, store
 from api.events.arns import template_arn
+from cluster.batch.submission import Submission
 from cluster.kinds import Kind, check_name
 from cluster.offers.common import delete_if, put_if
 from cluster.ops import near
 from cluster.records.jobs import Job
 from cluster.state import At, ClusterState
-from cluster.submission import Submission
 from cluster.update import change
 from journal.offers import Offer
 

@@ -23,8 +23,8 @@ async def wait_showing(
     lines: Callable[[ClusterState], Iterable[str]],
     explain: Callable[[ClusterState], Awaitable[Iterable[str]]] | None = None,
 ) -> ClusterState:
-    """Return the state once ``is_done``. Meanwhile send each of ``lines`` (``cluster.progress``) when it is
-    new, and the last ones too. Nothing is sent if there is nothing to wait for.
+    """Return the state once ``is_done``. Meanwhile send each of ``lines`` (``cluster.status.progress``)
+    when it is new, and the last ones too. Nothing is sent if there is nothing to wait for.
 
     ``explain`` is asked every ``STALL_S`` in which nothing was new. Each of its lines is sent once.
     """

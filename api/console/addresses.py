@@ -10,9 +10,9 @@ from api.console.rows import Json
 from api.console.viewer import BALANCERS, Viewer
 from api.elbv2.lookup import default_rule
 from api.elbv2.targets import health_in
-from cluster import targets
-from cluster.health import balancer_health
+from cluster.network import targets
 from cluster.state import ClusterState, Phase, ServiceView
+from cluster.status.health import balancer_health
 
 PUBLISHED_MAX = 6
 

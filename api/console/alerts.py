@@ -10,7 +10,7 @@ from api.console.nodes import ASK_TIMEOUT_S
 from api.console.rows import Json
 from api.console.viewer import JOURNAL
 from api.core.routes import Visit
-from cluster.processes import warnings
+from cluster.status.processes import warnings
 from journal.client import Journal
 from journal.status import Alarm, NodeStatus
 

@@ -8,10 +8,10 @@ from api.console import wire
 from api.console.past import Past
 from api.console.rows import Json
 from api.core.routes import Visit
-from cluster.progress import tasks_progress
+from cluster.deployments.rollback import versions_of
 from cluster.records import Deployment, DeploymentRollout, RolloutState
-from cluster.rollback import versions_of
 from cluster.state import ClusterState, ServiceView
+from cluster.status.progress import tasks_progress
 from journal.errors import RevisionCompacted
 
 EARLIER_MAX = 20

@@ -17,13 +17,14 @@ from api.console.rows import Json
 from api.console.viewer import BALANCERS, JOURNAL, USERS, Viewer
 from api.core.routes import Visit
 from api.elbv2.targets import health_in
-from cluster import targets, task_keys
+from cluster.autoscaling.scaling import scaled
 from cluster.codec import RecordInvalid
-from cluster.health import Health, balancer_health, balancer_names, process_health
 from cluster.keys import attempt_task
+from cluster.network import targets
 from cluster.records import Action, ClusterStatus, Listener, TaskDefinition
-from cluster.scaling import scaled
+from cluster.secrets import task_keys
 from cluster.state import ClusterState
+from cluster.status.health import Health, balancer_health, balancer_names, process_health
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
 from schedulers.job.runs import STEP, task_id

@@ -30,7 +30,7 @@ from api.console.inside import access_of
 from api.core.routes import Route, Visit
 from api.core.settings import IMAGE_PATH
 from cluster.codec import RecordInvalid
-from cluster.images import keepers, repository_of
+from cluster.containers.images import keepers, repository_of
 from journal.http import Reply
 
 USER_IMAGE_BYTES_MAX = 4 << 30

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from cluster import index_sets
 from cluster.records import LastStatus
 from cluster.records.jobs import Attempt, Step
 from cluster.state import ClusterState, JobView
 from cluster.state.jobs import Tally
+from cluster.syntax import index_sets
 
 if TYPE_CHECKING:
     from schedulers.job.why import Waiting

@@ -11,9 +11,9 @@ from api.console.past import Past
 from api.console.rows import Json
 from api.console.viewer import Viewer
 from api.core.routes import Visit
-from cluster.jobs import decoded_attempts
+from cluster.batch.jobs import decoded_attempts
+from cluster.batch.sharing import standings
 from cluster.keys import Kind
-from cluster.sharing import standings
 from cluster.state import ClusterState
 from journal.offers import prefix_range
 from schedulers.job.why import waiting, why_waiting

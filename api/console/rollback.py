@@ -21,7 +21,7 @@ from api.ecs.find import definition_of
 from api.ecs.rights import RIGHTS, checking_logs
 from api.ecs.services import update_service
 from api.secretsmanager.lookup import exactly
-from cluster.rollback import NothingEarlier, digests_of, previous_release
+from cluster.deployments.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ServiceView
 
 UPDATE = "UpdateService"

@@ -11,13 +11,13 @@ from typing import Any
 
 from api.console.job_rows import job_row
 from cluster import keys
-from cluster.health import Health, service_health, tasks_health
 from cluster.keys import Kind
+from cluster.network.targets import entries_of
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.targets import entries_of
+from cluster.status.health import Health, service_health, tasks_health
 from schedulers.job.runs import owner_of
 from schedulers.job.why import why_waiting
 from schedulers.placement import ZONE_ATTRIBUTE

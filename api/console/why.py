@@ -5,14 +5,14 @@ from __future__ import annotations
 import random
 
 from api.console.rows import Json
-from cluster.feasible import Need, Refusal, need_of_service
-from cluster.health import State, last_failed, service_health
-from cluster.lifecycle import awaited, left_to_run, progress_of
+from cluster.fit.feasible import Need, Refusal, need_of_service
+from cluster.fit.strategies import Placed, placed_of
 from cluster.query import QueryInvalid
 from cluster.records import DesiredStatus, QueuedRun
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
-from cluster.strategies import Placed, placed_of
-from cluster.volumes import as_service_runs
+from cluster.status.health import State, last_failed, service_health
+from cluster.status.lifecycle import awaited, left_to_run, progress_of
+from cluster.storage.volumes import as_service_runs
 from schedulers.dry_run import dry_run
 from schedulers.job.demand import need_of_run
 from schedulers.placement import Request

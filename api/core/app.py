@@ -53,8 +53,8 @@ from api.core.calls import Api, Call, Needs, Service
 from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
+from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.update import Contended, SetAside
-from cluster.upgrades import needs_upgrade, with_advice
 from journal.errors import JournalError, SpaceFull, VaultClosed
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock

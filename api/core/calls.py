@@ -26,9 +26,9 @@ from api.core.queues import Queues
 from api.core.quotas import Tally
 from api.core.settings import ApiSettings
 from cluster import update
+from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.controller import Controller
 from cluster.state import ClusterState
-from cluster.upgrades import needs_upgrade, with_advice
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
 from journal.offers import Offer

@@ -12,9 +12,9 @@ from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ec2.filters import PAGE_MAX, Filters, refuse_dry_run
 from api.ecs.present import ZONE
+from cluster.network.targets import address_of
 from cluster.records import InstanceStatus
 from cluster.state import InstanceView
-from cluster.targets import address_of
 
 _FACTS: Mapping[str, Callable[[InstanceView], str]] = {
     "instance-id": lambda view: view.record.ec2_instance_id,

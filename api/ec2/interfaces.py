@@ -19,9 +19,9 @@ from api.ec2.listings import listing
 from api.ec2.network import GROUP, Network
 from api.ecs.network import attachment_id, interface_id, subnet_of, vpc_of
 from api.ecs.present import ZONE
+from cluster.network.targets import address_of
 from cluster.records import LastStatus, NetworkInterface, NetworkMode
 from cluster.state import ClusterState, TaskView
-from cluster.targets import address_of
 
 _FILTERS = {
     "owner-id": "OwnerId",

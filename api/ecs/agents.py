@@ -27,8 +27,8 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.tasks import NOWHERE
+from cluster.records.transitions import TASK_LAST, may_become
 from cluster.state import ClusterState, TaskView
-from cluster.transitions import TASK_LAST, may_become
 from journal.offers import Offer
 
 ORDER = list(LastStatus)

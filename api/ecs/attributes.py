@@ -12,10 +12,10 @@ from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, target_not_found
 from api.ecs.find import INSTANCES, cluster_of
 from cluster import offers
+from cluster.fit.strategies import ANY_MACHINE
 from cluster.records import Attribute, InstanceSettings, InstanceStatus
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
-from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 from journal.types import Revision
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 from api.auth.policy.needs import Need
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
+from cluster.network.targets import group_of_arn, used_groups
 from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
 from cluster.state import ClusterState
-from cluster.targets import group_of_arn, used_groups
 
 GROUPS_MAX = 5
 

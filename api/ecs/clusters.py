@@ -17,12 +17,12 @@ from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from api.ecs.strategies import listing
 from cluster import keys, offers
+from cluster.batch.jobs import all_jobs
 from cluster.codec import RecordInvalid
-from cluster.fargate import other_machines
-from cluster.jobs import all_jobs
 from cluster.keys import NameInvalid, check_name
 from cluster.kinds import Kind
-from cluster.provisioning import waiting_tasks
+from cluster.pools.fargate import other_machines
+from cluster.pools.provisioning import waiting_tasks
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
 from cluster.records.shares import quota_of
 from cluster.state import At, ClusterState

@@ -1,6 +1,6 @@
 """Service deployments and service revisions: another view of the deployments that a service has.
 
-They are those of the service's record, and the last few before them (``cluster.outcomes``).
+They are those of the service's record, and the last few before them (``cluster.deployments.outcomes``).
 A deployment and the revision that it brings share a number.
 """
 
@@ -15,9 +15,9 @@ from api.ecs.errors import invalid
 from api.ecs.find import SERVICES, cluster_of, found_and_missing
 from api.ecs.present import maps
 from api.ecs.present_services import brought_by, counts, desired
-from cluster.outcomes import outcomes
+from cluster.deployments.outcomes import outcomes
+from cluster.deployments.revisions import REGISTRIES
 from cluster.records.services import DeploymentOutcome, DeploymentStatus
-from cluster.revisions import REGISTRIES
 from cluster.state import ServiceView
 
 DESCRIBED_MAX = 20

@@ -13,7 +13,7 @@ from api.aws import tags
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client, cluster_not_found, invalid, service_not_found
-from cluster.provisioning import any_task
+from cluster.pools.provisioning import any_task
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState
 

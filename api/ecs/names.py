@@ -9,8 +9,8 @@ from api.aws.arns import Arns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from api.ecs.network import has_port
-from cluster.aliases import aliases_of, asked_for, connect_of, namespace_of
-from cluster.names import registries_of
+from cluster.network.aliases import aliases_of, asked_for, connect_of, namespace_of
+from cluster.network.names import registries_of
 from cluster.records import NetworkMode, Protocol, Service, TaskDefinition
 from cluster.records.names import PORT_MAX, ServiceConnect, ServiceRegistry, name_problem, namespace_id
 from cluster.state import ClusterState

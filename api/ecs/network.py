@@ -11,10 +11,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from api.ecs.errors import client, invalid
+from cluster.fit.strategies import ANY_MACHINE, FARGATE
 from cluster.keys import uuid_of
 from cluster.records import ContainerDefinition, LastStatus, NetworkMode, TaskDefinition
 from cluster.state import ClusterState, TaskView
-from cluster.strategies import ANY_MACHINE, FARGATE
 
 PLATFORM_VERSION = "1.4.0"
 """What LATEST means, and what is not said."""

@@ -13,12 +13,12 @@ from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client, invalid, unsupported
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from cluster.codec import RecordInvalid
+from cluster.fit.strategies import ANY_MACHINE
 from cluster.keys import Kind, NameInvalid, check_name
 from cluster.offers.common import delete_if, put_if
 from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools
 from cluster.records.pools import AutoScalingGroupProvider, CapacityProvider
 from cluster.state import At, ClusterState
-from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 
 DESCRIBED_MAX = 100

@@ -27,14 +27,14 @@ from api.ecs.log_groups import check_log_groups, to_define, to_log
 from api.ecs.names import to_be_named
 from api.ecs.security_groups import to_join
 from api.ecs.tags import named_by
+from cluster.fit.strategies import ANY_MACHINE
 from cluster.pools import listed_pools
-from cluster.provisioning import any_task
+from cluster.pools.provisioning import any_task
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS
 from cluster.secrets import references
+from cluster.secrets.task_keys import role_of
 from cluster.state import At, ClusterState
-from cluster.strategies import ANY_MACHINE
-from cluster.task_keys import role_of
 from journal.types import Revision
 
 Needs = calls.Needs[EcsArns]

@@ -36,10 +36,13 @@ from api.ecs.find import (
 from api.ecs.network import FARGATE, check_launch, launch_type_of
 from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy, items_of
-from cluster import offers, provisioning
+from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.feasible import POOL, QUOTA, Judge, Need, allowance, need_of, over_quota
-from cluster.providers import providers_of
+from cluster.containers.runtimes import ignored_image
+from cluster.fit.feasible import POOL, QUOTA, Judge, Need, allowance, need_of, over_quota
+from cluster.fit.strategies import ANY_MACHINE, Item, allowed_pools, strategy_in
+from cluster.pools import provisioning
+from cluster.pools.providers import providers_of
 from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
@@ -51,10 +54,8 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.memberships import Membership
-from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
-from cluster.strategies import ANY_MACHINE, Item, allowed_pools, strategy_in
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds

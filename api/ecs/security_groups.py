@@ -10,9 +10,9 @@ from api.auth.policy.needs import Need
 from api.aws.errors import BAD_GROUP, BAD_SUBNET, invalid
 from api.core.calls import Call as AnyCall
 from api.ecs.calls import Call
-from cluster.demands import escape_from_groups
+from cluster.fit.demands import escape_from_groups
 from cluster.kinds import Kind
-from cluster.memberships import membership_of
+from cluster.network.memberships import membership_of
 from cluster.records import TaskDefinition
 from cluster.records.memberships import Membership
 from cluster.records.vpcs import DEFAULT_GROUP, DEFAULT_VPC

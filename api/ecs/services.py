@@ -32,7 +32,7 @@ from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.handover import takes_back
+from cluster.fit.strategies import allowed_pools
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
     Deployment,
@@ -45,7 +45,7 @@ from cluster.records import (
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.services import COUNT_MAX as COUNT_MAX
 from cluster.state import ClusterState, ServiceView
-from cluster.strategies import allowed_pools
+from cluster.storage.handover import takes_back
 from journal.offers import Offer
 from schedulers.service.view import still_needed
 

@@ -8,13 +8,13 @@ from typing import Any
 from api.aws.errors import shortened
 from api.ecs.errors import ApiError, invalid
 from api.ecs.providers import changing
-from cluster import strategies
-from cluster.jobs import all_jobs
+from cluster.batch.jobs import all_jobs
+from cluster.fit import strategies
+from cluster.fit.strategies import ANY_MACHINE, Item
 from cluster.kinds import Kind
 from cluster.records import Cluster, ServiceStatus
 from cluster.records.pools import CapacityProvider
 from cluster.state import At, ClusterState
-from cluster.strategies import ANY_MACHINE, Item
 from journal.offers import Offer
 from journal.types import Revision
 

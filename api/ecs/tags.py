@@ -17,11 +17,12 @@ from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, Finder, tags_of
 from api.ecs.tasks import changing
-from cluster import offers, provisioning
+from cluster import offers
+from cluster.fit.strategies import ANY_MACHINE
 from cluster.kinds import Kind
+from cluster.pools import provisioning
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
-from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 from schedulers.service.secrets import FOLLOWS
 

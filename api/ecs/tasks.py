@@ -12,8 +12,9 @@ from api.ecs import present
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of, only_teams
-from cluster import offers, provisioning
+from cluster import offers
 from cluster.offers.tasks import stopping
+from cluster.pools import provisioning
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer

@@ -1,4 +1,4 @@
-"""Lets RunTask's tasks wait for a pool to grow (``cluster.provisioning``), within ECS's limits. PURE."""
+"""Lets RunTask's tasks wait for a pool to grow (``cluster.pools.provisioning``), in ECS's limits. PURE."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from cluster import offers
-from cluster.provisioning import ending, waiting_tasks
+from cluster.pools.provisioning import ending, waiting_tasks
 from cluster.records import QueuedRun, StopCode, Task
 from cluster.state import ClusterState
 from journal.clocks import is_future

@@ -26,6 +26,7 @@ from api.elbv2.lookup import (
 )
 from api.elbv2.tags import tags_of
 from cluster import keys
+from cluster.network.targets import used_groups
 from cluster.records import (
     TargetGroup,
     TargetType,
@@ -33,7 +34,6 @@ from cluster.records import (
 from cluster.records.balancing import (
     TCP_PROTOCOLS,
 )
-from cluster.targets import used_groups
 from journal.offers import Delete, DeleteRange, prefix_range
 
 GROUPS_MAX = 1_000

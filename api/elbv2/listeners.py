@@ -29,7 +29,7 @@ from api.elbv2.lookup import (
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.arn import unscoped
-from cluster.memberships import membership_of
+from cluster.network.memberships import membership_of
 from cluster.records import (
     Listener,
 )

@@ -8,6 +8,7 @@ from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.elbv2.lookup import Answer, Call, Decision, changes, group_of
 from cluster import keys
+from cluster.network.targets import balanced_services, instance_named, targets_of, used_groups, verdict
 from cluster.records import (
     RegisteredTarget,
     SeenTarget,
@@ -16,7 +17,6 @@ from cluster.records import (
     TargetType,
 )
 from cluster.state import ClusterState
-from cluster.targets import balanced_services, instance_named, targets_of, used_groups, verdict
 from journal.endpoints import endpoint_of
 from journal.offers import Delete, Put
 

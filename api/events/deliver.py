@@ -24,10 +24,10 @@ from cluster import keys, offers
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full
 from cluster.messages.records import INLINE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
+from cluster.network.targets import address_of
 from cluster.records.events import Delivery, Rule, TargetPayer
 from cluster.records.jobs import Job
 from cluster.state import At, ClusterState
-from cluster.targets import address_of
 from cluster.update import SetAside, Table
 from journal.client import OfferRejected
 from journal.endpoints import host_port

@@ -15,7 +15,7 @@ from api.iam.role_policies import warn_of_notes
 from api.iam.wire import Call, Json
 from cluster.iam import trust
 from cluster.iam.documents import DocumentInvalid
-from cluster.task_keys import is_name, role_secret_key
+from cluster.secrets.task_keys import is_name, role_secret_key
 from journal.client.transactions import Transaction
 
 ROLES_MAX = 1_000

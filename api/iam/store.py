@@ -22,7 +22,7 @@ from cluster import update
 from cluster.iam.documents import DocumentInvalid
 from cluster.kinds import Kind
 from cluster.records.policies import ManagedPolicy
-from cluster.task_keys import FROM_IAM, USERS, is_name, role_secret_key
+from cluster.secrets.task_keys import FROM_IAM, USERS, is_name, role_secret_key
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import OfferInvalid, VaultClosed

@@ -24,11 +24,11 @@ from api.ecs.log_groups import is_foreign
 from api.logs.agents import AgentTooOld, LogAgents, NotKept
 from api.logs.counter import Counter
 from cluster.kinds import Kind
-from cluster.log_homes import HANDOVER_S_MAX, homes_of, may_hold
 from cluster.offers.pools import logs_moved
 from cluster.pools import pool_names
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
+from cluster.storage.log_homes import HANDOVER_S_MAX, homes_of, may_hold
 from cluster.update import change
 from journal.offers import Offer
 from journal.recipes import NotInTime, lock

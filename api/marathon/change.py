@@ -27,11 +27,11 @@ from api.marathon.errors import conflict, locked, unprocessable
 from api.marathon.fields import Json
 from api.marathon.shares import check_shares
 from cluster import offers
+from cluster.autoscaling.scaling import scaled
 from cluster.keys import uuid_of
 from cluster.kinds import Kind
 from cluster.records import Service, ServiceStatus, TaskDefinition
 from cluster.records.marathon import App, AppAction, AppDeployment, AppGroup, AppStep, AppVersion, Verb
-from cluster.scaling import scaled
 from cluster.state import At, ServiceView
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision

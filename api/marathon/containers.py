@@ -6,7 +6,7 @@ import re
 
 from api.marathon.errors import unprocessable
 from api.marathon.fields import Fields, Json, integer, quoted
-from cluster import docker_options
+from cluster.containers import docker_options
 
 HOST, BRIDGE, CONTAINER = "host", "container/bridge", "container"
 PORTS_MAX = 50

@@ -13,10 +13,10 @@ from api.marathon.catalog import AppView, Catalog, spec_of
 from api.marathon.containers import service_ports
 from api.marathon.fields import Json
 from api.stream.event import iso
+from cluster.network.targets import address_of
 from cluster.records import DesiredStatus, HealthStatus, LastStatus, StopCode
 from cluster.records.marathon import AppAction, AppDeployment, AppVersion
 from cluster.state import ClusterState, TaskView
-from cluster.targets import address_of
 from schedulers.service.view import FAILURES, is_checked
 
 RUNNING, STAGING, STARTING = "TASK_RUNNING", "TASK_STAGING", "TASK_STARTING"

@@ -11,7 +11,7 @@ from api.marathon.catalog import Catalog
 from api.marathon.fields import Json
 from api.marathon.requests import apps_at, group_versions, require_group, stored_version
 from api.marathon.selectors import selector
-from cluster.mesos_paths import marathon_id
+from cluster.storage.mesos_paths import marathon_id
 from journal.http import Reply
 
 API_VERSION = "1.11.0"

@@ -15,7 +15,7 @@ from api.marathon.errors import unprocessable
 from api.marathon.fields import Json, quoted
 from cluster import query
 from cluster.codec import RecordInvalid
-from cluster.docker_options import with_option
+from cluster.containers.docker_options import with_option
 from cluster.query.show import quoted as literal
 from cluster.records import (
     ConstraintType,

@@ -17,7 +17,8 @@ from api.mesos.launches import Wanted
 from api.mesos.programs import Program
 from api.mesos.resources import Held, held, scalars
 from api.mesos.wire import Json, Message, dumps, value_of
-from cluster.feasible import Judge, need_of
+from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of
+from cluster.fit.feasible import Judge, need_of
 from cluster.offers import frameworks, together
 from cluster.offers.by_content import Revisions, using
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
@@ -33,7 +34,6 @@ from cluster.records.frameworks import (
 )
 from cluster.records.shares import charge_of
 from cluster.records.tasks import FrameworkTask
-from cluster.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of
 from cluster.state import At, ClusterState, InstanceView, TaskView
 from journal.offers import Offer
 

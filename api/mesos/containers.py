@@ -6,11 +6,11 @@ import posixpath
 from dataclasses import dataclass, replace
 
 from api.mesos.wire import Message
-from cluster.docker_options import with_option
+from cluster.batch.submission import MAIN
+from cluster.containers.docker_options import with_option
 from cluster.records import Claim, ContainerDefinition, NetworkMode, PortMapping, Protocol, Volume
 from cluster.records.containers import MountPoint
 from cluster.records.definitions import DockerVolume, HostVolume
-from cluster.submission import MAIN
 
 SANDBOX = "/mnt/mesos/sandbox"
 

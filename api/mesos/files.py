@@ -24,9 +24,9 @@ from api.core.ports import Call
 from api.core.routes import Visit
 from api.mesos.wire import dumps
 from cluster.feed import decode_all
-from cluster.mesos_paths import LATEST, Run, parse
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.storage.mesos_paths import LATEST, Run, parse
 from journal.http import Reply
 
 TIMEOUT_S = 30.0

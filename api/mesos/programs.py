@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from api.mesos.containers import Container, container_of
 from api.mesos.resources import claim_of
 from api.mesos.wire import Invalid, Message
+from cluster.batch.submission import MAIN
 from cluster.offers.by_content import digested
 from cluster.records import (
     Claim,
@@ -30,7 +31,6 @@ from cluster.records import (
 from cluster.records.definitions import Download, MesosSandbox
 from cluster.records.health_checks import HTTP, HTTPS, RANGES, TCP
 from cluster.state import ClusterState
-from cluster.submission import MAIN
 
 PROGRAM_BYTES_MAX = 128 * 1024
 """Of a definition with its overrides."""

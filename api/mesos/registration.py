@@ -10,10 +10,10 @@ from functools import lru_cache
 from api.auth.policy.charging import Payer
 from api.mesos.wire import ID_CHARACTERS_MAX, Invalid, Message, dumps, parse, value_of
 from cluster.kinds import NAME, Kind
-from cluster.mesos_paths import marathon_id
 from cluster.records.frameworks import Framework
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState
+from cluster.storage.mesos_paths import marathon_id
 
 FRAMEWORKS_MAX = 1_000
 """Of a cluster, connected or not."""

@@ -13,7 +13,7 @@ from api.core.calls import Call
 from api.ecs.present import ZONE
 from api.servicediscovery.common import done, is_ours, namespace_named, registry_of
 from cluster import keys
-from cluster.names import usable
+from cluster.network.names import usable
 from cluster.records import HealthStatus
 from cluster.records.names import PORT_MAX, Endpoint, Registry, endpoint_label, registry_id
 from cluster.state import ClusterState

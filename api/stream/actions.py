@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME
+from cluster.fit.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME
 from cluster.records.services import SCALED, STAYS, WARNING
 from schedulers.service.events import STUCK, UNABLE, UNHEALTHY
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.stream.event import iso
-from cluster import alarms
-from cluster.alarms import AnyView
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AnyView
 from cluster.keys import Kind, Parsed
 from cluster.records.alarms import AlarmState, CompositeAlarm
 from cluster.records.metrics import MetricQuery

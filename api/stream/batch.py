@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 from api.batch import find, present
 from api.batch.arns import BatchArns
 from api.batch.statuses import Status, Statuses, status_of, statuses_of
-from cluster.index_sets import members
 from cluster.keys import Kind, Parsed
 from cluster.records.jobs import Attempt
 from cluster.state import ClusterState
+from cluster.syntax.index_sets import members
 from schedulers.job import outcomes
 
 SOURCE = "aws.batch"

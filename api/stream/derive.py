@@ -23,9 +23,9 @@ from api.stream import alarms, batch, jobs, pools
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
-from cluster.alarms import AnyView, find_any
+from cluster.autoscaling.alarms import AnyView, find_any
 from cluster.keys import Kind, NameInvalid, Parsed
-from cluster.provisioning import any_task
+from cluster.pools.provisioning import any_task
 from cluster.records import DeploymentRollout, Rollout, RolloutState
 from cluster.records.events import DEFAULT_BUS, PUBLISHED, PUBLISHED_TO, Published, readable
 from cluster.state import ClusterState, ServiceView

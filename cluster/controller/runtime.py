@@ -17,11 +17,11 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from cluster import keys
+from cluster.access.upgrades import with_advice
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
-from cluster.invalid import logging_invalid
-from cluster.upgrades import with_advice
+from cluster.reports.invalid import logging_invalid
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.commits import Commit
 from journal.errors import JournalError, Overloaded, Unavailable

@@ -12,7 +12,8 @@ What must never happen is impossible here by construction, not by care:
 * **No constraint broken by a neighbour.** Where a constraint looks at the instance's other
   tasks, ``alone`` makes them a range condition.
 * **No volume with two homes.** Whoever places a task with pinned volumes adds the conditions that
-  ``cluster.volumes`` gives (``Plan.volumes``): the first placement creates the record, later ones read it.
+  ``cluster.storage.volumes`` gives (``Plan.volumes``): the first placement creates the record,
+  later ones read it.
 * **A claim is released exactly once.** ``report`` of STOPPED carries the release, and
   stands on the revision of the status before it; after STOPPED no report is legal.
 * **A report stands on the task it answers**, so nothing is reported of a task that is gone.

@@ -16,7 +16,7 @@ from cluster.records import (
     TaskDefinition,
     Token,
 )
-from cluster.transitions import CLUSTER, DEFINITION, IllegalTransition, check
+from cluster.records.transitions import CLUSTER, DEFINITION, IllegalTransition, check
 from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 from journal.types import Revision
 

@@ -8,7 +8,7 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import delete_if, label_of, move, put_if
 from cluster.records import Alive, Away, ContainerInstance, InstanceSettings, InstanceStatus
-from cluster.transitions import INSTANCE, IllegalTransition, check
+from cluster.records.transitions import INSTANCE, IllegalTransition, check
 from journal.offers import Delete, DeleteRange, LeaseGrant, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from cluster import keys
 from cluster.offers.common import put_if
 from cluster.records.jobs import ATTEMPT_NUMBERS, Cancellation, Job, JobState
+from cluster.records.transitions import IllegalTransition
 from cluster.state import JobView
-from cluster.transitions import IllegalTransition
 from journal.offers import Offer
 
 RETRIES_MAX = 100

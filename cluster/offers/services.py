@@ -11,7 +11,7 @@ from cluster.offers.common import label_of, put_if, together
 from cluster.offers.tasks import place, stopping
 from cluster.records import Rollout, Service, ServiceStatus, StopCode, Task
 from cluster.records.services import SCALED, ServiceEvent, service_events
-from cluster.transitions import ROLLOUT, SERVICE, IllegalTransition, check
+from cluster.records.transitions import ROLLOUT, SERVICE, IllegalTransition, check
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.types import Revision
 

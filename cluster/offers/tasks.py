@@ -9,8 +9,8 @@ from cluster.offers.common import give_back, label_of, put_if, take
 from cluster.offers.shares import charging, refunding
 from cluster.records import DesiredStatus, LastStatus, ServiceTask, StopCode, Task, TaskStatus
 from cluster.records.shares import charge_of
+from cluster.records.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from cluster.state import TaskView
-from cluster.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
 

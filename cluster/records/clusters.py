@@ -99,7 +99,7 @@ class QueuedRun(Record):
     team: str = ""
     """Who is charged; empty: the operator. The run of a job's step has the job's team."""
     confined: bool = False
-    """Whether a tenant submitted it: see ``cluster.confinement``."""
+    """Whether a tenant submitted it: see ``cluster.containers.confinement``."""
     reason: str = ""
     """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
     task: Task | None = None

@@ -1,7 +1,7 @@
 """A container's drain step and idle probe: commands that its agent runs inside it. PURE.
 
 They are Docker labels, because ECS's definitions have no field for them. Both runtimes act on them, and only
-an agent that knows them gets such a task (``cluster.demands``).
+an agent that knows them gets such a task (``cluster.fit.demands``).
 """
 
 from __future__ import annotations

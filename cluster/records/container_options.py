@@ -1,8 +1,8 @@
 """Options of a container that ECS's definitions have no field for. PURE.
 
 They travel as JSON in one Docker label, so that they survive DescribeTaskDefinition and
-RegisterTaskDefinition. Only an agent that knows the label gets such a task (``cluster.demands``), and only
-Docker acts on them.
+RegisterTaskDefinition. Only an agent that knows the label gets such a task (``cluster.fit.demands``),
+and only Docker acts on them.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class File(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerOptions(Record):
-    """A new field must be judged in ``cluster.confinement``: tenants are refused it until then."""
+    """A new field must be judged in ``cluster.containers.confinement``: tenants are refused it until then."""
 
     cpu_limit: float = 0.0
     """Cores. Unlike a task's ``cpu``, it claims nothing."""

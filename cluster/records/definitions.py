@@ -10,7 +10,6 @@ from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.keys import NameInvalid, check_name
-from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, internal_in, is_cut_off, names_in
 from cluster.records.common import (
     ALL_THERE_IS,
     Claim,
@@ -29,6 +28,7 @@ from cluster.records.containers import (
 )
 from cluster.records.health_checks import ECS_RANGES
 from cluster.records.sandboxes import Sandbox
+from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, internal_in, is_cut_off, names_in
 
 PINNED = "io.synod.pinned"
 YES, EXCLUSIVE, NO = "true", "exclusive", "false"
@@ -138,7 +138,7 @@ class TaskDefinition(Record):
     task_role_arn: str = ""
     execution_role_arn: str = ""
     sandbox: Sandbox | None = None
-    """Not ECS's. Set it with ``cluster.sandbox.sandboxed``."""
+    """Not ECS's. Set it with ``cluster.containers.sandbox.sandboxed``."""
     mesos_sandbox: MesosSandbox | None = None
     """Not ECS's."""
     job_digest: str = ""
@@ -212,7 +212,7 @@ class TaskDefinition(Record):
 
     @property
     def networks(self) -> frozenset[str]:
-        """Those that any of its containers is in (``cluster.networks``)."""
+        """Those that any of its containers is in (``cluster.syntax.networks``)."""
         return frozenset(it for each in self.container_definitions for it in names_in(each.docker_labels))
 
     def problem(self) -> str | None:

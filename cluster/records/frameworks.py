@@ -35,7 +35,7 @@ class Framework(Record):
     team: str = ""
     """Who its offers and tasks are charged to; empty: the operator."""
     confined: bool = False
-    """Whether a tenant runs it: see ``cluster.confinement``."""
+    """Whether a tenant runs it: see ``cluster.containers.confinement``."""
     owner: str = ""
     """The user who registered it."""
     wants_gpus: bool = False

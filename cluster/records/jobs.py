@@ -13,11 +13,11 @@ from enum import StrEnum
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from cluster import index_sets
 from cluster.codec import Record, empty_map
 from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
 from cluster.records.clusters import QueuedRun
+from cluster.syntax import index_sets
 
 STEPS_MAX = 1_000
 DEPENDENCIES_MAX = 10_000
@@ -257,7 +257,7 @@ class Suspect(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepProgress(Record):
-    """Which tasks of a step have come how far, as ``cluster.index_sets``. The last four do not overlap."""
+    """The tasks of a step by progress, as ``cluster.syntax.index_sets``. The last four do not overlap."""
 
     begun: str = ""
     """Those that have an open attempt, or have ended with one."""

@@ -31,7 +31,7 @@ class MemberAlias(Record):
     """An alias of Service Connect that leads to a task."""
 
     number: int
-    """See ``cluster.aliases.addresses_of``."""
+    """See ``cluster.network.aliases.addresses_of``."""
     port: int
     container_port: int
 

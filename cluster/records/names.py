@@ -12,10 +12,10 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 
 from cluster.codec import Record, empty_map
-from cluster.dns_names import LABEL
-from cluster.dns_names import name_problem as name_problem
 from cluster.keys import uuid_of
 from cluster.records.common import HealthStatus, Tag
+from cluster.syntax.dns_names import LABEL
+from cluster.syntax.dns_names import name_problem as name_problem
 
 TTL_S_MAX = 2**31 - 1
 DNS_ATTRIBUTE = "synod.dns"
@@ -108,7 +108,7 @@ class Aliases(Record):
     """The Service Connect aliases that one cluster's tasks see."""
 
     numbers: Mapping[str, int] = empty_map()
-    """By DNS name: see ``cluster.aliases.addresses_of``."""
+    """By DNS name: see ``cluster.network.aliases.addresses_of``."""
 
     def problem(self) -> str | None:
         fit = all(0 <= number < ALIAS_NUMBERS for number in self.numbers.values())

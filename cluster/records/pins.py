@@ -45,9 +45,9 @@ class Pinned:
     of_compose: bool = False
     replaces: str = ""
     of_image: bool = False
-    """No definition names it: see ``cluster.image_volumes``."""
+    """No definition names it: see ``cluster.storage.image_volumes``."""
     processes_under: frozenset[tuple[str, ...]] = frozenset()
-    """See ``cluster.runtimes``. There it is no Docker volume that the cluster has not claimed."""
+    """See ``cluster.containers.runtimes``. There it is no Docker volume that the cluster has not claimed."""
 
 
 def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple[Pinned, ...]:

@@ -1,4 +1,4 @@
-"""The limits of a task that runs untrusted code. ``cluster.sandbox`` has the rules. PURE."""
+"""The limits of a task that runs untrusted code. ``cluster.containers.sandbox`` has the rules. PURE."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """How a service scales: what people want (``Scaling``), and what was decided (``ScalingStatus``). PURE.
 
 The fields are those of Application Auto Scaling. None stands for "not given", so that what was put can be
-described as it was. ``cluster.scaling`` reads and writes these records; ``schedulers.scaling`` acts on them.
+described as it was. ``cluster.autoscaling.scaling`` reads and writes these records;
+``schedulers.scaling`` acts on them.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ STUCK = "was unable to stop or start tasks during a deployment"
 SCALED, STAYS = "was scaled from", "stays at"
 WARNING = "has a warning:"
 FAILED_HEALTH_CHECKS = ("failed container health checks", "failed ELB health checks")
-"""ECS's wording of events and stop reasons: the scheduler writes it, and ``cluster.health`` recognizes it."""
+"""ECS's wording of events and stop reasons: the scheduler writes it, ``cluster.status.health`` reads it."""
 
 
 class ServiceStatus(StrEnum):
@@ -123,7 +123,7 @@ class Condition(StrEnum):
     HEALTHY = "HEALTHY"
     SUCCEEDED = "SUCCEEDED"
     HANDED_OVER = "HANDED_OVER"
-    """Those that it no longer wants have stopped: see ``cluster.handover``."""
+    """Those that it no longer wants have stopped: see ``cluster.storage.handover``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,7 +184,7 @@ class Service(Record):
     """The newest first: that is PRIMARY."""
     launch_type: str = ""
     capacity_provider_strategy: tuple[CapacityProviderStrategyItem, ...] = ()
-    """Of the PRIMARY deployment: see ``cluster.strategies``."""
+    """Of the PRIMARY deployment: see ``cluster.fit.strategies``."""
     platform_version: str = ""
     role_arn: str = ""
     load_balancers: tuple[LoadBalancer, ...] = ()
@@ -202,11 +202,11 @@ class Service(Record):
     team: str = ""
     """Who its tasks are charged to; empty: the operator."""
     confined: bool = False
-    """Whether a tenant submitted it: see ``cluster.confinement``."""
+    """Whether a tenant submitted it: see ``cluster.containers.confinement``."""
     project: str = ""
     """Not ECS's. The Compose project that it belongs to."""
     starts_after: tuple[Dependency, ...] = ()
-    """Not ECS's. What each deployment waits for before its first task: see ``cluster.lifecycle``."""
+    """Not ECS's. What each deployment waits for before its first task: see ``cluster.status.lifecycle``."""
     restart: Restart | None = None
     """Not ECS's, and not for a daemon. None: a task is replaced however it ends."""
 
@@ -298,7 +298,7 @@ class DeploymentRollout(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentOutcome(Record):
-    """What became of a deployment: see ``cluster.outcomes``."""
+    """What became of a deployment: see ``cluster.deployments.outcomes``."""
 
     deployment: Deployment
     status: DeploymentStatus = DeploymentStatus.IN_PROGRESS
@@ -339,7 +339,7 @@ class Rollout(Record):
     unmoved_until: float | None = None
     """A move between zones has failed: no other begins before then."""
     warnings: tuple[str, ...] = ()
-    """Those that hold: see ``cluster.service_warnings``."""
+    """Those that hold: see ``cluster.deployments.service_warnings``."""
     postponed: tuple[str, ...] = ()
     """The warnings that returned too soon after their last event, and are still to be announced."""
 

@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from cluster import index_sets
 from cluster.codec import Record, empty_map, on_wire
 from cluster.kinds import NAME
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
 from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
 from cluster.records.memberships import Membership
+from cluster.syntax import index_sets
 
 SERVICE_GROUP = "service:"
 FAMILY_GROUP = "family:"
@@ -126,7 +126,7 @@ class Task(Record):
     team: str = ""
     """Who it is charged to; empty: the operator."""
     confined: bool = False
-    """Whether a tenant submitted it: see ``cluster.confinement``."""
+    """Whether a tenant submitted it: see ``cluster.containers.confinement``."""
     abandoned: bool = False
     """Its instance was given up: it counts against its team no more, though it may still be running."""
     job: JobTask | None = None
@@ -247,7 +247,7 @@ class ContainerStatus(Record):
     managed_agents: tuple[ManagedAgent, ...] = ()
     restart_count: int = 0
     address: str = ""
-    """In its networks (``cluster.networks``), while it runs."""
+    """In its networks (``cluster.syntax.networks``), while it runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -272,7 +272,7 @@ class TaskStatus(Record):
     checkpoint_bytes: int | None = None
     """What a task of a job has left in these directories. None or 0: nothing."""
     lost_inputs: Mapping[str, str] = empty_map()
-    """Of a task that could not start: by step, the tasks whose output is gone (``cluster.index_sets``)."""
+    """If it could not start: by step, the tasks whose output is gone (``cluster.syntax.index_sets``)."""
 
     @property
     def exit_code(self) -> int | None:

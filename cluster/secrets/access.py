@@ -15,7 +15,7 @@ from cluster.offers.succession import TAKEN_IN
 from cluster.records import Listener, Task, TaskDefinition
 from cluster.secrets.policies import BALANCER, from_task, why_denied
 from cluster.secrets.references import SecretMissing, find, needs, parse
-from cluster.task_keys import role_secret_key, task_role
+from cluster.secrets.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
 
 

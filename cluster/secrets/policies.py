@@ -9,7 +9,7 @@ from cluster.iam.documents import Need
 from cluster.iam.resource_policies import from_service, from_user, refusal
 from cluster.records import Task, TaskDefinition
 from cluster.records.secrets import StoredSecret
-from cluster.task_keys import task_role
+from cluster.secrets.task_keys import task_role
 from journal.security.policy import Read
 
 READ = "secretsmanager:GetSecretValue"

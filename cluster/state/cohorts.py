@@ -1,7 +1,7 @@
 """The wanted tasks of each service, grouped by all that their health depends on. PURE.
 
-Tasks of one cohort are in the same state of health, so ``cluster.health`` judges one of each. A service's
-health then costs the same however many tasks it has.
+Tasks of one cohort are in the same state of health, so ``cluster.status.health`` judges one of each.
+A service's health then costs the same however many tasks it has.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from cluster.index_sets import below, unpacked
 from cluster.records.jobs import Attempt, Job, JobState, JobStatus, Step, StepProgress
 from cluster.state.views import At
+from cluster.syntax.index_sets import below, unpacked
 
 _NOT_BEGUN = StepProgress()
 
@@ -19,7 +19,7 @@ def status_of(job: Job, observed: At[JobStatus] | None) -> JobStatus:
 
 
 class Tally(NamedTuple):
-    """The tasks of a step by how far they are, as ``cluster.index_sets``. Each task is in exactly one."""
+    """The tasks of a step by progress, as ``cluster.syntax.index_sets``. Each task is in exactly one."""
 
     waiting: int
     """For their dependencies, for room, or for a retry."""

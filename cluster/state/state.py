@@ -432,7 +432,7 @@ class ClusterState:
         return any(of.task_index.count(("definition", definition)) for of in clusters)
 
     def definitions_in(self, network: str) -> list[TaskDefinition]:
-        """Return the revisions that have a container in a network (``cluster.networks``), in order."""
+        """Return the revisions that have a container in a network (``cluster.syntax.networks``), in order."""
         members = self._tables.definition_index.members(("network", network))
         return [self._tables.families[family][number].record for family, number in members]
 
@@ -549,7 +549,7 @@ class ClusterState:
         lines: Mapping[str, At[ServiceTask]] = self._of(cluster).service_tasks.get(name, {})
         return lines
 
-    # -- pinned volumes (``cluster.volumes``) -----------------------------------------
+    # -- pinned volumes (``cluster.storage.volumes``) -----------------------------------------
 
     def volume(self, cluster: str, name: str) -> At[VolumeHome] | None:
         return self.records(Kind.VOLUME, cluster).get(keys.volume(cluster, name).rpartition(b"/")[2].decode())

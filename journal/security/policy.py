@@ -1,7 +1,7 @@
 """Who calls a node, and the rules that it asks before it serves. PURE.
 
 The journal knows no tasks, so it has no roles' table of its own: whoever starts a node brings the rules
-(``cluster/policy.py`` for Synod's). Without any, everybody may do everything.
+(``cluster/access/policy.py`` for Synod's). Without any, everybody may do everything.
 """
 
 from __future__ import annotations

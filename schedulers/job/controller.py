@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
 
-from cluster import strategies
+from cluster.batch.sharing import total_of
 from cluster.controller import Context, Controller, Key, Result
+from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts
-from cluster.sharing import total_of
 from schedulers.job import appetite, offering
 from schedulers.job.appetite import Appetites
 from schedulers.job.backlog import Backlog

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 from math import inf
 
 from cluster import offers
-from cluster.feasible import Need, need_of
+from cluster.fit.feasible import Need, need_of
+from cluster.fit.strategies import Placed, placed_of, strategy_in
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, task_of
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
-from cluster.strategies import Placed, placed_of, strategy_in
 from journal.offers import Offer, Put
 from schedulers.placement import Plan, Request
 
@@ -44,7 +44,7 @@ class Demand:
     need: Need
     strategy: tuple[PlacementStrategy, ...] = ()
     placed: Mapping[str, int] = field(default_factory=dict)
-    """How many tasks of its step, run or service each pool has: see ``cluster.strategies``."""
+    """How many tasks of its step, run or service each pool has: see ``cluster.fit.strategies``."""
     count: int
     gang: bool = False
     patience_s: float = 0.0

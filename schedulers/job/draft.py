@@ -8,15 +8,15 @@ from dataclasses import replace
 from itertools import islice
 
 from cluster import keys, offers
-from cluster.demands import JOB_DIRECTORIES
-from cluster.feasible import Need
-from cluster.index_sets import members
+from cluster.fit.demands import JOB_DIRECTORIES
+from cluster.fit.feasible import Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
 from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, TaskOverride
 from cluster.records.jobs import Attempt, Job, JobState, Step
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
+from cluster.syntax.index_sets import members
 from journal.offers import Offer
 from schedulers.job import avoid, room
 from schedulers.job.demand import (

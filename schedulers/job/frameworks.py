@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cluster.confinement import CONFINES
-from cluster.demands import Demand as AttributeDemand
-from cluster.feasible import Need
+from cluster.containers.confinement import CONFINES
+from cluster.fit.demands import Demand as AttributeDemand
+from cluster.fit.feasible import Need
 from cluster.keys import Kind
 from cluster.records.frameworks import FRAMEWORK, Framework
 from cluster.records.shares import Amounts

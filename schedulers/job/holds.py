@@ -15,13 +15,13 @@ from itertools import chain
 from math import inf
 
 from cluster import offers
-from cluster.feasible import Judge
+from cluster.batch.sharing import Contender, may_preempt
+from cluster.fit.feasible import Judge
 from cluster.offers.shares import exclusively
 from cluster.offers.tasks import stopping
 from cluster.query import QueryInvalid
 from cluster.records.jobs import Outcome
 from cluster.records.shares import Amounts, Hold, Quota, charge_of
-from cluster.sharing import Contender, may_preempt
 from cluster.state import ClusterState, InstanceView
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog

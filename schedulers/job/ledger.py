@@ -10,14 +10,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from cluster.feasible import Judge, allowance
-from cluster.growth import why_full
+from cluster.batch.sharing import Standing, standing_of
+from cluster.fit.feasible import Judge, allowance
+from cluster.fit.strategies import strategy_in
+from cluster.pools.growth import why_full
 from cluster.records import Claim, InstanceStatus
 from cluster.records.shares import Amounts, Hold, charge_of
-from cluster.sharing import Standing, standing_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
-from cluster.strategies import strategy_in
 from schedulers.job.demand import Demand
 from schedulers.placement import Plan, place
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from itertools import chain, groupby, islice
 
 from cluster import offers
-from cluster.confinement import CONFINES
-from cluster.feasible import Need, allowance
+from cluster.containers.confinement import CONFINES
+from cluster.fit.feasible import Need, allowance
 from cluster.offers.resource_offers import LIFETIME_S, make_offer
 from cluster.offers.shares import exclusively
 from cluster.records.frameworks import FRAMEWORK

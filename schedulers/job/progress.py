@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 from cluster import keys
-from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
-from cluster.index_sets import unpacked
+from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.tasks import abandoning, stopping
@@ -17,6 +16,7 @@ from cluster.records import StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import ClusterState, JobView, TaskView
+from cluster.syntax.index_sets import unpacked
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
 from schedulers.job.demand import Source, Unplaceable, definition_of, need_of_run

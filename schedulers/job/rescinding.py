@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterator
 from math import inf
 
-from cluster.feasible import Judge, allowance
+from cluster.fit.feasible import Judge, allowance
 from cluster.offers.frameworks import subscription_of
 from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S, is_stale, rescind
 from cluster.records.frameworks import FRAMEWORK

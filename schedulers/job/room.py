@@ -11,11 +11,11 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import islice
 
-from cluster.feasible import Judge, Need
+from cluster.batch.sharing import Contender, Standing, may_preempt
+from cluster.fit.feasible import Judge, Need
 from cluster.query import QueryInvalid
 from cluster.records import Capacity, Claim
 from cluster.records.shares import UNLIMITED, Amounts, Quota, charge_of
-from cluster.sharing import Contender, Standing, may_preempt
 from cluster.state import ClusterState, InstanceView, TaskView
 from schedulers.job.demand import Demand
 from schedulers.job.peers import Peers

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
 
-from cluster.feasible import allowance
+from cluster.fit.feasible import allowance
 from cluster.query import QueryInvalid
 from cluster.records.shares import Amounts
 from cluster.state import ClusterState, InstanceView

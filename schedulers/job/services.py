@@ -7,12 +7,12 @@ for them; the offer that places a task releases its hold. Within its team, a ser
 from __future__ import annotations
 
 from cluster import keys
-from cluster.feasible import need_of_service
-from cluster.lifecycle import progress_of, wanted_count
+from cluster.fit.feasible import need_of_service
 from cluster.records import RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
-from cluster.volumes import as_service_runs
+from cluster.status.lifecycle import progress_of, wanted_count
+from cluster.storage.volumes import as_service_runs
 from schedulers.job.demand import Demand, Source, placed_by_pool
 
 PATIENCE_S = 3.0

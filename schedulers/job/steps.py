@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from cluster.index_sets import below, lowest, packed, unpacked
 from cluster.records.jobs import Attempt, Step, StepProgress, When
+from cluster.syntax.index_sets import below, lowest, packed, unpacked
 
 
 class Ended(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cluster.confinement import tenant_refusal
+from cluster.containers.confinement import tenant_refusal
 from cluster.records import ClusterStatus, DefinitionStatus
 from cluster.records.jobs import Job
 from cluster.state import ClusterState

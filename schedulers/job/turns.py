@@ -1,7 +1,7 @@
 """Whose turn it is. PURE.
 
-Teams go by ``cluster.sharing``. Within a team the highest priority goes first; then owners take turns, task
-by task; then the highest ``Job.rank``; then the oldest.
+Teams go by ``cluster.batch.sharing``. Within a team the highest priority goes first; then owners take
+turns, task by task; then the highest ``Job.rank``; then the oldest.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from cluster.sharing import Standing
+from cluster.batch.sharing import Standing
 from schedulers.job.demand import Demand
 
 

@@ -12,12 +12,12 @@ from functools import cache, partial
 from itertools import chain
 from typing import Any
 
-from cluster.feasible import allowance
+from cluster.batch.sharing import standing_of, total_of
+from cluster.fit.feasible import allowance
 from cluster.query import QueryInvalid
-from cluster.sharing import standing_of, total_of
 from cluster.state import ClusterState, JobView
 from cluster.state.planned import PlannedState
-from cluster.volumes import named
+from cluster.storage.volumes import named
 from schedulers.job.backlog import Backlog
 from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import RETRYING_MAX, JobDraft

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from cluster import offers
+from cluster.autoscaling.scaling import scaled
 from cluster.kinds import Kind
 from cluster.records import Deployment, RolloutState, Service, ServiceStatus, deployment_id
 from cluster.records.marathon import App, AppAction, AppDeployment, AppVersion, Verb
-from cluster.scaling import scaled
 from cluster.state import At, ClusterState, ServiceView
 from journal.offers import Offer
 from schedulers.service.rolling import keeps

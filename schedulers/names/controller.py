@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from cluster import keys, offers
-from cluster.aliases import seen_by_clusters
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
-from cluster.names import endpoints_of, members_of, registries_of
-from cluster.networks import REACH, ROUTED
+from cluster.network.aliases import seen_by_clusters
+from cluster.network.names import endpoints_of, members_of, registries_of
 from cluster.records.names import Aliases
 from cluster.state import ClusterState
+from cluster.syntax.networks import REACH, ROUTED
 from journal.offers import Delete, Offer, Put
 
 OFFER_TASKS_MAX = 50

@@ -1,6 +1,6 @@
 """Which instances take a request's tasks. PURE."""
 
-from cluster.feasible import Need, Refusal, need_of
+from cluster.fit.feasible import Need, Refusal, need_of
 from schedulers.placement.place import (
     ZONE_ATTRIBUTE,
     ZONE_SPREAD,

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from cluster.feasible import Judge, Need
+from cluster.fit.feasible import Judge, Need
 from cluster.offers import together
 from cluster.offers.resource_offers import is_stale, rescind
 from cluster.offers.size import fitting, size_of

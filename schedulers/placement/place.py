@@ -1,6 +1,6 @@
 """Which instances take a request's tasks. PURE: ``place(state, request, rng) -> Plan``.
 
-``cluster.feasible`` says of each instance how many of the tasks it takes, or why none. Then the
+``cluster.fit.feasible`` says of each instance how many of the tasks it takes, or why none. Then the
 strategies choose, in the order given: an earlier one decides, a later one among what the earlier
 ones find equal, and ``rng`` among what is equal after all (so that schedulers that compete do
 not all pick the same). What earlier tasks of the same plan claim is counted, so that a plan is
@@ -21,12 +21,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from cluster.feasible import MEMBER_OF, NETWORK, POOL, QUOTA, Judge, Need, Refusal, allowance, over_quota
+from cluster.fit.feasible import MEMBER_OF, NETWORK, POOL, QUOTA, Judge, Need, Refusal, allowance, over_quota
+from cluster.fit.strategies import ANY_MACHINE, Placed, Strategy, strategy_in
 from cluster.records import InstanceStatus, PlacementStrategy, StrategyType, Task
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
-from cluster.strategies import ANY_MACHINE, Placed, Strategy, strategy_in
-from cluster.volumes import named
+from cluster.storage.volumes import named
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.placement.draw import Draw

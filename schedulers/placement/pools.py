@@ -1,4 +1,4 @@
-"""Gives each task of a plan to the pool whose turn it is (``cluster.strategies``). PURE.
+"""Gives each task of a plan to the pool whose turn it is (``cluster.fit.strategies``). PURE.
 
 If that pool has no room and can grow, the task waits for it, and the other pools get their own shares only.
 If it is full, the next pool takes the task. Work under the cluster's default strategy never waits beside free
@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from cluster.fargate import fargate_pool, pool_to_grow, way_to_machines
-from cluster.feasible import Need
-from cluster.growth import why_full
+from cluster.fit.feasible import Need
+from cluster.fit.strategies import ANY_MACHINE, FARGATE, Origin, Placed, Strategy
+from cluster.pools.fargate import fargate_pool, pool_to_grow, way_to_machines
+from cluster.pools.growth import why_full
 from cluster.state import ClusterState
-from cluster.strategies import ANY_MACHINE, FARGATE, Origin, Placed, Strategy
 
 OTHERS = ""
 """Stands for the machines that are in none of a strategy's pools."""

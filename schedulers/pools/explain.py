@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cluster.log_homes import HANDOVER_S_MAX
-from cluster.providers import providers_of
+from cluster.pools.providers import providers_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import MachineState
+from cluster.storage.log_homes import HANDOVER_S_MAX
 from schedulers.pools.members import Census, Member, counted
 from schedulers.pools.outlook import Outlook
 

@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from functools import cached_property
 from math import inf
 
-from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
+from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.kinds import Kind
-from cluster.lifecycle import wanted_count
-from cluster.new_machines import NewMachine, new_machine
 from cluster.pools import PoolView, pool_names, pool_view
-from cluster.providers import provider_of
+from cluster.pools.new_machines import NewMachine, new_machine
+from cluster.pools.providers import provider_of
 from cluster.records import DesiredStatus, InstanceStatus
 from cluster.records.jobs import Attempt, JobState
 from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
 from cluster.state import ClusterState, InstanceView, TaskView
-from cluster.volumes import SHOWN
+from cluster.status.lifecycle import wanted_count
+from cluster.storage.volumes import SHOWN
 from schedulers.service.view import goal_of
 
 

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field, replace
 
-from cluster.feasible import Judge, Need, allowance, need_of_service
+from cluster.fit.feasible import Judge, Need, allowance, need_of_service
 from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
-from cluster.volumes import as_service_runs
+from cluster.storage.volumes import as_service_runs
 from schedulers.job.demand import Unplaceable, definition_of, need_of_run
 from schedulers.pools.members import Census, Member, Pool, counted
 from schedulers.pools.packing import Packing, Tally

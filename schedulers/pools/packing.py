@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from cluster.fargate import pool_to_grow
-from cluster.feasible import Judge, Need, allowance
-from cluster.growth import room_at_maximum
+from cluster.fit.feasible import Judge, Need, allowance
+from cluster.fit.strategies import ANY_MACHINE, Origin, strategy_in
+from cluster.pools.fargate import pool_to_grow
+from cluster.pools.growth import room_at_maximum
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
-from cluster.strategies import ANY_MACHINE, Origin, strategy_in
 from schedulers.job.demand import Demand
 from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch

@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterator, Set
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from cluster.fargate import could_use_pool
+from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
 from cluster.pools import pool_names
+from cluster.pools.fargate import could_use_pool
 from cluster.records.pools import Machine, MachineState
 from cluster.state import At, ClusterState
-from cluster.strategies import FARGATE
 
 ANY_POOL: Final = "*"
 START, STOP = "start", "stop"

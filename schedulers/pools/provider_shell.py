@@ -15,7 +15,7 @@ from functools import partial
 
 import trio
 
-from cluster.admission import instance_for
+from cluster.access.admission import instance_for
 from cluster.controller.runtime import Surroundings
 from cluster.kinds import Kind
 from cluster.offers.common import label_of

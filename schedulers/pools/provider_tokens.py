@@ -1,6 +1,6 @@
 """The identities of a pool's machines: a join token for each new one, and its revocation in the end.
 
-``cluster.admission`` has the rules by which nodes allow this. A scheduler without an identity skips it.
+``cluster.access.admission`` has the rules by which nodes allow this. A scheduler with no identity skips it.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Set
 from contextlib import suppress
 
-from cluster.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for, is_granted
+from cluster.access.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for, is_granted
+from cluster.access.roles import BINDINGS
 from cluster.offers.common import label_of
-from cluster.roles import BINDINGS
 from journal.client import Journal, OfferRejected
 from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest

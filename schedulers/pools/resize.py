@@ -6,9 +6,9 @@ import random
 from dataclasses import replace
 from math import inf
 
-from cluster.log_homes import HANDOVER_S_MAX
 from cluster.records.pools import RESERVATIONS_MAX, Act, MachineState, Reservation
 from cluster.records.shares import SERVICE
+from cluster.storage.log_homes import HANDOVER_S_MAX
 from schedulers.pools.changes import Changes
 from schedulers.pools.members import Member
 from schedulers.pools.outlook import Forecast, Outlook

@@ -6,7 +6,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import replace
 
-from cluster.new_machines import NEW
+from cluster.pools.new_machines import NEW
 from cluster.records import Claim, VolumeInventory
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.planned import PlannedState

@@ -6,7 +6,7 @@ from dataclasses import replace
 from math import inf
 
 from cluster import keys
-from cluster.new_machines import sample_of
+from cluster.pools.new_machines import sample_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import Act, Machine, MachineState
 from journal.witness import find_witness, mark_of, marked_at

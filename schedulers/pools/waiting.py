@@ -8,10 +8,10 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-from cluster.lifecycle import wanted_count
+from cluster.fit.strategies import placed_of, strategy_in
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, ServiceView
-from cluster.strategies import placed_of, strategy_in
+from cluster.status.lifecycle import wanted_count
 from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import JobDraft
 from schedulers.job.runs import RunDraft

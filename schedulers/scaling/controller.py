@@ -15,7 +15,9 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from cluster import alarms, keys, offers
+from cluster import keys, offers
+from cluster.autoscaling import alarms
+from cluster.autoscaling.scaling import Scaled, delete_scaling, expecting, policy_in, put_scaling, scaled
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed
@@ -23,7 +25,6 @@ from cluster.measure.history import INTERVAL_S
 from cluster.offers.common import put_if
 from cluster.offers.services import add_event
 from cluster.records import ServiceEvent
-from cluster.scaling import Scaled, delete_scaling, expecting, policy_in, put_scaling, scaled
 from cluster.state import ClusterState
 from journal.offers import Offer
 from schedulers.scaling import causes

@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from cluster import alarms
-from cluster.alarms import AlarmView
-from cluster.health import State, tasks_health
-from cluster.lifecycle import progress_of
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AlarmView
+from cluster.autoscaling.scaling import Scaled, policy_at
 from cluster.records import RolloutState
 from cluster.records.alarms import Alarm, Comparison, StateValue
 from cluster.records.scaling import Measure, Steps, Tracking
-from cluster.scaling import Scaled, policy_at
 from cluster.state import ClusterState, Phase
+from cluster.status.health import State, tasks_health
+from cluster.status.lifecycle import progress_of
 from schedulers.scaling import quota
 from schedulers.scaling.causes import WAKE_TARGET
 from schedulers.scaling.decide import Facts

@@ -7,20 +7,20 @@ from contextlib import aclosing, asynccontextmanager, suppress
 
 import trio
 
-from cluster import alarms
-from cluster.alarms import AlarmView
+from cluster.autoscaling import alarms
+from cluster.autoscaling.alarms import AlarmView
+from cluster.autoscaling.scaling import Scaled, alarms_by_service
 from cluster.controller.runtime import Surroundings
 from cluster.measure import traffic
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.queries import QueryInvalid, answer
 from cluster.measure.queues import Backlogs, Followed
 from cluster.measure.reader import Reader, open_reader
+from cluster.network.targets import entries_of, group_of_arn
 from cluster.records.alarms import Alarm
 from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import Measure, Tracking
-from cluster.scaling import Scaled, alarms_by_service
 from cluster.state import ClusterState
-from cluster.targets import entries_of, group_of_arn
 from journal.errors import JournalError
 from schedulers.scaling import samples
 from schedulers.scaling.facts import AlarmValues, Observed, is_waking, serving, steps_at, tracked

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
-from cluster.fallback import worth_keeping
-from cluster.lifecycle import progress_of
+from cluster.deployments.fallback import worth_keeping
 from cluster.records import RolloutState, Service
 from cluster.records.services import UNABLE
 from cluster.records.shares import charge_of
 from cluster.state import ClusterState, ServiceView
+from cluster.status.lifecycle import progress_of
 from schedulers.service.bounds import minimum_healthy
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from cluster.autoscaling.scaling import Scaled
 from cluster.records.scaling import Adjustment, Policy, ScheduledAction, Steps
-from cluster.scaling import Scaled
 from schedulers.scaling import causes
 from schedulers.scaling.facts import WAKE, tracked
 from schedulers.scaling.tracking import LONG_WAIT_S, scale_in_after_s

@@ -22,7 +22,7 @@ many) is replaced first and stopped when the replacement is healthy, as far as t
 the maximum or the cluster has no room, older tasks are stopped down to the minimum to make some, the worst
 first, and who is ill one by one. So neither a release that never gets healthy nor something that all tasks
 depend on takes a service down. What is lost while a release is tried is made up for from the newest
-deployment whose tasks became healthy (the ``fallback``: ``cluster.fallback``).
+deployment whose tasks became healthy (the ``fallback``: ``cluster.deployments.fallback``).
 
 **Failures.** A task that ends by itself before it ran ``SHORT_RUN_S``, or before it was healthy, has failed,
 and so has one that is stopped because it is ill. The delay before a deployment starts another grows with its

@@ -8,13 +8,13 @@ A composite alarm bakes as the metric alarms below it do, and must have caught u
 
 from __future__ import annotations
 
-from cluster import composites
-from cluster.alarms import AlarmView, CompositeView
-from cluster.composites import with_descendants
-from cluster.lifecycle import progress_of
+from cluster.autoscaling import composites
+from cluster.autoscaling.alarms import AlarmView, CompositeView
+from cluster.autoscaling.composites import with_descendants
 from cluster.records import DeploymentConfiguration, RolloutState
 from cluster.records.alarms import StateValue
 from cluster.state import ClusterState
+from cluster.status.lifecycle import progress_of
 from schedulers.service import events
 from schedulers.service.rollout import Progress
 

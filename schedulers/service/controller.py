@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
-from cluster import strategies
 from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from cluster.image_volumes import keeping_project
+from cluster.fit.strategies import ANY_MACHINE, placed_of
 from cluster.offers import Placing
 from cluster.records import (
     Deployment,
@@ -16,8 +16,8 @@ from cluster.records import (
     task_of,
 )
 from cluster.state import At, ClusterState, ServiceView, TaskView
-from cluster.strategies import ANY_MACHINE, placed_of
-from cluster.volumes import as_service_runs, replaced_volumes
+from cluster.storage.image_volumes import keeping_project
+from cluster.storage.volumes import as_service_runs, replaced_volumes
 from journal.offers import Offer
 from schedulers.service import placing
 from schedulers.service.rolling import (

@@ -7,7 +7,7 @@ from dataclasses import replace
 from cluster.records import (
     TaskDefinition,
 )
-from cluster.volumes import volumes_of_service
+from cluster.storage.volumes import volumes_of_service
 from schedulers.service import events, placing, zones
 from schedulers.service.making import Making, definition_of, new_task
 from schedulers.service.rolling import (

@@ -6,14 +6,14 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from cluster.feasible import Judge, Need, need_of_service, over_quota
+from cluster.fit.feasible import Judge, Need, need_of_service, over_quota
+from cluster.fit.strategies import NONE, Placed, Strategy, strategy_in
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.state.planned import PlannedState
-from cluster.strategies import NONE, Placed, Strategy, strategy_in
-from cluster.volumes import SHOWN
+from cluster.storage.volumes import SHOWN
 from journal.offers import Offer
 from schedulers.placement import ZONE_SPREAD, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds

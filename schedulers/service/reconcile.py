@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from cluster.lifecycle import WAITS, awaited, is_unstartable, ran_last
+from cluster.deployments.service_warnings import warnings_of
 from cluster.offers import Placing, release_hold
 from cluster.records import (
     Deployment,
@@ -23,9 +23,9 @@ from cluster.records import (
     ServiceStatus,
     TaskDefinition,
 )
-from cluster.service_warnings import warnings_of
 from cluster.state import ClusterState, ServiceView, TaskView
-from cluster.volumes import Whereabouts, volumes_of_service
+from cluster.status.lifecycle import WAITS, awaited, is_unstartable, ran_last
+from cluster.storage.volumes import Whereabouts, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.service import alarms, events, images, placing

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cluster.aliases import connect_of, given_namespace
+from cluster.deployments.service_warnings import network_ids
 from cluster.keys import Kind, Parsed
-from cluster.names import registries_of
+from cluster.network.aliases import connect_of, given_namespace
+from cluster.network.names import registries_of
+from cluster.network.targets import entries_of, group_of_arn
 from cluster.records import Service, ServiceStatus
 from cluster.records.names import namespace_id
-from cluster.service_warnings import network_ids
 from cluster.state import ClusterState
 from cluster.state.indexes import Index, Label, put_in
-from cluster.targets import entries_of, group_of_arn
 
 REFERENCED = (
     Kind.CLUSTER,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Set
 
+from cluster.network.targets import deployed_with, entries_of
 from cluster.records import DesiredStatus, LastStatus
 from cluster.state import TaskView
-from cluster.targets import deployed_with, entries_of
 from schedulers.service import events
 from schedulers.service.rollout import Progress
 

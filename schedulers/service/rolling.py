@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from cluster.strategies import NONE, Strategy
+from cluster.fit.strategies import NONE, Strategy
 
 STOPS_MAX = 50
 """Tasks that one step stops for one reason at most: the rest follows in the next. The journal limits the

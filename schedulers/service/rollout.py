@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
-from cluster.lifecycle import left_to_run
-from cluster.outcomes import to_record
+from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
+from cluster.deployments.outcomes import to_record
+from cluster.deployments.revisions import rolled_back, without_lost_groups, without_lost_names
 from cluster.records import (
     Deployment,
     DeploymentRollout,
@@ -23,8 +23,8 @@ from cluster.records import (
     ServiceEvent,
     service_events,
 )
-from cluster.revisions import rolled_back, without_lost_groups, without_lost_names
 from cluster.state import ClusterState
+from cluster.status.lifecycle import left_to_run
 from journal.clocks import is_future
 from schedulers.service import events
 from schedulers.service.bounds import SHORT_RUN_S, backoff_s, breaker_threshold, outlive_s

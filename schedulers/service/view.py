@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from cluster.fallback import worth_keeping
+from cluster.autoscaling.scaling import scaled
+from cluster.deployments.fallback import worth_keeping
+from cluster.deployments.outcomes import OUTCOMES_MAX
+from cluster.deployments.revisions import as_deployed
 from cluster.kinds import Kind
-from cluster.outcomes import OUTCOMES_MAX
+from cluster.network.targets import entries_of, health_of, judged_groups
 from cluster.records import (
     Deployment,
     DesiredStatus,
@@ -21,11 +24,8 @@ from cluster.records import (
     StopCode,
     TargetState,
 )
-from cluster.revisions import as_deployed
-from cluster.scaling import scaled
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.targets import entries_of, health_of, judged_groups
-from cluster.volumes import volumes_of_task
+from cluster.storage.volumes import volumes_of_task
 from journal.clocks import is_future
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.service.bounds import (

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from cluster.fit.strategies import Item
 from cluster.records import ConstraintType, PlacementConstraint, Service
 from cluster.state import ClusterState, InstanceView
-from cluster.strategies import Item
 from schedulers.placement import ZONE_ATTRIBUTE, ZONE_SPREAD
 from schedulers.service.rolling import Member, Phase
 

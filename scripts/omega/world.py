@@ -9,7 +9,7 @@ from itertools import count
 from math import inf
 
 from cluster import keys, offers
-from cluster.demands import MESOS_SANDBOXES
+from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.offers import frameworks
 from cluster.records import (
     Alive,

@@ -33,7 +33,7 @@ SHARED_MIN = 4
 
 PROGRAMS = (
     ("all", "journal/program/watched.py"),
-    ("scheduler, api", "cluster/metrics.py"),
+    ("scheduler, api", "cluster/reports/metrics.py"),
     ("scheduler, api", "cluster/controller/metrics.py"),
     ("scheduler", "schedulers/metrics.py"),
     ("api", "api/metrics.py"),

@@ -13,7 +13,7 @@ import trio
 
 from cluster import keys
 from cluster.codec import Record, RecordInvalid
-from cluster.confinement import CONFINED, SINCE
+from cluster.containers.confinement import CONFINED, SINCE
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, InstanceStatus, LastStatus, TaskStatus
 from journal.client import Journal

@@ -11,7 +11,7 @@ from api.auth.policy import principals as users
 from api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
 from api.auth.policy.teams import overlap
 from cluster.ops import ClusterError, near
-from cluster.task_keys import USERS
+from cluster.secrets.task_keys import USERS
 from cluster.update import Table, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction

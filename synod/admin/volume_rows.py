@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from cluster.records.pins import Pinned, shared_volumes
 from cluster.state import ClusterState, TaskView
-from cluster.volumes import (
+from cluster.storage.volumes import (
     SHOWN,
     Whereabouts,
     as_service_runs,

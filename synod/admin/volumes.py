@@ -21,7 +21,7 @@ from cluster.records import InstanceStatus, VolumeCopy, VolumeHome
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, InstanceView, TaskView
-from cluster.volumes import (
+from cluster.storage.volumes import (
     SHOWN,
     copies,
     home_of,

@@ -1,4 +1,4 @@
-"""Builds images with the `docker` command, and sends them to agents (``cluster.images``).
+"""Builds images with the `docker` command, and sends them to agents (``cluster.containers.images``).
 
 The command, not the engine's API: it knows .dockerignore, BuildKit, the user's logins and DOCKER_HOST.
 """
@@ -21,7 +21,7 @@ from agent.images.client import Keeper
 from agent.volumes.archive import piped
 from agent.volumes.store import Send
 from api.compose.builds import Build
-from cluster.images import BUILT, COPIES, built_name, content_digest
+from cluster.containers.images import BUILT, COPIES, built_name, content_digest
 from journal.text import printable
 
 CALL_S_MAX = 60.0

@@ -14,7 +14,7 @@ from agent.images.archive import ImageError
 from agent.images.client import Keeper
 from api.compose.builds import Build, builds_of, with_images
 from api.compose.load.values import is_remote
-from cluster.projects import service_name
+from cluster.deployments.projects import service_name
 from journal.text import printable
 from synod.apply.build import build_image, no_engine, send_image
 from synod.cli.api_client import KeyTarget

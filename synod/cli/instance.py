@@ -11,8 +11,8 @@ import click
 from api.commands.session import Session
 from api.commands.waiting import wait_showing
 from cluster.ops import find_cluster, find_instance
-from cluster.progress import service_progress, tasks_progress
 from cluster.state import ClusterState, InstanceView
+from cluster.status.progress import service_progress, tasks_progress
 from schedulers.service.placing import desired_count
 from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
 from synod.cli.client import show_progress

@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from agent.directories.archives import Invalid, Use, unpack
-from cluster import index_sets
 from cluster.kinds import NAME, digest
+from cluster.syntax import index_sets
 from journal.text import printable
 from synod.cli.client import Json
 from synod.cli.failures import CommandFailed, misuse

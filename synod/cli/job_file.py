@@ -13,7 +13,7 @@ from synod.cli.common import read_input
 from synod.cli.failures import validating
 
 if TYPE_CHECKING:
-    from cluster.submission import Submission
+    from cluster.batch.submission import Submission
 
 
 def load_job(file: str) -> Submission:

@@ -9,12 +9,12 @@ from typing import Any
 import click
 
 from api.commands.tasks import placement_of
-from cluster.feasible import Need, need_of
+from cluster.fit.feasible import Need, need_of
+from cluster.fit.strategies import read_items
 from cluster.keys import DEFAULT_CLUSTER, check_definition
 from cluster.ops import near
 from cluster.records import Claim
 from cluster.state import ClusterState
-from cluster.strategies import read_items
 from schedulers.dry_run import DryRun, dry_run
 from schedulers.placement import Request
 from synod.cli.common import Target, cluster_options, load_state

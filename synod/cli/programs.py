@@ -159,7 +159,7 @@ def node(moved: bool, join_token: str | None, **given: Any) -> int:
             raise misuse("--moved is for an existing node: not with --create, --join or --rejoin")
         return _record_move(number, folder, given["cluster"], members)
     check_start(**given)
-    from cluster.policy import Roles
+    from cluster.access.policy import Roles
     from cluster.workload import ClusterWorkload
     from journal.limits import Limits
     from journal.program.node import NodeOptions, run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from cluster.sql import TABLES, SqlInvalid, query
+from cluster.reports.sql import TABLES, SqlInvalid, query
 from synod.cli.common import Target, load_state, target_options
 from synod.cli.failures import misuse
 from synod.cli.options import examples

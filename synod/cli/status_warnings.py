@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from cluster.processes import warnings
+from cluster.status.processes import warnings
 from journal.errors import JournalError
 from journal.once import statuses
 from journal.retention import SET_IT

@@ -290,7 +290,7 @@ def dated(reason: str, since: float | None) -> str:
 
 def away(is_away: bool, since: float | None) -> str:
     """Say since when an agent is away, "" where it is not."""
-    from cluster.health import AGENT_AWAY
+    from cluster.status.health import AGENT_AWAY
 
     return dated(AGENT_AWAY, since) if is_away else ""
 

@@ -19,7 +19,7 @@ from api.auth.policy.principals import POLICIES_MAX, Attached
 from api.core.settings import REGION_DEFAULT
 from api.files.json_text import unique_names
 from cluster.iam import documents
-from cluster.task_keys import is_name
+from cluster.secrets.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
 from journal.text import printable
 from synod.admin import users

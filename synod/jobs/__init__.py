@@ -1,4 +1,4 @@
-"""What ``synod job run`` makes of a file: a ``cluster.submission.Submission``, or an error with its line.
+"""``synod job run`` turns a file into a ``cluster.batch.submission.Submission``, or an error with its line.
 
 * ``file``: the entry point, ``read_job``; a job's own keys, and its graph.
 * ``script``: a script's ``#SYNOD`` lines, as the values that a YAML file would have.

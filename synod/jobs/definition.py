@@ -11,11 +11,11 @@ from dataclasses import replace
 from typing import Any
 
 from api.files.shape import Unfit, as_map, flag, items, join, said, structure
+from cluster.batch.submission import MAIN
+from cluster.containers.sandbox import MEMORY_MIB_DEFAULT
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
-from cluster.sandbox import MEMORY_MIB_DEFAULT
-from cluster.submission import MAIN
 from synod.jobs import launch, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string

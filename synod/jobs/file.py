@@ -14,8 +14,8 @@ from typing import Any
 from api.files.json_text import InputInvalid
 from api.files.read import lines_of, read, text_of
 from api.files.shape import Unfit, as_map, join, said
+from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
-from cluster.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from journal.text import printable
 from synod.jobs import step, values
 from synod.jobs.script import is_script, read_script

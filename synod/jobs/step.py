@@ -8,13 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 from api.files.shape import Unfit, flag, said, text
-from cluster.index_sets import COUNT_MAX
+from cluster.batch.submission import SubmittedStep
+from cluster.fit.strategies import read_items
 from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
 from cluster.records import QueuedRun, Sandbox
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
-from cluster.strategies import read_items
-from cluster.submission import SubmittedStep
+from cluster.syntax.index_sets import COUNT_MAX
 from synod.jobs import definition, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, several, string

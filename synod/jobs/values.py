@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from api.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
-from cluster.submission import DURATION_S_MAX
+from cluster.batch.submission import DURATION_S_MAX
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)

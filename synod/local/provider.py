@@ -32,7 +32,7 @@ class LocalProvider(LocalCluster):
     """The four verbs. The caller makes starts and stops take turns, because agents' numbers are reused."""
 
     def describe(self, pool: str) -> str:
-        from cluster.runtimes import RUNTIME, RUNTIMES
+        from cluster.containers.runtimes import RUNTIME, RUNTIMES
 
         state = self._file.read()
         if state.has_identities:
@@ -100,7 +100,7 @@ class LocalProvider(LocalCluster):
         """Grant them what an operator would. Not before there is a pool: most clusters never have one."""
         import trio
 
-        from cluster.admission import GRANTED, grant_key
+        from cluster.access.admission import GRANTED, grant_key
         from journal.client import connect
 
         async def allow() -> None:

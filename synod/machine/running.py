@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from cluster.admission import GRANTED, grant_key
+from cluster.access.admission import GRANTED, grant_key
 from journal.client import Journal
 from journal.offers import Delete, Offer, Put
 from journal.once import statuses

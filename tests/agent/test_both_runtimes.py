@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from agent.volumes.engine import CLUSTER
+from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
 from cluster.records.container_hooks import DRAIN_LABEL, IDLE_INTERVAL_LABEL, IDLE_LABEL
-from cluster.runtimes import CONTAINER, RUNTIME_LABEL
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
 from synod.local.aws import client

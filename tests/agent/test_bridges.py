@@ -18,8 +18,8 @@ from agent.decide.subnets import SPARE, Pool
 from agent.docker import DockerRuntime
 from agent.docker.bridges import NETWORK, Bridges
 from agent.docker.routed import RoutedBridges
-from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL
 from cluster.records import PortMapping
+from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL
 from tests.dockerd import Dockerd, dockerd
 from tests.support.agent.docker import Host, ended, host, started
 from tests.support.agent.images import derived_image

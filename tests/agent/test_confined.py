@@ -29,7 +29,7 @@ from agent.main import AgentOptions
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside
 from cluster import offers
-from cluster.confinement import Confinement
+from cluster.containers.confinement import Confinement
 from cluster.feed import follow
 from cluster.ops import find_task
 from cluster.records import (

@@ -15,9 +15,9 @@ from agent.decide.statuses import task_health
 from agent.docker import spec
 from agent.docker.confined import confined
 from cluster.codec import RecordInvalid
+from cluster.containers.runtimes import runtime_for
 from cluster.records import ContainerDefinition, HealthStatus, HostVolume, MountPoint, PortMapping, Volume
 from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, ContainerOptions, File
-from cluster.runtimes import runtime_for
 from tests.dockerd import Dockerd, dockerd
 from tests.support.agent.docker import ended, host, of_task, started, text_of
 from tests.support.agent.images import derived_image

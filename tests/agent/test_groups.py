@@ -12,10 +12,11 @@ from balancer.clients import client_files
 from balancer.groups import Machine, with_groups
 from balancer.wanted import AliasPort, Wanted
 from cluster import keys
-from cluster.demands import escape_by_engine
-from cluster.group_rules import Members
+from cluster.fit.demands import escape_by_engine
 from cluster.kinds import Kind
-from cluster.memberships import balancer_member, task_member
+from cluster.network.group_rules import Members
+from cluster.network.memberships import balancer_member, task_member
+from cluster.network.targets import Target
 from cluster.records import (
     Action,
     Balancer,
@@ -38,7 +39,6 @@ from cluster.records.balancing import ForwardTo
 from cluster.records.memberships import Member, MemberAlias, Membership
 from cluster.records.vpcs import DEFAULT_GROUP, DEFAULT_VPC, SecurityGroup, SecurityGroupRule, Subnet
 from cluster.state import ClusterState
-from cluster.targets import Target
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
 from tests.agent.world import world

@@ -23,8 +23,8 @@ from agent.decide.reconcile import Drain, Terminate
 from agent.sessions.command import CannotRun, Wanted
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
-from cluster.confinement import tenant_refusal
-from cluster.demands import HOOKS, demands_of
+from cluster.containers.confinement import tenant_refusal
+from cluster.fit.demands import HOOKS, demands_of
 from cluster.records import LastStatus, StopCode
 from cluster.records.container_hooks import (
     DRAIN_LABEL,

@@ -19,8 +19,15 @@ from agent.images.store import BUILDS_KEPT, outdated
 from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
 from agent.volumes.channel import Channel
 from api.console.images import read_up_to
-from cluster.demands import BUILT_IMAGES, demands_of
-from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, keepers, repository_of
+from cluster.containers.images import (
+    KEEPS_IMAGES,
+    built_name,
+    content_digest,
+    is_built,
+    keepers,
+    repository_of,
+)
+from cluster.fit.demands import BUILT_IMAGES, demands_of
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
 from journal.security.identity import Role
 

@@ -21,7 +21,7 @@ from agent.decide.model import ContainerState, Phase
 from agent.host import trees
 from agent.host.folder import AgentFolder, FolderLocked
 from cluster import keys
-from cluster.feasible import Need
+from cluster.fit.feasible import Need
 from cluster.ops import TaskNotFound, set_instance_status, stop_task
 from cluster.records import (
     Claim,

@@ -11,7 +11,7 @@ from api.auth.presence import register
 from api.core.settings import ApiSettings
 from api.main import limits_of
 from cluster.kinds import Kind
-from cluster.task_keys import RELAYED
+from cluster.secrets.task_keys import RELAYED
 from journal.http import Door, HttpServer, Reply, Request, listeners, text
 from journal.program.logs import get_logger
 from journal.security.access import Access

@@ -12,13 +12,13 @@ from api.ecs import waiting
 from api.ecs.network import launch_of
 from api.ecs.sweep import outlived
 from cluster import keys, offers
-from cluster.confinement import CONFINES
-from cluster.demands import JOB_DIRECTORIES
+from cluster.containers.confinement import CONFINES
+from cluster.fit.demands import JOB_DIRECTORIES
+from cluster.fit.strategies import Item
 from cluster.kinds import Kind
 from cluster.records import Cluster, ContainerInstance, VolumeHome, attributes, resources
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, Machine, MachineState, PoolStatus
 from cluster.records.providers import Provider
-from cluster.strategies import Item
 from journal.offers import Offer, Put
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER, memory_runtime

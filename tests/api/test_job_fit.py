@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from api.commands.job_fit import never_fits
-from cluster.feasible import Need
+from cluster.fit.feasible import Need
 from cluster.records import Claim, ConstraintType, PlacementConstraint
 from cluster.records.common import ALL_THERE_IS
 from tests.support.schedulers.jobs import SLOT, C, World

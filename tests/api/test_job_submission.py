@@ -16,7 +16,8 @@ from api.core.calls import Call
 from api.ecs import deleted
 from api.ecs.arns import EcsArns
 from api.ecs.sweep import Sweep
-from cluster import keys, sandbox
+from cluster import keys
+from cluster.containers import sandbox
 from cluster.records import DefinitionStatus
 from cluster.records.jobs import STEPS_MAX
 from journal.client import OfferRejected

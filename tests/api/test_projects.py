@@ -16,13 +16,13 @@ from api.commands.projects import apply_compose
 from api.commands.services import progress_lines
 from api.commands.session import Misused
 from api.compose.project import GRACE, GRACE_S
-from cluster.confinement import CONFINES
-from cluster.demands import MESOS_SANDBOXES
-from cluster.handover import Overlapping
-from cluster.lifecycle import awaited
+from cluster.containers.confinement import CONFINES
+from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.records import HealthStatus, ServiceStatus
 from cluster.records.definitions import PINNED, YES
 from cluster.records.pins import host_paths_name
+from cluster.status.lifecycle import awaited
+from cluster.storage.handover import Overlapping
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.tenants import Refused, allowing, shared_cluster

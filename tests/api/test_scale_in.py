@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from cluster.scaling import new_scaling, put_scaling
+from cluster.autoscaling.scaling import new_scaling, put_scaling
 from tests.agent.world import CLUSTER
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 

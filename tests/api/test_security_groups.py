@@ -11,9 +11,9 @@ from api.auth.policy.builtin import allow
 from api.auth.policy.principals import Attached
 from api.blox.environments import deploy
 from api.ecs.waiting import enqueuing
-from cluster.confinement import CONFINES
-from cluster.demands import SECURITY_GROUPS
-from cluster.feasible import need_of
+from cluster.containers.confinement import CONFINES
+from cluster.fit.demands import SECURITY_GROUPS
+from cluster.fit.feasible import need_of
 from cluster.kinds import Kind
 from cluster.records import QueuedRun, Service
 from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions

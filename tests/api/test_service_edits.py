@@ -11,10 +11,10 @@ import pytest
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
 from api.ecs.balancing import following
+from cluster.containers.runtimes import needs_container
 from cluster.records import LoadBalancer, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.pins import pinned_volumes
-from cluster.runtimes import needs_container
 from synod.cli import service_options
 from synod.cli.service import update
 

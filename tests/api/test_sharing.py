@@ -18,13 +18,13 @@ from api.events.routing import deliveries
 from api.events.store import RULE_TABLE
 from api.stream.event import Event, Position, Type
 from cluster import offers
-from cluster.aliases import seen_by_clusters
 from cluster.keys import Kind
-from cluster.metrics import metrics_of
+from cluster.network.aliases import seen_by_clusters
 from cluster.offers.shares import take_hold
 from cluster.offers.succession import take_in
 from cluster.records.events import Routed
 from cluster.records.shares import Hold
+from cluster.reports.metrics import metrics_of
 from journal.offers import prefix_range
 from schedulers.service.secrets import FOLLOWS
 from synod.jobs.file import read_job

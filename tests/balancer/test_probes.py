@@ -8,8 +8,8 @@ import trio
 from balancer import probes
 from balancer.seen import Probed, see
 from balancer.slots import Slot
+from cluster.network.targets import Target
 from cluster.records import TargetGroup
-from cluster.targets import Target
 
 
 @pytest.mark.parametrize(("name", "after_s"), [("other", 1), ("silent", 1_001)])

@@ -10,8 +10,8 @@ from balancer.matching import glob
 from balancer.seen import Probed, see
 from balancer.slots import SLOTS_MIN, Slot, arrange, grown
 from balancer.wanted import Wanted, reachable
+from cluster.network.targets import Target
 from cluster.records import TargetGroup
-from cluster.targets import Target
 
 A, B = ("10.0.0.1", 80), ("10.0.0.1", 81)
 

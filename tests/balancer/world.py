@@ -20,7 +20,7 @@ from botocore.exceptions import BotoCoreError
 from click.testing import CliRunner
 
 from balancer.haproxy import Haproxy
-from cluster.targets import group_of_arn
+from cluster.network.targets import group_of_arn
 from journal.security.access import find_access
 from journal.security.credentials import host_name_of
 from journal.security.identity import Role

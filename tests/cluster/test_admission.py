@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for
-from cluster.roles import BINDINGS
+from cluster.access.admission import GRANTED, PERMANENTLY, binding_key, grant_key, instance_for
+from cluster.access.roles import BINDINGS
 from journal.offers import Delete, Mutation, Put
 from journal.security.identity import Role
 from journal.security.records import Token, issued_key, pack_revoked, revoked_key, token_key

@@ -16,10 +16,10 @@ from api.events import timing
 from cluster import keys
 from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Queue, Sent
-from cluster.processes import lacks_job_scheduler, warnings
 from cluster.records import Overlap, RunState, ScheduleProgress
 from cluster.records.events import Fired, Rule
 from cluster.state import At
+from cluster.status.processes import lacks_job_scheduler, warnings
 from journal.clocks import Choice, choose
 from journal.errors import Unavailable
 from journal.heartbeats import PROCESSES_MAX, TTL_S, Heartbeat, Heartbeats

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cluster.confinement import Confinement
-from cluster.feasible import need_of
+from cluster.containers.confinement import Confinement
+from cluster.fit.feasible import need_of
 from tests.support.cluster.demands import definition, refusals
 from tests.support.schedulers.placement import state_of
 

@@ -9,8 +9,8 @@ import pytest
 
 from cluster import keys
 from cluster.codec import RecordInvalid
-from cluster.demands import demands_of
-from cluster.feasible import Need, need_of
+from cluster.fit.demands import demands_of
+from cluster.fit.feasible import Need, need_of
 from cluster.offers.common import give_back, take
 from cluster.records import Capacity, TaskDefinition
 from cluster.state import ClusterState

@@ -9,11 +9,19 @@ from typing import Any
 
 import pytest
 
-from cluster import sql
 from cluster.query import QueryInvalid, parse
-from cluster.sql import query
+from cluster.records.transitions import (
+    CLUSTER,
+    DEFINITION,
+    INSTANCE,
+    ROLLOUT,
+    SERVICE,
+    TASK_DESIRED,
+    TASK_LAST,
+)
+from cluster.reports import sql
+from cluster.reports.sql import query
 from cluster.state import ClusterState
-from cluster.transitions import CLUSTER, DEFINITION, INSTANCE, ROLLOUT, SERVICE, TASK_DESIRED, TASK_LAST
 from schedulers.placement import strategy_of
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

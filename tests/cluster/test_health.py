@@ -8,9 +8,9 @@ import pytest
 
 from api.console import rows
 from cluster import keys
-from cluster.health import State, balancer_health, service_health, task_health, tasks_health
 from cluster.records import BalancerProcess, HealthStatus, LastStatus
 from cluster.state import ClusterState, Phase
+from cluster.status.health import State, balancer_health, service_health, task_health, tasks_health
 from journal.offers import Offer, Put
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.schedulers.traffic import settled
@@ -160,7 +160,7 @@ def test_a_full_load_judges_tasks_only_as_their_rows_are_taken(monkeypatch):
     state, _ = large(1_000)
     judged = []
     monkeypatch.setattr(
-        "cluster.health.task_health", lambda view, on: judged.append(view) or task_health(view, on)
+        "cluster.status.health.task_health", lambda view, on: judged.append(view) or task_health(view, on)
     )
     taken = {
         kind: rows.rows(state, CLUSTER, kind, ids) for kind, ids in rows.everything(state, CLUSTER).items()

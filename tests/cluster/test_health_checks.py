@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cluster.codec import RecordInvalid
-from cluster.demands import MESOS_SANDBOXES, PROBES, demands_of
+from cluster.fit.demands import MESOS_SANDBOXES, PROBES, demands_of
 from cluster.records import TaskDefinition
 
 MAPPINGS = [

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster import keys, offers
-from cluster.jobs import all_jobs
+from cluster.batch.jobs import all_jobs
 from cluster.kinds import Kind
 from cluster.records import (
     Attribute,

@@ -6,12 +6,12 @@ import pytest
 
 from api.auth.policy.principals import user_key
 from cluster import keys
+from cluster.access.roles import Keys
 from cluster.codec import Record
 from cluster.kinds import Kind, NameInvalid, reset_prefixes
 from cluster.messages import records as sqs
 from cluster.records import Slot, environments, events
-from cluster.roles import Keys
-from cluster.task_keys import role_secret_key
+from cluster.secrets.task_keys import role_secret_key
 from journal.offers import Delete, Offer, Put
 from journal.security.records import revoked_key
 from tests.cluster.naive import NaiveJournal

@@ -39,8 +39,8 @@ from cluster.codec import RecordInvalid
 from cluster.controller import Context
 from cluster.kinds import PLACEHOLDER, REPLICATED, Kind
 from cluster.messages.records import ENVELOPES, QUEUES
-from cluster.metrics import metrics_of
 from cluster.ops import list_tasks
+from cluster.reports.metrics import metrics_of
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision

@@ -13,7 +13,7 @@ from agent.decide.traffic import DELAY_S_MAX, MARGIN_S, Traffic
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.controller import Context
-from cluster.names import place_of
+from cluster.network.names import place_of
 from cluster.records import (
     Away,
     ContainerStatus,

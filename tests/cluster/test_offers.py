@@ -25,7 +25,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
-from cluster.transitions import IllegalTransition
+from cluster.records.transitions import IllegalTransition
 from journal.offers import Adjust, Delete, Offer, Put
 from journal.types import Revision
 from tests.cluster.naive import Refused

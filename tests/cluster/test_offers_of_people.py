@@ -37,8 +37,8 @@ from cluster.records import (
     service_events,
     task_of,
 )
+from cluster.records.transitions import IllegalTransition
 from cluster.state import ClusterState
-from cluster.transitions import IllegalTransition
 from journal.offers import Offer, Put
 from journal.types import Revision
 from tests.cluster.naive import NaiveJournal, Refused

@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 from api.auth.policy.principals import AccessKey, User, user_key
-from cluster import keys, offers, policy, roles
+from cluster import keys, offers
+from cluster.access import policy, roles
+from cluster.access.policy import CONDITIONS, Roles
+from cluster.access.roles import BINDINGS, Write
 from cluster.offers.succession import TAKEN_IN
-from cluster.policy import CONDITIONS, Roles
 from cluster.records import (
     Alive,
     Cluster,
@@ -31,7 +33,6 @@ from cluster.records import (
     resources,
 )
 from cluster.records.pools import MACHINE_ATTRIBUTE
-from cluster.roles import BINDINGS, Write
 from journal.offers import (
     Adjust,
     Delete,

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cluster.progress import Cause, cause_of, keeps_failing, task_steps
 from cluster.records import LastStatus
+from cluster.status.progress import Cause, cause_of, keeps_failing, task_steps
 from tests.schedulers.service_world import CLUSTER
 from tests.support.schedulers.traffic import settled
 
 
 def test_a_task_pulls_only_where_its_definition_does_not_run_yet(monkeypatch):
-    monkeypatch.setattr("cluster.progress.needs_container", lambda _definition: True)
+    monkeypatch.setattr("cluster.status.progress.needs_container", lambda _definition: True)
     state = settled().truth
     running = state.service_tasks(CLUSTER, "web")[0]
     pending = replace(running, observed=None)

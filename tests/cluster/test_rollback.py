@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from cluster import keys
+from cluster.deployments.rollback import NothingEarlier, previous_release, release_of
 from cluster.records import Deployment, DeploymentRollout, Rollout, RolloutState, Service, ServiceStatus
-from cluster.rollback import NothingEarlier, previous_release, release_of
 from cluster.state import ServiceView
 from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER, World, world

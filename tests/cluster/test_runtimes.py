@@ -13,10 +13,10 @@ from agent.decide.model import LocalTask
 from agent.decide.reconcile import Start, View, reconcile
 from agent.host.folder import AgentFolder, FolderError
 from agent.runtimes import joined
-from cluster.confinement import Confinement
-from cluster.demands import demands_of
+from cluster.containers.confinement import Confinement
+from cluster.containers.runtimes import as_containers, runtime_for
+from cluster.fit.demands import demands_of
 from cluster.records import Sandbox, Task, TaskDefinition, TaskOverride
-from cluster.runtimes import as_containers, runtime_for
 from cluster.state import At
 from journal.types import Revision
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.confinement import hazards_of
-from cluster.feasible import need_of
+from cluster.containers.confinement import hazards_of
+from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE, SandboxRefused, memory_mib, refusal, sandboxed
+from cluster.fit.feasible import need_of
 from cluster.records import ContainerOverride, Sandbox, TaskDefinition, TaskOverride
-from cluster.sandbox import ATTRIBUTE, UNAVAILABLE, SandboxRefused, memory_mib, refusal, sandboxed
 from tests.support.cluster.demands import refusals
 from tests.support.schedulers.placement import state_of
 

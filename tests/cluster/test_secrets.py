@@ -14,8 +14,8 @@ from cluster.records import ContainerDefinition, LogConfiguration, Secret, Task,
 from cluster.records.secrets import ParameterVersion, SecretVersion, StoredParameter, StoredSecret
 from cluster.secrets.access import why_not
 from cluster.secrets.references import SecretMissing, find, find_all, needs, parse, text_of
+from cluster.secrets.task_keys import role_secret_key, task_role
 from cluster.secrets.versions import STAGES_MAX, VERSIONS_MAX, StageRefused, move, with_version
-from cluster.task_keys import role_secret_key, task_role
 
 ARN = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:"
 PREFIX = (

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from cluster import keys, sql
+from cluster import keys
 from cluster.records import (
     Attribute,
     Capacity,
@@ -26,7 +26,8 @@ from cluster.records import (
     attributes,
     resources,
 )
-from cluster.sql import SqlInvalid, query
+from cluster.reports import sql
+from cluster.reports.sql import SqlInvalid, query
 from cluster.state import ClusterState
 from journal.types import Revision
 from tests.support.cluster.anarchy import CLUSTER, Anarchy

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from cluster import strategies
-from cluster.strategies import Item, Strategy, problem
+from cluster.fit import strategies
+from cluster.fit.strategies import Item, Strategy, problem
 
 
 def items(*given: tuple[str, int, int]) -> tuple[Item, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster import keys, offers
+from cluster.network.targets import balanced_services, group_of_arn, targets_of, verdict
 from cluster.records import (
     BalancerProcess,
     ContainerDefinition,
@@ -24,7 +25,6 @@ from cluster.records import (
     resources,
     task_of,
 )
-from cluster.targets import balanced_services, group_of_arn, targets_of, verdict
 from journal.offers import Offer, Put
 from tests.cluster.naive import NaiveJournal
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.records import DesiredStatus, InstanceStatus, LastStatus
-from cluster.transitions import (
+from cluster.records.transitions import (
     INSTANCE,
     TASK_DESIRED,
     TASK_LAST,

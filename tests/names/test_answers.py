@@ -13,7 +13,8 @@ import pytest
 
 from agent.dns.listening import LOOPBACK
 from agent.dns.server import DnsServer
-from cluster import aliases, keys
+from cluster import keys
+from cluster.network import aliases
 from cluster.records import (
     HealthStatus,
     InstanceStatus,

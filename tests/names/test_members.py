@@ -16,7 +16,6 @@ from agent.decide.subnets import OF_AUTO, auto_subnet
 from agent.dns.server import STARTING_S_MAX, DnsServer
 from agent.dns.upstream import Upstream
 from cluster import keys, offers
-from cluster.networks import REACH, ROUTED
 from cluster.records import (
     ContainerInstance,
     ContainerStatus,
@@ -27,6 +26,7 @@ from cluster.records import (
     resources,
     task_of,
 )
+from cluster.syntax.networks import REACH, ROUTED
 from tests.names.test_networks import member
 from tests.names.world import C, World
 

@@ -11,11 +11,12 @@ import pytest
 from api.stream.actions import action
 from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.confinement import tenant_refusal
-from cluster.feasible import need_of
-from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
+from cluster.containers.confinement import tenant_refusal
+from cluster.containers.runtimes import needs_container
+from cluster.containers.sandbox import refusal
+from cluster.fit.feasible import need_of
+from cluster.network.reach import Reach
 from cluster.offers.tasks import stopping
-from cluster.reach import Reach
 from cluster.records import (
     Attribute,
     ContainerDefinition,
@@ -28,8 +29,7 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.records.container_options import OPTIONS_LABEL
-from cluster.runtimes import needs_container
-from cluster.sandbox import refusal
+from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 from journal.offers import Rejected
 from schedulers.placement import Request, place
 from tests.schedulers.service_world import CLUSTER

@@ -22,7 +22,7 @@ PLANTED = {
     "journal/types.py": "import cluster",
     "schedulers/placement/place.py": "import agent",
     "journal/limits.py": "from journal import planted",
-    "cluster/health.py": "import journal.planted",
+    "cluster/status/health.py": "import journal.planted",
     "journal/client/planted.py": "import grpc",
     "journal/node/node.py": "import plyvel",
     "agent/host/size.py": "import agent.client",
@@ -75,7 +75,7 @@ def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
     (tmp_path / "scripts").mkdir()
     script = shutil.copy(ROOT / "scripts" / "purity.py", tmp_path / "scripts")
     done = subprocess.run([sys.executable, script], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 1 and "cluster.health -> journal.planted -> socket" in done.stdout
+    assert done.returncode == 1 and "cluster.status.health -> journal.planted -> socket" in done.stdout
 
 
 def test_no_modules_import_each_other_in_a_circle() -> None:

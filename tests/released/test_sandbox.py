@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
+from cluster.containers.sandbox import MARK, sandboxed
 from cluster.records import ContainerDefinition, TaskDefinition
-from cluster.sandbox import MARK, sandboxed
 from tests.dockerd import IMAGE
 from tests.released.conftest import FIRST, SECOND, Released
 

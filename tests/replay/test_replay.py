@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from cluster import sharing
+from cluster.batch import sharing
 from schedulers.job import holds, turns
 from scripts.replay import real, trace
 from scripts.replay.__main__ import main

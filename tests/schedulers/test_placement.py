@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster import keys
-from cluster.feasible import Judge
+from cluster.fit.feasible import Judge
 from cluster.query import QueryInvalid
 from cluster.records import (
     DesiredStatus,

@@ -9,6 +9,7 @@ import pytest
 
 from api.console.why import of_service
 from cluster import keys
+from cluster.fit.strategies import Item
 from cluster.kinds import Kind
 from cluster.records import Cluster, ContainerInstance, attributes, resources
 from cluster.records.pools import (
@@ -21,7 +22,6 @@ from cluster.records.pools import (
     Switch,
 )
 from cluster.records.providers import Provider
-from cluster.strategies import Item
 from journal.offers import Offer, Put
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 from tests.support.schedulers.jobs import SLOT, C, World

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from cluster import alarms, composites, keys, offers
+from cluster import keys, offers
+from cluster.autoscaling import alarms, composites
 from cluster.controller import Context
 from cluster.kinds import Kind
 from cluster.records import DeploymentConfiguration, RolloutState

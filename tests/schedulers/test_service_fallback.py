@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
+from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from tests.schedulers.service_world import ServiceWorld

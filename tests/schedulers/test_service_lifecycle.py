@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from cluster import offers
-from cluster.health import State, service_health
-from cluster.lifecycle import awaited
 from cluster.records import LastStatus, RolloutState
 from cluster.records.services import Condition, Dependency, Restart
+from cluster.status.health import State, service_health
+from cluster.status.lifecycle import awaited
 from schedulers.job.services import ServiceDraft
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 

@@ -1,6 +1,6 @@
 """How a deployment ended is still known when its service has dropped it."""
 
-from cluster.outcomes import OUTCOMES_MAX, outcomes
+from cluster.deployments.outcomes import OUTCOMES_MAX, outcomes
 from tests.schedulers.service_world import CLUSTER
 from tests.support.schedulers.services import SOON_S, world
 

@@ -591,7 +591,7 @@ def test_a_daemon_stops_no_task_on_instances_that_were_not_checked(monkeypatch) 
     here.run_until(lambda: here.steady("dd") and len(here.running("dd")) == 3, SOON_S)
     before = {task.id for task in here.running("dd")}
 
-    monkeypatch.setattr("cluster.feasible.Budget", lambda: Budget(-1))
+    monkeypatch.setattr("cluster.fit.feasible.Budget", lambda: Budget(-1))
     here.update("dd", definition=here.define("dd"))
     here.run(120)
     assert {task.id for task in here.tasks("dd")} == {task.id for task in here.running("dd")} == before

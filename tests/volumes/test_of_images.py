@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from cluster import offers
-from cluster.image_volumes import keeping_project, with_kept_volumes
+from cluster.containers.runtimes import as_containers
 from cluster.records import (
     ContainerDefinition,
     DockerVolume,
@@ -19,8 +19,8 @@ from cluster.records import (
 )
 from cluster.records.definitions import PINNED, YES
 from cluster.records.pins import IMAGE_VOLUME_OF, REPLACES, anonymous_name, pinned_volumes
-from cluster.runtimes import as_containers
-from cluster.volumes import home_of, volumes_of_service
+from cluster.storage.image_volumes import keeping_project, with_kept_volumes
+from cluster.storage.volumes import home_of, volumes_of_service
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import DATA, definition
 from tests.volumes.test_placement import World

@@ -11,7 +11,7 @@ from api.stream.actions import action
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.controller import Context
-from cluster.feasible import need_of
+from cluster.fit.feasible import need_of
 from cluster.records import (
     Attribute,
     HostVolume,
@@ -28,7 +28,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.pins import pinned_volumes
-from cluster.volumes import taken_in_writers
+from cluster.storage.volumes import taken_in_writers
 from journal.offers import Offer, Rejected
 from journal.types import Revision
 from schedulers.dry_run import dry_run

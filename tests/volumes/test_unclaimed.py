@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from cluster import offers
-from cluster.feasible import need_of
+from cluster.containers.runtimes import as_containers
+from cluster.fit.feasible import need_of
 from cluster.records import InstanceSettings, TaskDefinition, VolumeCopy, VolumeInventory, attributes
-from cluster.runtimes import as_containers
-from cluster.volumes import copies, locate
+from cluster.storage.volumes import copies, locate
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import DATA, definition
 from tests.volumes.test_placement import World

@@ -18,7 +18,7 @@ from api.auth.policy.principals import Principal
 from api.auth.policy.tenants import CLUSTER, TEAM
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError, invalid
-from cluster.confinement import owner_of, tenant_refusal
+from cluster.containers.confinement import owner_of, tenant_refusal
 from cluster.iam.documents import Need
 from cluster.records import QueuedRun, Service, Tag, TaskDefinition
 from cluster.records.events import TargetPayer

@@ -27,8 +27,8 @@ from cluster.iam import documents
 from cluster.iam.containment import EVERYTHING, excess
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.iam.reduction import NOTHING
+from cluster.secrets.task_keys import USERS, role_secret_key
 from cluster.state import ClusterState
-from cluster.task_keys import USERS, role_secret_key
 
 KEYS_MAX = 2
 """Of one user, as in IAM: a new one beside the old one, until nobody uses that any more."""

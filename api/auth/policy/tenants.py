@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from cluster.arn import Arn
-from cluster.confinement import owner_of
+from cluster.containers.confinement import owner_of
 from cluster.iam.documents import Need
-from cluster.provisioning import any_task
+from cluster.pools.provisioning import any_task
 from cluster.records import ServiceStatus
 from cluster.state import ClusterState
 

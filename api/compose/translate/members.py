@@ -15,11 +15,11 @@ from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_
 from api.compose.translate.section import Section, listed
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
-from cluster.projects import service_name
+from cluster.containers.runtimes import CONTAINER, RUNTIME_LABEL
+from cluster.deployments.projects import service_name
 from cluster.records import TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.services import Condition, Dependency
-from cluster.runtimes import CONTAINER, RUNTIME_LABEL
 from journal.text import printable
 
 SERVICES_MAX = 100

@@ -9,8 +9,8 @@ from dataclasses import replace
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.section import Section
 from api.files.shape import said
-from cluster.networks import INTERNAL_LABEL, NAMES_MAX, NETWORKS_LABEL, NETWORKS_MAX, networks_label
 from cluster.records.container_options import port_key
+from cluster.syntax.networks import INTERNAL_LABEL, NAMES_MAX, NETWORKS_LABEL, NETWORKS_MAX, networks_label
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")

@@ -5,7 +5,7 @@ type Amounts = Record<Measure, number>;
 type Params = Record<string, string | number | null | undefined>;
 type Said = { time: number; text: string };
 type Why = { reasons: string[]; help: string[]; task?: string };
-/** From cluster/health.py. */
+/** From cluster/status/health.py. */
 type Health = { health: string; reason?: string; since?: number };
 type Point = [time: number, value: number];
 

@@ -27,9 +27,9 @@ from balancer.haproxy import Haproxy
 from balancer.slots import Slot
 from balancer.wanted import AliasPort, Wanted
 from cluster import keys, offers
-from cluster.aliases import addresses_of
 from cluster.feed import share
 from cluster.kinds import Kind
+from cluster.network.aliases import addresses_of
 from cluster.ops import stop_task
 from cluster.records import (
     Action,

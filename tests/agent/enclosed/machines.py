@@ -24,8 +24,8 @@ from dns.message import make_query
 
 from agent.docker.api import DockerApi
 from cluster import keys, offers
-from cluster.aliases import addresses_of
 from cluster.feed import ClusterFeed, follow
+from cluster.network.aliases import addresses_of
 from cluster.ops import stop_task
 from cluster.records import (
     Action,

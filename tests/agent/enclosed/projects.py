@@ -27,9 +27,9 @@ from agent.net.network import NOTE
 from agent.supervisor import join_network
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
-from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED
 from cluster.ops import stop_task
 from cluster.records import ContainerStatus, PortMapping
+from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED
 from journal.client import Journal, connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place

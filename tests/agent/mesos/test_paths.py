@@ -9,10 +9,10 @@ from urllib.parse import quote
 from agent.decide.model import LocalTask
 from agent.mesos.sandbox import sandbox_of
 from agent.serve.files import Files
-from cluster.mesos_paths import PATH_CHARACTERS_MAX, Run, parse
 from cluster.records import ContainerDefinition, Task, TaskDefinition
 from cluster.records.definitions import MesosSandbox
 from cluster.records.tasks import FrameworkTask
+from cluster.storage.mesos_paths import PATH_CHARACTERS_MAX, Run, parse
 from journal.http import Request
 
 RUN = Run("agent", "fw", "e", "task")

@@ -16,7 +16,6 @@ import pytest
 import trio
 
 from cluster import offers
-from cluster.mesos_paths import Run
 from cluster.records import (
     ContainerDefinition,
     ContainerDependency,
@@ -29,6 +28,7 @@ from cluster.records import (
 )
 from cluster.records.definitions import Download, MesosSandbox
 from cluster.records.frameworks import DISK
+from cluster.storage.mesos_paths import Run
 from schedulers.run_task import RunRequest, run_tasks
 from synod.local import LocalCluster
 from synod.local.dialects import plan_dialect, wait_dialects

@@ -13,8 +13,8 @@ from agent.host import cgroups
 from agent.host.cgroups import Cgroups
 from agent.sandbox.limits import Meter
 from agent.sandbox.process import probe
+from cluster.containers.sandbox import UNAVAILABLE, sandboxed
 from cluster.records import Sandbox
-from cluster.sandbox import UNAVAILABLE, sandboxed
 from tests.support.agent.processes import local_task
 
 FILES = {

@@ -18,8 +18,8 @@ from agent.process import ProcessRuntime
 from agent.sandbox.process import probe
 from agent.sessions.beside import words_beside
 from agent.sessions.command import CannotRun
+from cluster.containers.sandbox import UNAVAILABLE
 from cluster.records import KeyValue, Secret
-from cluster.sandbox import UNAVAILABLE
 from tests.support.waiting import eventually
 
 RUNS = 1_000

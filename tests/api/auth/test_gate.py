@@ -19,7 +19,7 @@ from api.aws import signature
 from api.core.routes import Route, Visit
 from cluster import keys
 from cluster.records import ContainerDefinition, Task, TaskDefinition
-from cluster.task_keys import RELAYED, USERS, Session, role_secret_key
+from cluster.secrets.task_keys import RELAYED, USERS, Session, role_secret_key
 from journal.http import Reply, Request
 from journal.security.identity import identity
 from journal.security.policy import Caller

@@ -15,7 +15,7 @@ from api.auth.policy.teams import overlap
 from api.ecs.log_groups import owns
 from api.logs.groups import owner_of
 from api.services import BUILTIN
-from cluster.confinement import tenant_refusal
+from cluster.containers.confinement import tenant_refusal
 from cluster.ops import ClusterError
 from journal.offers import Offer, Put
 from synod.admin import users

@@ -15,16 +15,16 @@ from api.compose.load import File, Source, load, schema
 from api.compose.project import Member, ProjectSpec
 from api.compose.translate import Translated, translate
 from api.files.shape import Unfit
-from cluster.confinement import tenant_refusal
-from cluster.demands import OPTIONS, demands_of
-from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL
+from cluster.containers.confinement import tenant_refusal
+from cluster.containers.runtimes import needs_container
+from cluster.containers.sandbox import refusal
+from cluster.fit.demands import OPTIONS, demands_of
 from cluster.records import ContainerDefinition, TaskDefinition
 from cluster.records.container_options import CheckTimes, ContainerOptions
 from cluster.records.container_options import File as Copied
 from cluster.records.pins import pinned_volumes
 from cluster.records.services import Condition, Dependency, Restart
-from cluster.runtimes import needs_container
-from cluster.sandbox import refusal
+from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL
 
 
 def model_of(top: str = "", **services: str) -> dict[str, Any]:

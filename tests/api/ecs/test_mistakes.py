@@ -8,7 +8,7 @@ import trio
 from agent.decide.model import ContainerState, Phase
 from api import elbv2
 from cluster import keys
-from cluster.demands import SECURITY_GROUPS
+from cluster.fit.demands import SECURITY_GROUPS
 from cluster.kinds import Kind
 from cluster.records import (
     Action,

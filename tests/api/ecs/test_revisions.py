@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, Phase
-from cluster.aliases import aliases_of
-from cluster.outcomes import OUTCOMES_MAX
+from cluster.deployments.outcomes import OUTCOMES_MAX
+from cluster.network.aliases import aliases_of
 from cluster.records.names import namespace_id
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER

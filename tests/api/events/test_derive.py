@@ -14,7 +14,7 @@ from api.stream.actions import action
 from api.stream.event import Type, iso
 from api.stream.reading import revision_before
 from cluster import keys
-from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF
+from cluster.fit.feasible import DISTINCT_INSTANCE, MEMBER_OF
 from cluster.records import (
     Deployment,
     DeploymentCircuitBreaker,

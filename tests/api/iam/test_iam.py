@@ -26,7 +26,7 @@ from cluster.iam import trust
 from cluster.iam.documents import Need
 from cluster.kinds import Kind
 from cluster.records.shares import Share
-from cluster.task_keys import role_secret_key
+from cluster.secrets.task_keys import role_secret_key
 from journal.offers import Offer, Put
 from synod.admin import users as operator
 from tests.support.api.callers import arn, call_of, model_of

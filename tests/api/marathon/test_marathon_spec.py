@@ -14,7 +14,7 @@ from api.marathon import ids, translate
 from api.marathon.fields import Fields
 from api.marathon.selectors import selector
 from api.marathon.spec import merged, read_app
-from cluster.demands import demands_of
+from cluster.fit.demands import demands_of
 from cluster.kinds import NAME
 from cluster.records import TaskDefinition
 from schedulers.service.bounds import maximum_live, minimum_healthy

@@ -11,10 +11,10 @@ from botocore.awsrequest import AWSRequest
 from api.core.ports import Dialect, port
 from api.mesos import files
 from cluster import offers
-from cluster.mesos_paths import Run, parse
 from cluster.records import Task
 from cluster.records.definitions import MesosSandbox
 from cluster.records.tasks import FrameworkTask
+from cluster.storage.mesos_paths import Run, parse
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by
 from tests.support.api.tenants import allowing, shared_cluster

@@ -15,12 +15,12 @@ from api.mesos.outbox import REPEAT_S, Outboxes
 from api.mesos.wire import Message, dumps, event
 from cluster import keys
 from cluster.kinds import Kind
-from cluster.mesos_paths import marathon_id
 from cluster.offers import frameworks
 from cluster.offers.tasks import abandoning, stopping
 from cluster.records import ContainerStatus, HealthStatus, LastStatus, StopCode
 from cluster.records.frameworks import Notice, Subscription
 from cluster.records.tasks import TAKEN_IN
+from cluster.storage.mesos_paths import marathon_id
 from journal.offers import Delete, Offer
 from tests.api.mesos.world import C, F, World
 from tests.support.api.mesos import executor_info, states, statuses, task_info, value

@@ -10,8 +10,8 @@ from api.mesos.outbox import Outboxes
 from api.mesos.programs import Defaults
 from api.mesos.wire import dumps, parse
 from cluster import offers
-from cluster.confinement import CONFINES
-from cluster.demands import MESOS_SANDBOXES, PROBES
+from cluster.containers.confinement import CONFINES
+from cluster.fit.demands import MESOS_SANDBOXES, PROBES
 from cluster.kinds import Kind
 from cluster.offers import frameworks
 from cluster.records import ContainerInstance, LastStatus, TaskStatus, attributes, resources

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from cluster import sharing
+from cluster.batch import sharing
 from cluster.offers import resource_offers, shares, tasks
 from schedulers.job import (
     appetite,

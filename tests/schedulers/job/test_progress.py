@@ -5,11 +5,12 @@ from collections import Counter
 
 import pytest
 
-from cluster import index_sets, keys, offers
+from cluster import keys, offers
 from cluster.offers.tasks import stopping
 from cluster.records import ContainerOverride, KeyValue, StopCode, TaskOverride
 from cluster.records.jobs import GANG_TASKS_MAX, STEPS_MAX, Dependency, Outcome, RetryRule, When
-from cluster.transitions import IllegalTransition
+from cluster.records.transitions import IllegalTransition
+from cluster.syntax import index_sets
 from journal.offers import Offer, Put
 from schedulers.job import backlog, collect, draft
 from schedulers.job.outcomes import LOSSES_MAX

@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from cluster import offers
-from cluster.index_sets import below
 from cluster.records.jobs import Dependency, Outcome, When
+from cluster.syntax.index_sets import below
 from schedulers.job.outcomes import FAILURES, PREEMPTIONS_MAX
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 

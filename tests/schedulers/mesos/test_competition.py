@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cluster import offers
-from cluster.feasible import need_of
+from cluster.fit.feasible import need_of
 from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S, make_offer
 from cluster.records import SchedulingStrategy, task_of
 from cluster.records.frameworks import FRAMEWORK

@@ -7,7 +7,7 @@ import pytest
 
 from api.commands import quotas
 from cluster import offers
-from cluster.confinement import CONFINES
+from cluster.containers.confinement import CONFINES
 from cluster.offers.resource_offers import LIFETIME_S, RESCINDED_FILTER_S
 from cluster.records import ContainerInstance, attributes, resources, task_of
 from schedulers.job import frameworks

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from cluster import keys
-from cluster.fargate import FARGATE_IDLE_S
+from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
 from cluster.pools import pool_names
+from cluster.pools.fargate import FARGATE_IDLE_S
 from cluster.records import Cluster
 from cluster.records.providers import Provider
-from cluster.strategies import FARGATE
 from tests.support.schedulers.jobs import SLOT, C
 from tests.support.schedulers.pools import BOOT_S, MEMORY, PoolWorld, items
 

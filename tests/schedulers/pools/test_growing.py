@@ -9,10 +9,11 @@ from math import inf
 import pytest
 
 from cluster import keys, offers
-from cluster.fargate import POOL
-from cluster.feasible import Judge
+from cluster.containers.runtimes import DOCKER, RUNTIME
+from cluster.fit.feasible import Judge
 from cluster.kinds import Kind
 from cluster.offers.pools import machine_started
+from cluster.pools.fargate import POOL
 from cluster.records import (
     ConstraintType,
     ContainerDefinition,
@@ -24,7 +25,6 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.records.pools import MachineState, Switch
-from cluster.runtimes import DOCKER, RUNTIME
 from journal.offers import Delete, Offer
 from schedulers.pools.decide import decide
 from schedulers.pools.upkeep import BACKOFF_FIRST_S, ENDED_KEEP_S

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from cluster import keys
-from cluster.log_homes import HANDOVER_S_MAX
 from cluster.offers.pools import logs_moved
 from cluster.pools import pool_view
+from cluster.storage.log_homes import HANDOVER_S_MAX
 from schedulers.pools.explain import why_there
 from schedulers.pools.members import Census
 from tests.support.schedulers.jobs import C

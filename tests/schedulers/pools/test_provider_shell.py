@@ -14,7 +14,7 @@ import trio
 
 from cluster.kinds import Kind
 from cluster.pools import pool_view
-from cluster.providers import provider_of, providers_of
+from cluster.pools.providers import provider_of, providers_of
 from cluster.records.pools import CapacityProvider, Machine, MachineState, PoolStatus
 from cluster.records.providers import Provider
 from journal.client import Journal

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import keys, offers
 from cluster.controller import Result
-from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
+from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.kinds import Kind
 from cluster.records import (
     DeploymentConfiguration,

@@ -14,14 +14,14 @@ from api.cloudwatch.alarm_controller import AlarmController
 from api.ecs.arns import EcsArns
 from api.stream.derive import fold
 from cluster import keys
+from cluster.autoscaling.scaling import scaled
 from cluster.controller import Context
-from cluster.health import service_health
 from cluster.kinds import Kind
 from cluster.measure.reader import Reader
 from cluster.records import LoadBalancer
 from cluster.records.services import SCALED
-from cluster.scaling import scaled
 from cluster.state import At
+from cluster.status.health import service_health
 from journal.offers import Offer, Put, Rejected
 from schedulers.scaling.controller import READS_AT_ONCE, ScalingController, Turns
 from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.scaling import new_scaling, put_scaling, scaled
+from cluster.autoscaling.scaling import new_scaling, put_scaling, scaled
 from schedulers.scaling.facts import Observed, facts_of
 from tests.schedulers.service_world import CLUSTER, ServiceWorld, within_bounds
 

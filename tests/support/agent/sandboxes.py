@@ -18,8 +18,8 @@ from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.sandbox.process import probe
 from agent.sandbox.task import user_of
+from cluster.containers.sandbox import ATTRIBUTE, sandboxed
 from cluster.records import Sandbox
-from cluster.sandbox import ATTRIBUTE, sandboxed
 from tests.dockerd import IMAGE
 from tests.support.agent.docker import host, text_of
 from tests.support.agent.processes import local_task

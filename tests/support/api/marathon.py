@@ -9,7 +9,7 @@ import trio
 
 from api.core.ports import port
 from api.marathon.port import Port
-from cluster.demands import MESOS_SANDBOXES, PROBES
+from cluster.fit.demands import MESOS_SANDBOXES, PROBES
 from cluster.records import HealthStatus
 from cluster.records.instances import HOST_ATTRIBUTE
 from journal.http import Request

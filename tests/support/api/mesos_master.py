@@ -13,7 +13,7 @@ from api.core.ports import port
 from api.mesos import streams
 from api.mesos.main import dialect
 from cluster import offers
-from cluster.demands import MESOS_SANDBOXES
+from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.offers import frameworks
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold

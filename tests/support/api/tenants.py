@@ -22,9 +22,9 @@ from api.ecs.arns import EcsArns
 from api.services import SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
-from cluster.confinement import CONFINES
-from cluster.demands import JOB_DIRECTORIES, MESOS_SANDBOXES
+from cluster.containers.confinement import CONFINES
 from cluster.feed import share
+from cluster.fit.demands import JOB_DIRECTORIES, MESOS_SANDBOXES
 from journal.program.logs import get_logger
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world

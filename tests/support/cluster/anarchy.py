@@ -22,8 +22,8 @@ from cluster.records import (
     TaskStatus,
     resources,
 )
+from cluster.records.transitions import IllegalTransition
 from cluster.state import ClusterState, InstanceView, TaskView
-from cluster.transitions import IllegalTransition
 from journal.offers import LeaseRevoke, Offer
 from journal.types import Revision
 from tests.cluster.naive import NaiveJournal, Refused

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from cluster.feasible import Judge, Need, Refusal
+from cluster.fit.feasible import Judge, Need, Refusal
 from cluster.records import ContainerDefinition, TaskDefinition
 from cluster.state import ClusterState
 

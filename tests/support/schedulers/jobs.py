@@ -10,7 +10,7 @@ from dataclasses import replace
 from math import inf
 
 from cluster import keys, offers
-from cluster.demands import JOB_DIRECTORIES
+from cluster.fit.demands import JOB_DIRECTORIES
 from cluster.records import (
     ContainerDefinition,
     ContainerInstance,

@@ -11,7 +11,7 @@ from math import inf
 
 from cluster import keys, offers
 from cluster.controller.runtime import WAKE_MIN_S
-from cluster.demands import JOB_DIRECTORIES
+from cluster.fit.demands import JOB_DIRECTORIES
 from cluster.kinds import Kind
 from cluster.offers.pools import machine_failed, machine_started, machine_stopped
 from cluster.pools import pool_names, pool_view

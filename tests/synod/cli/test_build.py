@@ -14,7 +14,7 @@ import trio
 from agent.images.archive import ImageError
 from agent.images.client import at_agent
 from agent.images.store import BUILDS_KEPT, ImageStore
-from cluster.images import built_name, is_built
+from cluster.containers.images import built_name, is_built
 from journal.security.access import find_access
 from synod.cli.api_client import api_target
 from synod.cli.by_key import image_keepers

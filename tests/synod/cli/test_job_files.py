@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from api.files.json_text import InputInvalid
+from cluster.batch.submission import Submission
 from cluster.records import Sandbox
 from cluster.records.jobs import DEPENDENCIES_MAX, STEPS_MAX, Dependency, Outcome, RetryRule, When
-from cluster.submission import Submission
 from synod.jobs.file import read_job
 from synod.jobs.script import SCRIPT_BYTES_MAX
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.access.roles import BINDINGS
 from cluster.kinds import Kind
 from cluster.records.pools import JOIN_TIMEOUT_S_DEFAULT
 from cluster.records.providers import Provider
-from cluster.roles import BINDINGS
 from journal import sync
 from journal.offers import prefix_range
 from journal.security.records import TOKENS, read_token

@@ -13,7 +13,7 @@ import pytest
 from google.protobuf.message import Message
 
 from cluster import keys
-from cluster.policy import Roles
+from cluster.access.policy import Roles
 from cluster.records import ContainerDefinition, Secret, TaskDefinition, task_of
 from cluster.records.balancing import Listener
 from cluster.records.secrets import SecretVersion, StoredSecret

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cluster.policy import Roles
+from cluster.access.policy import Roles
 from journal.client import ClientConfig, OffersUnresolved, connect
 from journal.client.join_tokens import new_token
 from journal.client.keeper import Keeper

@@ -1,0 +1,1 @@
+"""What each role's certificate may do in the journal, and which certificates are revoked."""

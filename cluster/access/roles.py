@@ -1,0 +1,141 @@
+"""What each role may do. Its permissions on keys follow from ``cluster.kinds``. PURE.
+
+``docs/security.md`` has the same tables for people; a test compares them. In keys ``*`` is one name, ``**``
+all that follows, ``{self}`` the caller's own name, and ``{cluster}`` a cluster that it may work in: any,
+unless the record ``identity/clusters/ROLE/NAME`` names some, with blanks between them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from cluster.kinds import PLACEHOLDER, Kind
+from journal.offers import prefix_range
+from journal.security.identity import Role
+
+BINDINGS: Final = b"identity/clusters/"
+"""Before ``ROLE/NAME``: the clusters that an identity is bound to."""
+PROVIDERS: Final = b"identity/providers/"
+"""Before ``scheduler/NAME``: it may admit the machines of pools (``cluster.access.admission``)."""
+
+
+class Write(NamedTuple):
+    """Keys that a role may write, and how: any of put, create (where there is nothing yet), change (numbers
+    and lists within a record) and delete. ``only``: one of ``cluster.access.policy.CONDITIONS``."""
+
+    keys: str
+    how: str
+    only: str = ""
+
+
+EVERYTHING: Final = (Write("**", "put change delete"),)
+
+
+def _writes(role: Role, **meanings: str) -> Iterator[Write]:
+    """Yield what is declared for a role. ``meanings``: the placeholders that restrict it."""
+    for kind in Kind:
+        keys = PLACEHOLDER.sub(lambda found: meanings.get(found[1], "*"), kind.declared.pattern)
+        for rule in filter(None, getattr(kind.declared, role).split("; ")):
+            yield Write(keys, *rule.split(", "))
+
+
+_API_AREAS: Final = dict.fromkeys(kind.area.decode() for kind in Kind if kind.declared.api)
+
+_COLLECTING: Final = (Write("cluster/{cluster}/job/**", "delete"), Write("attempt/{cluster}/**", "delete"))
+"""An expired job's records are deleted by the range."""
+
+_PROVIDING: Final = (
+    Write("identity/clusters/agent/*", "create", "as a provider"),
+    Write("identity/token/*", "create delete", "as a provider"),
+    Write("identity/revoked/agent/*", "put", "as a provider"),
+)
+
+_TASK_ROLES: Final = (
+    Write("identity/user/*", "put delete", "of a task role"),
+    Write("identity/user/*/role", "put delete"),
+)
+
+WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
+    Role.NODE: EVERYTHING,
+    Role.OPERATOR: EVERYTHING,
+    Role.API: (*(Write(f"{area}**", "put change delete") for area in _API_AREAS), *_TASK_ROLES),
+    Role.SCHEDULER: (*_writes(Role.SCHEDULER, cluster="{cluster}"), *_COLLECTING, *_PROVIDING),
+    Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
+    Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),
+    Role.READER: (),
+}
+
+ALL_KEYS: Final = ("**",)
+
+READS: Final[Mapping[Role, tuple[str, ...]]] = {
+    **dict.fromkeys(Role, ALL_KEYS),
+    Role.AGENT: tuple(dict.fromkeys(filter(None, (kind.declared.agent_reads for kind in Kind)))),
+}
+
+LEASES_OF_OTHERS: Final = frozenset({Role.NODE, Role.OPERATOR, Role.API})
+"""Who may hold and end anybody's leases: the API ends those of instances that are deregistered."""
+
+OPENERS: Final = frozenset({Role.NODE, Role.OPERATOR, Role.API})
+"""Who may see what is sealed."""
+
+_EVERYBODY: Final = frozenset(Role)
+_WRITERS: Final = _EVERYBODY - {Role.READER}
+OPERATORS: Final = frozenset({Role.NODE, Role.OPERATOR})
+CALLS: Final[Mapping[str, frozenset[Role]]] = {
+    **dict.fromkeys(("Journal/Get", "Journal/Scan", "Journal/ScanInParts", "Journal/Tail"), _EVERYBODY),
+    **dict.fromkeys(("Journal/Outcome", "Journal/LeaseInfo", "Journal/Status"), _EVERYBODY),
+    **dict.fromkeys(("Admin/Status", "Admin/Chain"), _EVERYBODY),
+    "Admin/Activity": _EVERYBODY - {Role.AGENT},
+    "Identity/Rotate": OPERATORS,
+    "Vault/Keys": OPERATORS,
+    "Vault/Seal": OPENERS,
+    "Vault/Open": OPENERS | {Role.BALANCER, Role.AGENT},
+    **dict.fromkeys(("Journal/Submit", "Journal/SubmitOnce", "Journal/LeaseGrant"), _WRITERS),
+    **dict.fromkeys(("Journal/LeaseKeepAlive", "Journal/LeaseRevoke"), _WRITERS),
+    "Admin/ReadSnapshot": OPERATORS | {Role.READER},
+    **dict.fromkeys(("Admin/TransferLeadership", "Admin/Compact", "Admin/ChangeMembers"), OPERATORS),
+    "Peer/Exchange": frozenset({Role.NODE}),
+    **dict.fromkeys(("Identity/Trusted", "Identity/Join", "Identity/Renew"), _EVERYBODY),
+    **dict.fromkeys(("Health/Check", "Health/Watch"), _EVERYBODY),
+    "ServerReflection/ServerReflectionInfo": _EVERYBODY,
+}
+"""Who may call what. A method that is not here is for operators and nodes."""
+
+_WITHIN: Final = "cluster/{cluster}/"
+
+
+class Keys:
+    """The keys that patterns mean for one caller. ``clusters``: those that it is bound to, None: to none."""
+
+    def __init__(self, patterns: Iterable[str], name: str, clusters: tuple[str, ...] | None = None) -> None:
+        # Possessive: a name always ends at a slash, and backtracking into it would cost every offer.
+        of_clusters = "[^/]++" if clusters is None else f"(?:{'|'.join(map(re.escape, clusters)) or '(?!)'})"
+        meanings = {"{self}": re.escape(name), "{cluster}": of_clusters, "*": "[^/]++", "**": ".*"}
+
+        def meaning(pattern: str) -> str:
+            parts = re.split(r"(\{self\}|\{cluster\}|\*\*|\*)", pattern)
+            return "".join(meanings.get(part, re.escape(part)) for part in parts)
+
+        patterns = tuple(patterns)
+        # Most patterns begin alike: that part is matched once.
+        within = [each.removeprefix(_WITHIN) for each in patterns if each.startswith(_WITHIN)]
+        choices = [f"{meaning(_WITHIN)}(?:{'|'.join(map(meaning, within))})"] if within else []
+        choices += [meaning(each) for each in patterns if not each.startswith(_WITHIN)]
+        either = "|".join(choices) or "(?!)"
+        self.has = re.compile(either.encode(), re.DOTALL).fullmatch
+        """Whether a key is among them."""
+        heads = [pattern[:-2] for pattern in patterns if pattern.endswith("**")]
+        self._heads = [re.compile(meaning(head).encode()) for head in heads]
+
+    def have(self, start: bytes, end: bytes) -> bool:
+        """Whether all keys from ``start`` up to ``end`` (empty: to the last one) are among them."""
+        if end == start + b"\0":
+            return self.has(start) is not None
+        for head in self._heads:
+            if found := head.match(start):
+                last = prefix_range(found[0])[1]
+                if not last or b"" < end <= last:
+                    return True
+        return False

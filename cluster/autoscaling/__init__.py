@@ -1,0 +1,1 @@
+"""How services scale, and the alarms that scaling policies and deployments watch."""

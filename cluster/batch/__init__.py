@@ -1,0 +1,1 @@
+"""Batch jobs as they are submitted and looked up, and the order in which teams get their turn."""

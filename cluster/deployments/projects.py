@@ -1,0 +1,60 @@
+"""Which services a Compose project has, and whether each is up. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from cluster.deployments.fallback import FAILURES_MIN
+from cluster.keys import Kind
+from cluster.records import ServiceStatus
+from cluster.records.projects import Project
+from cluster.records.services import Condition
+from cluster.state import At, ClusterState, ServiceView
+from cluster.status.health import Health, State
+from cluster.status.lifecycle import awaited
+from cluster.status.progress import keeps_failing
+
+
+def service_name(project: str, member: str) -> str:
+    """Return the service, and family, of what a Compose file calls ``member``."""
+    return f"{project}-{member}".replace(".", "-")
+
+
+def projects_of(state: ClusterState, cluster: str) -> Mapping[str, At[Project]]:
+    return state.records(Kind.PROJECT, cluster)
+
+
+def services_of(state: ClusterState, cluster: str, project: str) -> list[ServiceView]:
+    """Return a project's services, also those that were deleted."""
+    return [view for view in state.services(cluster) if view.service.project == project]
+
+
+def is_active(view: ServiceView) -> bool:
+    return view.service.status is ServiceStatus.ACTIVE
+
+
+def one_shots(views: list[ServiceView]) -> set[str]:
+    """Return the services that are not up before they have succeeded: another one waits for that."""
+    waits = (each for view in views if is_active(view) for each in view.service.starts_after)
+    return {each.service for each in waits if each.condition is Condition.SUCCEEDED}
+
+
+def is_up(health: Health, *, is_one_shot: bool) -> bool:
+    return health.state is State.FINISHED or (health.state is State.STEADY and not is_one_shot)
+
+
+def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
+    """Return why a member will not be up unless somebody changes something; "" if it still may.
+
+    One that is restarted may fail a few times: programs often exit until their database answers.
+    """
+    if not is_active(view):
+        return "it was deleted"
+    if view.service.primary is not None and view.service.primary.rolls_back:
+        return f"its deployment failed, and it is back at {view.service.task_definition}"
+    if health.state in (State.EXITED, State.FAILED, State.UNHEALTHY):
+        return health.reason or str(health.state)
+    if health.state is State.FAILING:
+        return keeps_failing(state, view, max(FAILURES_MIN, view.service.desired_count + 1))
+    wait = awaited(state, view) if view.service.desired_count else None
+    return f"it {wait.reason}" if wait and wait.is_hopeless else ""

@@ -1,0 +1,110 @@
+"""A service revision: the settings that change only with a deployment, and that a rollback restores. PURE.
+
+The service's record has those of the PRIMARY deployment. They are copied to it when another takes its place,
+so it does not matter which API, or which release, made it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from cluster.network.aliases import aliases_of, asked_for, connect_of, namespace_of
+from cluster.network.names import registries_of
+from cluster.network.targets import group_of_arn, has_group
+from cluster.records import Deployment, Service
+from cluster.state import ClusterState
+
+REGISTRIES = "serviceRegistries"
+_CONNECT = "serviceConnectConfiguration"
+_PLATFORM = "platformVersion"
+_IN_EXTRA = ("networkConfiguration", _CONNECT, REGISTRIES)
+
+
+def as_deployed(service: Service) -> Deployment:
+    """Return the PRIMARY deployment with the service's present settings."""
+    primary = service.deployments[0]
+    settings = {name: service.extra.get(name) for name in _IN_EXTRA} | {_PLATFORM: service.platform_version}
+    extra = {name: value for name, value in {**primary.extra, **settings}.items() if value}
+    return replace(
+        primary,
+        launch_type=service.launch_type,
+        capacity_provider_strategy=service.capacity_provider_strategy,
+        load_balancers=service.load_balancers,
+        extra={REGISTRIES: [], **extra},
+    )
+
+
+def rolled_back(service: Service, back: Deployment, now: float) -> Service:
+    """Return a service with one of its older deployments PRIMARY again, and with that one's settings.
+
+    If an earlier release replaced ``back``, its registries are not known, and the present ones stay.
+    """
+    failed = as_deployed(service)
+    others = (it for it in service.deployments[1:] if it.id != back.id)
+    settings = {REGISTRIES: failed.extra[REGISTRIES], **back.extra}
+    extra = {name: value for name, value in service.extra.items() if name not in _IN_EXTRA}
+    return replace(
+        service,
+        deployments=(replace(back, rolls_back=failed.id, updated_at=now), failed, *others),
+        task_definition=back.task_definition,
+        launch_type=back.launch_type,
+        capacity_provider_strategy=back.capacity_provider_strategy,
+        load_balancers=back.load_balancers,
+        platform_version=str(settings.get(_PLATFORM) or ""),
+        extra=extra | {name: settings[name] for name in _IN_EXTRA if settings.get(name)},
+    )
+
+
+def without_lost_names(
+    state: ClusterState, cluster: str, failed: Service, restored: Service
+) -> tuple[Service, list[str]]:
+    """Return a rolled-back service without the names that it cannot have again, and why not.
+
+    If none of its registries is left, those of the failed release stay: they are what replaced them.
+    """
+    extra, reasons = dict(restored.extra), []
+    entries, present = registries_of(restored), registries_of(failed)
+    gone = [it for it in entries if it.registry not in state.names.registries and it not in present]
+    if gone and state.names.namespaces:  # without any, registries are only stored
+        left = [given for given, it in zip(extra[REGISTRIES], entries, strict=True) if it not in gone]
+        extra[REGISTRIES] = left or failed.extra.get(REGISTRIES, [])
+        reasons += [f"registry {it.registry} no longer exists" for it in gone]
+    if (connect := connect_of(restored)) and connect != connect_of(failed):
+        name, namespace = restored.service_name, namespace_of(state, cluster, connect)
+        others = [it for it in aliases_of(state) if (it.cluster, it.service) != (cluster, name)]
+        ports = []
+        for port in connect.services:
+            free, aliases = [], asked_for(cluster, name, namespace, replace(connect, services=(port,)))
+            for given, alias in zip(port.client_aliases, aliases, strict=True):
+                if any(map(alias.collides_with, others)):
+                    reasons.append(f"another service now has the alias {alias.name}:{alias.port}")
+                else:
+                    free.append(given)
+            ports.append(replace(port, client_aliases=tuple(free)))
+        if tuple(ports) != connect.services:
+            extra[_CONNECT] = replace(connect, services=tuple(ports)).to_map()
+    if not reasons:
+        return restored, []
+    return _into_primary(replace(restored, extra=extra)), reasons
+
+
+def without_lost_groups(state: ClusterState, failed: Service, restored: Service) -> tuple[Service, list[str]]:
+    """Return a rolled-back service without the target groups that were deleted, and the reasons.
+
+    The failed release's groups for the same container and port take their place, whatever their target
+    type: either type carries traffic.
+    """
+    entries, present = restored.load_balancers, failed.load_balancers
+    changed = (it for it in entries if it.target_group_arn and it not in present)
+    gone = [it for it in changed if not has_group(state, it.target_group_arn)]
+    if not gone or not state.balancers:  # without any, target groups are only stored
+        return restored, []
+    ports = {(it.container_name, it.container_port) for it in gone}
+    kept = [it for it in entries if it not in gone]
+    kept += [it for it in present if it not in entries and (it.container_name, it.container_port) in ports]
+    reasons = [f"target group {group_of_arn(it.target_group_arn)} no longer exists" for it in gone]
+    return _into_primary(replace(restored, load_balancers=tuple(kept))), reasons
+
+
+def _into_primary(service: Service) -> Service:
+    return replace(service, deployments=(as_deployed(service), *service.deployments[1:]))

@@ -1,0 +1,1 @@
+"""How tasks, services and processes are doing, and what they wait for."""

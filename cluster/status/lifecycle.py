@@ -1,0 +1,126 @@
+"""When a service's tasks may start, and which that have ended are not replaced. PURE.
+
+These are Compose's ``depends_on`` and ``restart``. The service scheduler enforces them, and counts in each
+deployment's rollout record; whoever shows or waits for a service asks here too.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
+from cluster.records.services import Condition, Dependency, DeploymentRollout
+from cluster.state import ClusterState, ServiceView
+from cluster.storage.handover import lingering
+
+WAITS = "waits for service"
+_GOALS = {Condition.STARTED: "start", Condition.HEALTHY: "be healthy", Condition.SUCCEEDED: "succeed"}
+
+
+class Wait(NamedTuple):
+    reason: str
+    """Goes on from the name of the service that waits."""
+    is_hopeless: bool = False
+    """Nothing but a change by somebody will end it."""
+
+
+def progress_of(view: ServiceView) -> DeploymentRollout:
+    """Return how far a service's primary deployment is."""
+    name = view.service.primary.id if view.service.primary else ""
+    return view.rollout.deployment(name) or DeploymentRollout(id=name)
+
+
+def left_to_run(desired: int, progress: DeploymentRollout) -> int:
+    return max(0, desired - progress.succeeded - progress.given_up)
+
+
+def wanted_count(view: ServiceView) -> int:
+    """Return how many tasks a service should have: its desired count, less those that ended for good."""
+    return left_to_run(view.service.desired_count, progress_of(view))
+
+
+def is_unstartable(state: ClusterState, view: ServiceView) -> bool:
+    """Say whether, under a restart rule, each task that the primary deployment has had failed to start, as
+    when its image does not exist."""
+    progress = progress_of(view)
+    if view.service.restart is None or not progress.failed_tasks or progress.succeeded or progress.given_up:
+        return False
+    statuses = [task.status for task in state.tasks(view.cluster, started_by=progress.id) if task.status]
+    return bool(statuses) and all(it.stop_code is StopCode.TASK_FAILED_TO_START for it in statuses)
+
+
+def ran_last(state: ClusterState, view: ServiceView) -> str:
+    """Return ``Rollout.ran_last`` as it is now."""
+    tasks = state.tasks(view.cluster, group=view.service.group) if view.service.restart else ()
+    ran = (it.task for it in tasks if it.status and it.status.started_at is not None)
+    newest = max(ran, key=lambda task: task.created_at, default=None)
+    return newest.started_by if newest else view.rollout.ran_last
+
+
+def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
+    """Return what keeps a service's primary deployment from starting tasks: first what is hopeless."""
+    if not view.service.starts_after or progress_of(view).is_released:
+        return None
+    waits = []
+    for dependency in view.service.starts_after:
+        wait = _wait_for(state, view.cluster, dependency)
+        if wait is not None and (dependency.required or not wait.is_hopeless):
+            waits.append(wait)
+    return max(waits, key=lambda wait: wait.is_hopeless, default=None)
+
+
+def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait | None:
+    name, condition = dependency.service, dependency.condition
+    if condition is Condition.HANDED_OVER:
+        return _wait_for_handover(state, cluster, name)
+
+    def wait(trouble: str = "") -> Wait:
+        reason = f"{WAITS} {name} to {_GOALS[condition]}"
+        return Wait(f"{reason}, but {trouble}" if trouble else reason, bool(trouble))
+
+    view = state.service(cluster, name)
+    if view is None or view.service.status is not ServiceStatus.ACTIVE:
+        return wait("there is no such service")
+    progress = progress_of(view)
+    if not view.service.is_replica and view.rollout.deployment(progress.id) is None:
+        return wait()  # a daemon's count is 0 until the scheduler has seen it
+    if _count(state, view, condition) >= view.service.desired_count:
+        return None
+    if progress.given_up:
+        return wait(f"it exited with code {progress.exit_code}")
+    if progress.rollout_state is RolloutState.FAILED:
+        return wait("its deployment failed")
+    if condition is Condition.SUCCEEDED and view.service.restart is None:
+        return wait("it is always restarted")
+    if condition is Condition.HEALTHY and progress.succeeded:
+        return wait("it has exited")
+    return wait()
+
+
+def _wait_for_handover(state: ClusterState, cluster: str, name: str) -> Wait | None:
+    tasks = lingering(state, cluster, name)
+    if not tasks and not state.has_unreadable_tasks(cluster, name):
+        return None
+    reason = f"{WAITS} {name} to stop writing to its data"
+    for task in tasks:
+        if (instance := state.instance(cluster, task.instance)) and not instance.connected:
+            return Wait(f"{reason}: start the agent of instance {instance.id[:8]}, or deregister it")
+    return Wait(reason)
+
+
+def _count(state: ClusterState, view: ServiceView, condition: Condition) -> int:
+    """Count the tasks of the primary deployment that meet a condition."""
+    progress = progress_of(view)
+    if condition is Condition.SUCCEEDED:
+        return progress.succeeded
+    running = [
+        task.status
+        for task in state.service_tasks(view.cluster, view.name)
+        if task.task.started_by == progress.id
+        and task.task.desired_status is DesiredStatus.RUNNING
+        and task.status is not None
+        and task.last_status is LastStatus.RUNNING
+    ]
+    if condition is Condition.STARTED:
+        return len(running) + progress.succeeded + progress.given_up
+    return sum(status.health_status is HealthStatus.HEALTHY for status in running)

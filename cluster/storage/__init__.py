@@ -1,0 +1,1 @@
+"""Where tasks' data is: volumes, logs and Mesos's sandboxes."""

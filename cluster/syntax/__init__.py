@@ -1,0 +1,1 @@
+"""Small languages inside records' fields, which can be read without importing the records."""
