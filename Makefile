@@ -23,7 +23,7 @@ help: ## Show this list
 
 setup: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
 
-$(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/space/plain.py journal/space/plain.pxd
+$(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
 	@sh scripts/setup $(VENV)
 	@touch $@
 

@@ -1,13 +1,15 @@
 """Compile ``journal/space/plain.py`` where there are Cython and a C compiler; else it runs as it is read.
 
-All else about the package is in ``pyproject.toml``.
+Also install type stubs for the released import paths. All else about the package is in ``pyproject.toml``.
 """
 
 from hashlib import sha256
 from pathlib import Path
+from runpy import run_path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 
 try:
     from Cython.Build import cythonize
@@ -43,4 +45,22 @@ class BuildNoted(build_ext):
                 path.with_name("plain.compiled").write_text(sha256(source).hexdigest())
 
 
-setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted})
+class BuildWithStubs(build_py):
+    """Adds a stub for each old path of ``journal/moved.py``, in partial stub packages (PEP 561).
+
+    Type checkers lay ``cluster-stubs`` over ``cluster``, wherever that is, so the source needs no such files.
+    """
+
+    def run(self) -> None:
+        """Build. An editable wheel does not include ``build_lib``, so its stubs go straight into it."""
+        super().run()
+        root = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
+        for old, new in run_path("journal/moved.py")["NEW_PATHS"].items():
+            package, module = old.split(".")
+            stubs = Path(root, f"{package}-stubs")
+            stubs.mkdir(parents=True, exist_ok=True)
+            (stubs / "py.typed").write_text("partial\n")
+            (stubs / f"{module}.pyi").write_text(f"from {new} import *\n")
+
+
+setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted, "build_py": BuildWithStubs})

@@ -12,7 +12,7 @@ From the bottom up (``pyproject.toml`` enforces the order):
 * ``services`` lists the services and routes; ``main`` is the program, with its ``metrics``.
 * ``blox``: the same program, serving Blox's API instead.
 
-``calls`` and ``present_services`` are released import paths.
-
 The process is stateless: any number of them may run, and any may exit at any time.
 """
+
+from journal import moved as _moved  # noqa: F401  # keeps the released import paths

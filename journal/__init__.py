@@ -8,7 +8,7 @@ Where to look, from the top down; each may use what is below it:
 
 * ``recipes``: locks, queues and counters, built on the client.
 * ``client``, ``sync``, ``once``: what programs use: under trio, without it, and for a single question.
-  ``replica`` and ``connection_local`` are doors for programs, too.
+  ``connection_local`` is for programs, too.
 * ``program``: a node as a process, and what every process has (logs, metrics, probes).
 * ``rpc``: the only place that knows gRPC, protobuf and asyncio.
 * ``node``: the turns of a node, and its parts.
@@ -22,3 +22,5 @@ The modules beside them are the words that all share: ``types``, ``errors``, ``l
 (``offers``, ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the ports of a node (``ports``)
 and of a client (``connection``); and ``witness``, ``endpoints``, ``text``, ``files``, ``collector``.
 """
+
+from journal import moved as _moved  # noqa: F401  # keeps the released import paths

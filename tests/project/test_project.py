@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import cluster
 from scripts.circles import PACKAGES as EVERYTHING
 from scripts.circles import circles, imports_of
 from scripts.purity import breaches, pure_files
@@ -27,6 +29,8 @@ PLANTED = {
     "journal/node/node.py": "import plyvel",
     "agent/host/size.py": "import agent.client",
     "api/core/settings.py": "import api.sts",
+    "cluster/fit/demands.py": "import cluster.pools.growth",
+    "schedulers/losses.py": "import schedulers.sdk",
     "journal/planted.py": "import socket",
     "journal/paxos/core.py": "import journal.space",
 }
@@ -34,6 +38,8 @@ PLANTED = {
 
 BROKEN = {
     "The journal's packages": ("journal.paxos.core -> journal.space",),
+    "The cluster's packages": ("cluster.fit.demands -> cluster.pools.growth",),
+    "The schedulers' packages": ("schedulers.losses -> schedulers.sdk",),
     "The agent's packages": ("agent.host.size -> agent.client",),
     "The API's packages": ("api.core.settings -> api.sts",),
     "Imports go one way": ("journal.types -> cluster", "schedulers.placement.place -> agent"),
@@ -78,7 +84,16 @@ def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
     assert done.returncode == 1 and "cluster.status.health -> journal.planted -> socket" in done.stdout
 
 
+def test_the_clusters_docstring_names_its_parts_from_the_bottom_up() -> None:
+    parts = re.findall(r"``(\w+)``: ", cluster.__doc__)
+    assert sorted(parts) == sorted(module.name for module in pkgutil.iter_modules(cluster.__path__))
+    contracts = {contract["id"]: contract for contract in CONFIG["tool"]["importlinter"]["contracts"]}
+    layers = reversed(contracts["cluster"]["layers"])
+    assert parts == [part for layer in layers for part in layer.split(" | ")]
+
+
 def test_no_modules_import_each_other_in_a_circle() -> None:
+    assert set(EVERYTHING) >= set(CONFIG["tool"]["importlinter"]["root_packages"])
     assert list(circles(imports_of(*EVERYTHING))) == []
 
 
