@@ -5,6 +5,7 @@
 * ``local``: a whole cluster on this machine, of real processes. ``synod up``, the chaos tests, the
   benchmark and the demo stand on it.
 * ``machine``: one machine of a cluster of several, from joining it to leaving it.
+* ``jobs``: job files. ``units``: durations and sizes, in them and in options.
 * ``history``: what clients saw, recorded and judged. ``chaos``: harm done to real nodes meanwhile.
 
 Nothing here decides anything about consensus, the space or placement.

@@ -18,7 +18,7 @@ import click
 
 from cluster.kinds import Kind
 from synod.cli.app import SECTIONS, app
-from synod.cli.options import Hours, Mebibytes, Seconds
+from synod.cli.options import Duration, Size
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -92,6 +92,11 @@ def _options() -> Iterator[str]:
     often = Counter(row for found in rows.values() for row in found)
     shared = [row for row, count in often.items() if count >= SHARED_MIN]
     yield "## Options\n"
+    yield (
+        "A duration is `500ms`, `90s`, `10m`, `1h30m` or `2d`, and a size `64K`, `512M` or `1.5G` (powers of"
+        " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
+        " rounded to the nearest MiB; an option that counts whole seconds or days refuses a fraction.\n"
+    )
     yield "`synod COMMAND --help` has examples. Many commands share these:\n"
     yield from _table(("option", "default", "what"), shared)
     for name, command in commands:
@@ -144,7 +149,7 @@ def _value(option: click.Option) -> str:
         return "|".join(map(str, option.type.choices))
     if option.metavar:
         return option.metavar
-    if isinstance(option.type, Seconds | Hours | Mebibytes):
+    if isinstance(option.type, Duration | Size):
         return option.type.name.upper()
     return "PATH" if isinstance(option.type, click.Path) else "N" if _is_number(option.type) else "TEXT"
 

@@ -8,7 +8,7 @@ import trio
 from journal.client import Journal
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import rejected, unavailable
-from synod.cli.options import NODE, Seconds, examples, option
+from synod.cli.options import NODE, Duration, examples, option
 from synod.cli.output import emit, progress
 
 ROUTED_WITHIN_S = 75.0
@@ -56,7 +56,7 @@ def transfer_leader(target: Target, node: int | None) -> None:
 @option(
     "--wait",
     "wait_s",
-    type=Seconds(min=0),
+    type=Duration(min=0),
     default=ROUTED_WITHIN_S,
     help="How long to wait for events that are not routed yet.",
 )

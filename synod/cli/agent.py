@@ -12,9 +12,11 @@ from synod.cli.options import (
     DIRECTORY,
     PORT,
     RUNTIME_CHOICES,
-    Hours,
-    Mebibytes,
-    Seconds,
+    Duration,
+    InBytes,
+    InSeconds,
+    Size,
+    WholeDuration,
     docker_socket_option,
     endpoints_option,
     examples,
@@ -52,7 +54,7 @@ def _introspection_address(text: str) -> str:
 @option("--cluster-name", "cluster", default="default", help="ECS cluster to join.")
 @pool_options
 @option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
-@option("--memory", type=click.IntRange(1), help="Memory to offer, in MiB.  [default: all]")
+@option("--memory", type=Size(1), help="Memory to offer.  [default: all]")
 @resource_option("Custom resource that tasks can claim, such as GPU=2")
 @option(
     "--reserve-port",
@@ -72,7 +74,7 @@ def _introspection_address(text: str) -> str:
 @option(
     "--lease-ttl",
     "lease_ttl_s",
-    type=Seconds(0.5, 3600),
+    type=Duration(0.5, 3600),
     default=10.0,
     help="Time without a heartbeat after which the agent counts as disconnected.",
 )
@@ -109,7 +111,7 @@ def _introspection_address(text: str) -> str:
     metavar="NAME",
     help="Parent control group of tasks; '' for no resource limits.",
 )
-@option("--log-size-mib", "log_bytes_max", type=Mebibytes(1), default=10, help="Size of one log file.")
+@option("--log-size-mib", "log_bytes_max", type=InBytes(1), default=10, help="Size of one log file.")
 @option(
     "--log-files",
     "log_files_max",
@@ -120,14 +122,14 @@ def _introspection_address(text: str) -> str:
 @option(
     "--log-buffer-mib",
     "log_buffer_bytes_max",
-    type=Mebibytes(1),
+    type=InBytes(1),
     default=256,
     help="Buffer for a container's awslogs output while the agent is down or behind.",
 )
 @option(
     "--keep-images-hours",
     "keep_images_s",
-    type=Hours(0),
+    type=InSeconds(0, unit="hours"),
     default=168,
     help="How long to keep Docker images that the agent pulled and nothing uses; 0: no age limit.",
 )
@@ -141,44 +143,42 @@ def _introspection_address(text: str) -> str:
 @option(
     "--keep-stopped-hours",
     "keep_stopped_s",
-    type=Hours(0),
+    type=InSeconds(0, unit="hours"),
     default=3,
     help="How long tasks can be described after they stopped.",
 )
 @option(
     "--keep-logs-days",
-    type=click.IntRange(0),
+    type=WholeDuration(0, unit="days"),
     default=30,
-    metavar="DAYS",
     help="How long to keep awslogs lines whose group has no retention policy; 0: as long as their task.",
 )
 @option(
     "--keep-logs-mib",
     "kept_logs_bytes_max",
-    type=Mebibytes(0),
+    type=InBytes(0),
     default=1024,
     help="Disk space for all awslogs lines. When it is full, the largest group loses its oldest.",
 )
 @option(
     "--job-directory-mib",
     "job_directory_bytes_max",
-    type=Mebibytes(1),
+    type=InBytes(1),
     default=1024,
     help="Most that a job's task may leave in SYNOD_OUTPUT, and in SYNOD_CHECKPOINT.",
 )
 @option(
     "--keep-job-mib",
     "kept_job_bytes_max",
-    type=Mebibytes(1),
+    type=InBytes(1),
     default=20480,
     help="Disk space for jobs' outputs and checkpoints. When full, the team with most loses some.",
 )
 @option(
     "--job-data-wait",
     "job_data_wait_s",
-    type=click.FloatRange(0, 86_400),
+    type=Duration(0, 86_400),
     default=60,
-    metavar="SECONDS",
     help="How long to try an unreachable agent that has a task's input or checkpoint.",
 )
 @option(

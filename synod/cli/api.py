@@ -12,7 +12,7 @@ from journal.security.access import TLS_CHOICES
 from synod.cli.common import Target, target_options
 from synod.cli.failures import validating
 from synod.cli.joining import join, join_token_option
-from synod.cli.options import FILE, Hours, Number, Seconds, examples, option, options, program_options
+from synod.cli.options import FILE, Duration, InSeconds, Number, examples, option, options, program_options
 
 if TYPE_CHECKING:
     from api.main import ApiOptions
@@ -62,7 +62,7 @@ port_options = options(
 )
 """Of every program that serves another system's API; ``api_options`` takes them."""
 
-KEEP = Hours(0, 87_600, min_open=True)
+KEEP = InSeconds(0, 87_600, "hours", min_open=True)
 
 
 @click.command(
@@ -90,7 +90,7 @@ KEEP = Hours(0, 87_600, min_open=True)
 @option(
     "--heartbeat",
     "heartbeat_s",
-    type=Seconds(0.5, 86_400),
+    type=Duration(0.5, 86_400),
     default=3600.0,
     help="Time without a request after which an instance registered through the API is disconnected.",
 )
@@ -131,7 +131,7 @@ KEEP = Hours(0, 87_600, min_open=True)
 @option(
     "--sweep-interval",
     "sweep_interval_s",
-    type=Seconds(0.1, 600),
+    type=Duration(0.1, 600),
     default=60,
     help="How often expired records are deleted.",
 )

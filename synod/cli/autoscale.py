@@ -11,9 +11,8 @@ from synod.cli import completing
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
-from synod.cli.options import Decorator, examples, option
+from synod.cli.options import TIME, Decorator, examples, option
 from synod.cli.output import clock, emit, table
-from synod.cli.service_options import seconds
 
 ACTIVITIES_SHOWN = 10
 
@@ -73,16 +72,14 @@ def _target(name: str, metavar: str, text: str) -> Decorator:
 @option(
     "--scale-in-after",
     "scale_in_after_s",
-    type=seconds,
-    metavar="TIME",
+    type=TIME,
     help="How long the load must stay low before tasks are removed.  "
     "[default: 5m; 30m after a scale-in that was soon undone]",
 )
 @option(
     "--warm-up",
     "warm_up_s",
-    type=seconds,
-    metavar="TIME",
+    type=TIME,
     help="How long a new task's CPU and memory are not measured.  [default: 10s]",
 )
 @option(

@@ -20,7 +20,7 @@ from synod.cli.common import load_local, shown_path
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import (
     RUNTIME_CHOICES,
-    Seconds,
+    Duration,
     dir_option,
     examples,
     json_option,
@@ -117,7 +117,7 @@ class Layout(NamedTuple):
 )
 @option(
     "--healthy-after",
-    type=Seconds(0, 3_600),
+    type=Duration(0, 3_600),
     help="Time after which a service's running task without a health check counts as healthy. "
     "Kept across restarts.  [default: 40]",
 )

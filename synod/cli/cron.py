@@ -12,7 +12,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import misuse
 from synod.cli.job_file import submission_params
-from synod.cli.options import examples, option, team_option
+from synod.cli.options import WholeDuration, examples, option, team_option
 from synod.cli.output import emit, emit_table
 from synod.cli.tasks import command_options
 
@@ -53,9 +53,8 @@ def cron() -> None:
 )
 @option(
     "--deadline",
-    type=click.IntRange(0, DEADLINE_S_MAX),
+    type=WholeDuration(0, DEADLINE_S_MAX),
     default=3600,
-    metavar="SECONDS",
     help="How late a run may start if no scheduler was running; later ones are listed as missed.",
 )
 @option("--count", type=click.IntRange(1, 200), default=1, help="Tasks per run.")

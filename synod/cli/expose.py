@@ -12,7 +12,7 @@ from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
 from synod.cli.failures import rejected
-from synod.cli.options import PORT, examples, option
+from synod.cli.options import PORT, WholeDuration, examples, option
 from synod.cli.output import emit_json, table
 
 if TYPE_CHECKING:
@@ -48,8 +48,7 @@ if TYPE_CHECKING:
 @option(
     "--drain",
     "drain_s",
-    type=click.IntRange(0, 3_600),
-    metavar="SECONDS",
+    type=WholeDuration(0, 3_600),
     help="How long a stopping task may finish its requests.  [default: 30]",
 )
 @option("--sticky/--no-sticky", default=None, help="Enable sticky sessions.")

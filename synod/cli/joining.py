@@ -12,7 +12,7 @@ import click
 from journal.errors import JournalError, Unavailable
 from journal.security.credentials import Credentials, CredentialsUnusable
 from synod.cli.failures import misuse
-from synod.cli.options import Hours, identity_option, option, options, tls_option
+from synod.cli.options import InSeconds, identity_option, option, options, tls_option
 
 if TYPE_CHECKING:
     from journal.security.tokens import JoinToken
@@ -25,7 +25,7 @@ own_identity_options = options(
 certificate_hours_option = option(
     "--certificate-hours",
     "certificate_life",
-    type=Hours(0, 87_600, min_open=True),
+    type=InSeconds(0, 87_600, "hours", min_open=True),
     callback=lambda _context, _option, seconds: timedelta(seconds=seconds),
     default=2160.0,
     help="Lifetime of the certificates issued here. They are renewed automatically.",

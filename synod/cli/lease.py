@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 from typing import TYPE_CHECKING
 
@@ -13,8 +12,7 @@ from journal.offers import LeaseGrant, LeaseRevoke, Offer
 from journal.security.identity import OWNED_LEASE
 from synod.cli.common import Target, target_options, until_interrupted, with_journal
 from synod.cli.data import submit
-from synod.cli.failures import misuse
-from synod.cli.options import examples, option
+from synod.cli.options import Duration, examples, option
 from synod.cli.output import emit
 
 if TYPE_CHECKING:
@@ -38,14 +36,10 @@ def lease() -> None:
 
 @lease.command(epilog=examples("synod lease grant 30", "synod lease grant 0.5 --id 4711 --json"))
 @target_options
-@click.argument("ttl", type=float, metavar="SECONDS")
+@click.argument("ttl", type=Duration(LEASE_TTL_MS_MIN / 1000, LEASE_TTL_MS_MAX / 1000), metavar="SECONDS")
 @option("--id", "number", type=click.IntRange(1, 2**63 - 1), help="Lease id.  [default: random]")
 def grant(target: Target, ttl: float, number: int | None) -> None:
     """Grant a lease with a TTL of SECONDS, and print its id."""
-    if not (math.isfinite(ttl) and LEASE_TTL_MS_MIN <= ttl * 1000 <= LEASE_TTL_MS_MAX):
-        raise misuse(
-            f"SECONDS: must be {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}, not {ttl:g}"
-        )
     access, rng = target.access(), secrets.SystemRandom()
     drawn = number or (
         access.credentials.identity.new_lease(rng) if access else rng.randrange(1, OWNED_LEASE)

@@ -23,7 +23,7 @@ from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
-from synod.cli.options import DIRECTORY, Hours, Number, examples, machine_options, option, roles_option
+from synod.cli.options import DIRECTORY, Duration, InSeconds, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table
 from synod.cli.providers import parse_providers
 from synod.local.state import NoCluster
@@ -100,7 +100,12 @@ def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool)
 @target_options
 @roles_option("Roles that it gives: server, worker, edge.  [default: worker]")
 @option("--machines", type=click.IntRange(1, MACHINES_MAX), default=1, help="How often it gives each role.")
-@option("--minutes", type=Number(0, 525_600, min_open=True), default=60.0, help="How long it is valid.")
+@option(
+    "--minutes",
+    type=Duration(0, 525_600, "minutes", min_open=True),
+    default=60.0,
+    help="How long it is valid.",
+)
 def token(target: Target, roles: tuple[str, ...], machines: int, minutes: float) -> None:
     """Print the command that joins more machines.
 
@@ -291,7 +296,7 @@ def _server() -> MachineFolder:
 
 @machine.command(epilog=examples("sudo synod machine backup --to /mnt/backups --hours 1 --keep 48"))
 @option("--to", "place", type=DIRECTORY, help="Directory for this and later backups.")
-@option("--hours", "every_s", type=Hours(0.1, 8760), help="Time between backups.  [at first: 6]")
+@option("--hours", "every_s", type=InSeconds(0.1, 8760, "hours"), help="Time between backups.  [at first: 6]")
 @option("--keep", type=click.IntRange(1), help="Number of backups to keep.  [at first: 4]")
 @option("--keys", "keys_dir", type=DIRECTORY, help="Directory for a copy of the cluster's secret keys.")
 def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir: Path | None) -> None:

@@ -21,7 +21,7 @@ from synod.admin import members as steps
 from synod.admin.identities import create_token
 from synod.cli.common import Target, shown_path, target_options, with_journal
 from synod.cli.failures import misuse
-from synod.cli.options import NODE, Seconds, examples, option, parse_address, parse_members
+from synod.cli.options import NODE, Duration, examples, option, parse_address, parse_members
 from synod.cli.output import emit, emit_table, progress
 from synod.local import LocalCluster
 from synod.local.state import HOST
@@ -119,7 +119,7 @@ def add(target: Target, new: tuple[int, str], node_dir: str | None) -> None:
 @option(
     "--patience",
     "patience_s",
-    type=Seconds(0),
+    type=Duration(0),
     default=PATIENCE_S,
     help="How long to wait until it has caught up; 0: do not wait.",
 )
@@ -228,7 +228,7 @@ def remove(target: Target, node: int) -> None:
 @option(
     "--patience",
     "patience_s",
-    type=Seconds(0, min_open=True),
+    type=Duration(0, min_open=True),
     default=PATIENCE_S,
     help="How long to wait until the new node has caught up.",
 )

@@ -12,7 +12,7 @@ import click
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import FAILED
-from synod.cli.options import examples, option, pairs_option, since_option
+from synod.cli.options import WholeDuration, examples, option, pairs_option, since_option
 from synod.cli.output import clock, emit, emit_table, warn
 
 COLUMNS = {
@@ -84,8 +84,7 @@ def list_(target: AnyTarget, namespace: str | None, dimensions: dict[str, str]) 
 @since_option("Default: 1h.")
 @option(
     "--period",
-    type=click.IntRange(1, 86_400),
-    metavar="SECONDS",
+    type=WholeDuration(1, 86_400),
     help="1, 5, 10, 20, 30 or a multiple of 60.  Default: 60, or 3600 for more than a day.",
 )
 def get(

@@ -19,6 +19,7 @@ import click
 from journal import endpoints
 from journal.errors import InvalidRequest
 from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
+from synod import units
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -27,6 +28,7 @@ EXISTING_DIRECTORY = click.Path(path_type=Path, file_okay=False, exists=True)
 FILE = click.Path(path_type=Path, dir_okay=False)
 PORT = click.IntRange(1, 65_535)
 NODE = click.IntRange(1, 2**32 - 1)
+YEAR_S = 365 * 86_400
 
 
 def option(*names: str, **settings: Any) -> Decorator:
@@ -47,34 +49,88 @@ def examples(*lines: str) -> str:
 class Number(click.FloatRange):
     """A range of numbers. "nan" is in none: Python finds it neither below a minimum nor above a maximum."""
 
-    factor = 1.0
-    """From the unit that is typed to the one that the command gets."""
+    expected = "a number"
+
+    def with_unit(self, _text: str) -> float | None:
+        return None
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        number = float(super().convert(value, param, ctx))
+        try:
+            number: float | None = float(value)
+        except ValueError:
+            number = self.with_unit(value)
+        if number is None:
+            self.fail(f"expected {self.expected}, got {value[:60]!r}", param, ctx)
         if math.isnan(number):
             self.fail(f"{value!r} is not a number.", param, ctx)
-        return number * self.factor
+        return float(super().convert(number, param, ctx))
 
 
-class Seconds(Number):
-    name = "seconds"
+class Duration(Number):
+    """A bare number, the range and the result are in ``unit``."""
+
+    expected = "a duration such as 30s, 10m or 1h30m"
+
+    def __init__(
+        self, min: float, max: float | None = None, unit: str = "seconds", *, min_open: bool = False
+    ) -> None:
+        super().__init__(min, max, min_open)
+        self.name = unit
+
+    def with_unit(self, text: str) -> float | None:
+        seconds = units.seconds(text)
+        return seconds and seconds / units.SECONDS[self.name]
 
 
-class Hours(Number):
-    """Converted to seconds."""
+class InSeconds(Duration):
+    """The result is in seconds, whatever the unit."""
 
-    name = "hours"
-    factor = 3600.0
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        return super().convert(value, param, ctx) * units.SECONDS[self.name]
 
 
-class Mebibytes(click.IntRange):
-    """Converted to bytes."""
-
-    name = "MiB"
+class WholeDuration(Duration):
+    """For a setting that holds no fraction. Rounding could turn it into 0, which often means "off"."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        return int(super().convert(value, param, ctx)) << 20
+        number = super().convert(value, param, ctx)
+        if not (math.isfinite(number) and math.isclose(number, round(number))):
+            self.fail(f"expected a time in whole {self.name}, got {value[:60]!r}", param, ctx)
+        return round(number)
+
+
+class Size(click.IntRange):
+    """A bare number, the range and the result are in ``unit``: MiB or bytes. Rounded to the nearest."""
+
+    def __init__(self, min: int, unit: str = "MiB") -> None:
+        super().__init__(min)
+        self.name = unit
+
+    def exact(self, text: str) -> float | None:
+        try:
+            return int(text)
+        except ValueError:
+            return units.amount(text, units.MIB if self.name == "MiB" else units.BYTES)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if (exact := self.exact(str(value))) is None or 0 < exact <= 0.5:
+            self.fail(f"expected {self.name}, or a size such as 512M or 2G, got {value[:60]!r}", param, ctx)
+        return int(super().convert(round(exact), param, ctx))
+
+
+class InBytes(Size):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        return super().convert(value, param, ctx) << 20
+
+
+class TaskMemory(Size):
+    """As released, it takes a bare fraction too."""
+
+    def exact(self, text: str) -> float | None:
+        return units.amount(f"{text}m" if text[-1:].isdigit() else text, units.MIB) or None
+
+
+TIME = WholeDuration(0, YEAR_S)
 
 
 def parse_endpoints(text: str) -> tuple[str, ...]:
@@ -119,29 +175,21 @@ def parse_since(text: str) -> int:
     import datetime
 
     try:
-        if ago := re.fullmatch(r"(\d{1,9})([smhd])", text):
-            seconds = time.time() - int(ago[1]) * {"s": 1, "m": 60, "h": 3600, "d": 86400}[ago[2]]
-        else:
-            seconds = datetime.datetime.fromisoformat(text).timestamp()
+        seconds = datetime.datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError, OSError):
-        raise click.BadParameter(
-            f"expected a duration such as 10m, 2h or 1d, or a time such as 2026-01-31T12:00, got {text!r}"
-        ) from None
+        # A bare number is refused: it may be meant as a year, or as a Unix time.
+        ago = units.seconds(re.sub(r"\d", lambda digit: str(int(digit[0])), text))
+        if ago is None or not any(map(str.isalpha, text)):
+            raise click.BadParameter(
+                f"expected a duration such as 10m, 2h or 1d, or a time such as 2026-01-31T12:00, got {text!r}"
+            ) from None
+        seconds = time.time() - ago
     return max(round(seconds * 1000), 0)
 
 
 def key_bytes(text: str) -> bytes:
     """Return an argument's bytes, even if they are not UTF-8."""
     return text.encode("utf-8", "surrogateescape")
-
-
-def parse_size(given: str | int) -> int:
-    """Return the MiB of ``512``, ``512M`` or ``1.5G``."""
-    found = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,3})?)(?:([mg])i?b?)?", str(given).lower())
-    amount = round(float(found[1]) * (1024 if found[2] == "g" else 1)) if found else 0
-    if not amount:
-        raise click.BadParameter(f"expected MiB, or a size such as 512M or 2G, got {given!r}")
-    return amount
 
 
 def parse_pairs(given: Iterable[str]) -> dict[str, str]:
@@ -158,14 +206,6 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: Iterable[st
     return parse_pairs(given)
 
 
-def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, int]:
-    pairs = parse_pairs(given)
-    for name, value in pairs.items():
-        if not (value.isascii() and value.isdecimal()):
-            raise click.BadParameter(f"{name}={value}: expected a number")
-    return {name: int(value) for name, value in pairs.items()}
-
-
 def pairs_option(*names: str, help: str, metavar: str = "NAME=VALUE") -> Decorator:
     """Return a repeatable option; the command gets a dict."""
     return option(*names, multiple=True, callback=_pairs, metavar=metavar, help=f"{help}; repeatable.")
@@ -175,11 +215,17 @@ def resource_option(text: str) -> Decorator:
     return amounts_option("--resource", "resources", help=text)
 
 
-def amounts_option(*names: str, help: str) -> Decorator:
-    """Return a repeatable option; the command gets a dict of numbers."""
-    return option(
-        *names, multiple=True, callback=_amounts, metavar="NAME=NUMBER", help=f"{help}; repeatable."
-    )
+def amounts_option(*names: str, help: str, **types: Duration | Size) -> Decorator:
+    """Return a repeatable option; the command gets a dict of numbers. ``types``: of those with a unit."""
+
+    def amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, Any]:
+        pairs = parse_pairs(given)
+        for name, value in pairs.items():
+            if name not in types and not (value.isascii() and value.isdecimal()):
+                raise click.BadParameter(f"{name}={value}: expected a number")
+        return {name: types.get(name, click.INT)(value) for name, value in pairs.items()}
+
+    return option(*names, multiple=True, callback=amounts, metavar="NAME=NUMBER", help=f"{help}; repeatable.")
 
 
 def address_option(*names: str, help: str) -> Decorator:
@@ -223,7 +269,7 @@ def members_option(text: str, **settings: Any) -> Decorator:
 
 
 def timeout_option(default_s: float, text: str = "How long to wait for a response.") -> Decorator:
-    return option("--timeout", "timeout_s", type=Seconds(0, min_open=True), default=default_s, help=text)
+    return option("--timeout", "timeout_s", type=Duration(0, min_open=True), default=default_s, help=text)
 
 
 def identity_option(text: str) -> Decorator:
@@ -239,10 +285,10 @@ team_option = option(
 sample_option = option(
     "--sample-every",
     "sample_every_s",
-    type=click.Choice(["1", "5"]),  # each period of 5 s must hold the same number of samples
-    callback=lambda _context, _option, value: int(value),
-    default="5",
-    metavar="SECONDS",
+    type=WholeDuration(1, 5),
+    # Each period of 5 s must hold the same number of samples.
+    callback=lambda _context, _option, seconds: int(click.Choice(["1", "5"])(str(seconds))),
+    default=5,
     help="Interval between the samples of the usage history: 1 or 5.",
 )
 cluster_name_option = option("--cluster-name", default="default", help="ECS cluster.")

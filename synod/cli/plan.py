@@ -19,7 +19,7 @@ from schedulers.dry_run import DryRun, dry_run
 from schedulers.placement import Request
 from synod.cli.common import Target, cluster_options, load_state
 from synod.cli.failures import DONE, REJECTED, misuse, validating
-from synod.cli.options import examples, option, resource_option
+from synod.cli.options import Size, examples, option, resource_option
 from synod.cli.output import emit_json, table, warn
 from synod.cli.tasks import SHOWN_INSTANCE, placement_options
 
@@ -36,7 +36,7 @@ REASONS_SHOWN_MAX = 20
 @cluster_options
 @click.argument("definition", required=False, metavar="[FAMILY[:REVISION]]")
 @option("--cpu", type=click.IntRange(0), help="CPU units per task; 1024 is one core.")
-@option("--memory", type=click.IntRange(0), help="Memory per task, in MiB.")
+@option("--memory", type=Size(0), help="Memory per task.")
 @resource_option("Required custom resource")
 @placement_options
 @option("--group", default="", help="Task group for spread and distinctInstance.  [default: family:FAMILY]")

@@ -9,7 +9,7 @@ import click
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
-from synod.cli.options import examples, option, options
+from synod.cli.options import YEAR_S, Duration, examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, table, warn
 
 AUTOMATIC = "auto"
@@ -18,22 +18,12 @@ COLUMNS = ("pool", "mode", "min", "max", "running", "requested", "draining", "ne
 DECISIONS_SHOWN = 10
 
 
-def _seconds(_context: click.Context, parameter: click.Parameter, given: str | None) -> float | None:
-    from api.files.shape import Unfit
-    from synod.jobs.values import duration
-
-    try:
-        return None if given is None else duration(given, parameter.opts[0])
-    except Unfit as unfit:
-        raise click.BadParameter(str(unfit).partition(": ")[2]) from None
-
-
 def _switch(_context: click.Context, _parameter: click.Parameter, given: bool | None) -> str | None:
     return None if given is None else "ENABLED" if given else "DISABLED"
 
 
 def _time(*names: str, help: str) -> Any:
-    return option(*names, callback=_seconds, metavar="DURATION", help=help)
+    return option(*names, type=Duration(0, YEAR_S), help=help)
 
 
 def _count(*names: str, least: int, most: int = SIZE_MAX, help: str) -> Any:

@@ -17,9 +17,10 @@ from synod.cli.options import (
     DIRECTORY,
     FILE,
     NODE,
-    Hours,
-    Mebibytes,
-    Seconds,
+    Duration,
+    InBytes,
+    InSeconds,
+    WholeDuration,
     address_option,
     cluster_id_option,
     endpoints_option,
@@ -65,7 +66,7 @@ from synod.cli.providers import providers_option
 @option(
     "--retain-hours",
     "retain_s",
-    type=Hours(0),
+    type=InSeconds(0, unit="hours"),
     default=0.0,
     help="As leader, compact history older than this. With both options, the longer retention applies.",
 )
@@ -102,7 +103,7 @@ from synod.cli.providers import providers_option
 @option(
     "--disk-reserve-mib",
     "disk_reserve_bytes",
-    type=Mebibytes(1),
+    type=InBytes(1),
     default=64,
     help="Refuse offers that need more space when less than this is free. A large disk keeps at least "
     "286 MiB free for LevelDB's compactions.",
@@ -110,7 +111,7 @@ from synod.cli.providers import providers_option
 @option(
     "--alarm-disk-free-mib",
     "disk_free_bytes_min",
-    type=Mebibytes(0),
+    type=InBytes(0),
     default=512,
     help="Raise an alarm when less than this is left on the disk.",
 )
@@ -134,16 +135,14 @@ from synod.cli.providers import providers_option
 )
 @option(
     "--election-timeout-ms",
-    type=click.IntRange(50, 60_000),
+    type=WholeDuration(50, 60_000, unit="ms"),
     default=1_000,
-    metavar="MS",
     help="Time without a leader after which a node starts an election.",
 )
 @option(
     "--heartbeat-interval-ms",
-    type=click.IntRange(5, 10_000),
+    type=WholeDuration(5, 10_000, unit="ms"),
     default=100,
-    metavar="MS",
     help="Time between the leader's heartbeats.",
 )
 @program_options
@@ -246,14 +245,14 @@ def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, st
 @option(
     "--grace",
     "grace_s",
-    type=Seconds(0, 86_400),
+    type=Duration(0, 86_400),
     default=60.0,
     help="How long an agent may be disconnected before its tasks of services and jobs are replaced.",
 )
 @option(
     "--healthy-after",
     "healthy_after_s",
-    type=Seconds(0, 3_600),
+    type=Duration(0, 3_600),
     default=40.0,
     help="Time after which a service's running task without a health check counts as healthy.",
 )

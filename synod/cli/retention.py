@@ -9,7 +9,7 @@ from journal.retention import DISK_PERCENT, HOURS, KEY, Retention
 from journal.status import NodeStatus
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable
-from synod.cli.options import Number, examples, option
+from synod.cli.options import Duration, Number, examples, option
 from synod.cli.output import emit, emit_table, size
 from synod.cli.status_warnings import retention_warnings
 
@@ -45,7 +45,7 @@ def show(target: Target) -> None:
 @target_options
 @option(
     "--hours",
-    type=Number(0, 1_000_000),
+    type=Duration(0, 1_000_000, "hours"),
     help=f"Hours to keep; 0: no limit.  [default: {HOURS:g}, or none with --revisions]",
 )
 @option(

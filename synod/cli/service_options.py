@@ -14,7 +14,7 @@ import click
 
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
-from synod.cli.options import PORT, option, options, pairs_option, parse_size, pool_option, team_option
+from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
 
 Json = dict[str, Any]
 
@@ -54,14 +54,6 @@ _EDITS = {
 """The field of ``api.commands.service_edits.Edits`` for each option."""
 
 
-def seconds(text: str) -> int:
-    """Return the seconds of ``90``, ``90s`` or ``1m30s``."""
-    found = re.fullmatch(r"(?=.)(?:([0-9]{1,4})m)?(?:([0-9]{1,6})s?)?", text)
-    if not found:
-        raise click.BadParameter(f"expected a time such as 30s or 2m, got {text!r}")
-    return int(found[1] or 0) * 60 + int(found[2] or 0)
-
-
 def words(text: str) -> list[str]:
     try:
         return shlex.split(text)
@@ -84,7 +76,7 @@ def port_pair(text: str) -> tuple[int, int]:
 
 
 def _time(*names: str, help: str) -> Any:
-    return option(*names, type=seconds, metavar="TIME", help=help)
+    return option(*names, type=TIME, help=help)
 
 
 common = options(
@@ -112,7 +104,7 @@ common = options(
     option(
         "--memory",
         "--limit-memory",
-        type=parse_size,
+        type=TaskMemory(1),
         metavar="SIZE",
         help="Memory to reserve per task, and its limit: MiB, or 2G. A new service has no limit.",
     ),

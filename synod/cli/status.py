@@ -16,7 +16,7 @@ from journal.status import Alarm
 from synod.cli.common import find_target, load_local, or_machine
 from synod.cli.failures import UNAVAILABLE, unavailable
 from synod.cli.options import (
-    Seconds,
+    Duration,
     examples,
     identity_options,
     json_option,
@@ -55,7 +55,7 @@ POLL_S = 0.25
 @option(
     "--wait",
     "wait_s",
-    type=Seconds(0),
+    type=Duration(0),
     is_flag=False,
     flag_value=WAIT_S,
     metavar="[SECONDS]",

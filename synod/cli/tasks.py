@@ -19,12 +19,15 @@ from synod.cli.environment import environment_options
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
 from synod.cli.options import (
     PORT,
+    TIME,
+    Size,
+    TaskMemory,
+    WholeDuration,
     amounts_option,
     examples,
     option,
     options,
     pairs_option,
-    parse_size,
     pool_option,
     team_option,
 )
@@ -37,7 +40,7 @@ NUMBERS = ("cpu", "memory", "exit")
 
 command_options = options(
     option("--cpu", type=click.IntRange(1), default=128, help="CPU units per task; 1024 is one core."),
-    option("--memory", type=parse_size, default=64, metavar="SIZE", help="Memory per task: MiB, or 2G."),
+    option("--memory", type=TaskMemory(1), default=64, metavar="SIZE", help="Memory per task: MiB, or 2G."),
     environment_options(),
 )
 placement_options = options(
@@ -89,9 +92,8 @@ placement_options = options(
 @option(
     "--stop-timeout",
     "stop_timeout_s",
-    type=click.IntRange(1),
+    type=WholeDuration(1),
     default=30,
-    metavar="SECONDS",
     help="Time between SIGTERM and SIGKILL.",
 )
 @option("--family", default="", help="Task definition family.  [default: derived from the command]")
@@ -100,6 +102,9 @@ placement_options = options(
     "--limit",
     "limits",
     help="Limit of the sandbox: timeout (60 s), processes (64), output (1048576 bytes) or scratch (64 MiB)",
+    timeout=TIME,
+    output=Size(0, "bytes"),
+    scratch=Size(0),
 )
 @option("--wait", is_flag=True, help="Wait until the tasks have stopped.")
 @option("--gang", is_flag=True, help="Place all --count tasks, or none.")

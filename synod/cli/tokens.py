@@ -20,7 +20,7 @@ from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import CONFINE_HINT, ROLES, host_option
 from synod.cli.joining import check_token, join
-from synod.cli.options import DIRECTORY, Number, endpoints_option, examples, machine_options, option
+from synod.cli.options import DIRECTORY, Duration, endpoints_option, examples, machine_options, option
 from synod.cli.output import clock, emit, emit_json, warn
 from synod.cli.providers import checked_name, pool_attributes, pool_options
 from synod.machine.tokens import PREFIX as MACHINE_PREFIX
@@ -47,7 +47,12 @@ def token() -> None:
 @click.argument("role", type=click.Choice(ROLES))
 @option("--name", default="", help="Name of the identity.  [default: a new name]")
 @host_option
-@option("--minutes", type=Number(0, 525_600, min_open=True), default=60.0, help="How long it is valid.")
+@option(
+    "--minutes",
+    type=Duration(0, 525_600, "minutes", min_open=True),
+    default=60.0,
+    help="How long it is valid.",
+)
 @option(
     "--cluster-name", help="The ECS cluster in an agent's command.  [default: that of --name, else default]"
 )

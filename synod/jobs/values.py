@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from api.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
 from cluster.batch.submission import DURATION_S_MAX
+from synod import units
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)
@@ -17,24 +18,6 @@ Reader = Callable[[Any, str], T]
 
 AMOUNT_MAX = 2**31 - 1
 
-_NUMBER = r"([0-9]{1,12}(?:\.[0-9]{0,9})?|\.[0-9]{1,9})"
-_AMOUNT = re.compile(rf"{_NUMBER}\s*([a-z]*)\s*")
-_SECONDS = {
-    unit: seconds
-    for units, seconds in {
-        "ms": 0.001,
-        "s sec secs second seconds": 1,
-        "m min mins minute minutes": 60,
-        "h hr hour hours": 3_600,
-        "d day days": 86_400,
-    }.items()
-    for unit in units.split()
-}
-_BYTES = {"b": 1} | {
-    prefix + ending: 1 << 10 * power
-    for power, prefix in enumerate("kmgt", 1)
-    for ending in ("", "b", "i", "ib")
-}
 _CPU_UNITS = {"": 1, **dict.fromkeys(("vcpu", "vcpus", "core", "cores"), 1_024)}
 
 
@@ -132,16 +115,8 @@ def one_of(choices: type[E]) -> Reader[E]:
 
 
 def duration(value: Any, where: str) -> float:
-    """Return the seconds of ``90``, ``10m`` or ``1h30m``."""
-    given = text(value, where).strip().lower()
-    if re.fullmatch(_NUMBER, given):
-        given += "s"
-    seconds, position = 0.0, 0
-    while position < len(given) or not position:
-        part = _AMOUNT.match(given, position)
-        if part is None or part[2] not in _SECONDS:
-            raise Unfit(f"{where}: expected a duration such as 30s, 10m or 1h30m, got {said(value)}")
-        seconds, position = seconds + float(part[1]) * _SECONDS[part[2]], part.end()
+    if (seconds := units.seconds(text(value, where))) is None:
+        raise Unfit(f"{where}: expected a duration such as 30s, 10m or 1h30m, got {said(value)}")
     if seconds > DURATION_S_MAX:
         raise Unfit(f"{where}: expected at most {DURATION_S_MAX // 86_400} days, got {said(value)}")
     return seconds
@@ -158,23 +133,20 @@ def whole_seconds(value: Any, where: str) -> int:
 
 
 def mib(value: Any, where: str) -> int:
-    units = {"": 1.0} | {unit: size / (1 << 20) for unit, size in _BYTES.items()}
-    return _amount(value, where, units, "MiB, or a size such as 512M or 2G")
+    return _amount(value, where, units.MIB, "MiB, or a size such as 512M or 2G")
 
 
 def size(value: Any, where: str) -> int:
-    return _amount(value, where, {"": 1, **_BYTES}, "bytes, or a size such as 64K or 2M")
+    return _amount(value, where, units.BYTES, "bytes, or a size such as 64K or 2M")
 
 
 def cpu(value: Any, where: str) -> int:
     return _amount(value, where, _CPU_UNITS, "CPU units (1024 is one core), or a value such as '0.5 vCPU'")
 
 
-def _amount(value: Any, where: str, units: Mapping[str, float], expected: str) -> int:
-    """Return an amount, rounded up. A fraction needs a unit: ``cpu: 0.5`` is not meant in CPU units."""
-    found = _AMOUNT.fullmatch(text(value, where).strip().lower())
-    if found is None or found[2] not in units or not (found[2] or float(found[1]).is_integer()):
+def _amount(value: Any, where: str, factors: Mapping[str, float], expected: str) -> int:
+    if (exact := units.amount(text(value, where), factors)) is None:
         raise Unfit(f"{where}: expected {expected}, got {said(value)}")
-    if not 0 < (amount := math.ceil(float(found[1]) * units[found[2]])) <= AMOUNT_MAX:
+    if not 0 < (amount := math.ceil(exact)) <= AMOUNT_MAX:
         raise Unfit(f"{where}: expected 1 to {AMOUNT_MAX} {expected.partition(',')[0]}, got {said(value)}")
     return amount
