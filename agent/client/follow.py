@@ -13,6 +13,7 @@ from agent.client.merge import Stream, merged
 from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
 from cluster.records import LastStatus
+from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 
 FOLLOW_INTERVAL_S = 0.5
@@ -39,6 +40,10 @@ class Piece(NamedTuple):
     container: str = ""
     stream: int = 0
     trouble: str = ""
+
+
+def tasks_of(state: ClusterState, cluster: str, services: Sequence[str]) -> list[TaskView]:
+    return [view for name in services for view in state.tasks(cluster, group=SERVICE_GROUP + name)]
 
 
 async def written(

@@ -15,6 +15,9 @@ Modules are imported on first use, so that a command loads only what it needs.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
 SERVICE = "synod"
 PATH = "/_synod/commands/"
 """Followed by ``SERVICE/OPERATION``."""
@@ -22,6 +25,8 @@ READS = ("Describe", "Get", "List")
 """Prefixes of the operations that change nothing. They are sent with GET, which costs no commit."""
 QUERY_CHARACTERS_MAX = 2_000
 """A read whose parameters are longer is sent with POST: proxies limit URLs, and so does the API."""
+REPEATS_MAX = 100
+"""Of an option whose further values are in a parameter ``more_NAME``."""
 
 AWS_SERVICES = ("cloudwatch", "ecs", "elbv2")
 """Those that commands call, by their package in ``api``."""
@@ -62,3 +67,12 @@ OPERATIONS = {
     for operation in operations
 }
 """The module of each operation. ``ListTasks`` is its function ``list_tasks``."""
+
+
+def repeated(**options: Sequence[Any]) -> dict[str, Any]:
+    """Return the parameters for repeatable options: ``NAME`` is the first value, ``more_NAME`` any others.
+
+    So an older API serves a single value, and refuses several as an unknown parameter.
+    """
+    params = {name: values[0] for name, values in options.items() if values}
+    return params | {f"more_{name}": values[1:] for name, values in options.items() if values[1:]}

@@ -7,7 +7,7 @@ refused before the first of them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Annotated
 
@@ -56,6 +56,7 @@ async def create_service(
     environment: Mapping[str, str] | None = None,
     edits: Edits | None = None,
     route: RouteOptions | None = None,
+    more_route: tuple[RouteOptions, ...] = (),
     constraints: tuple[str, ...] = (),
     pools: tuple[str, ...] = (),
     daemon: bool = False,
@@ -75,7 +76,7 @@ async def create_service(
         raise Misused("--mode global runs one task on each instance: leave out --count")
     if daemon and pools:
         raise Misused(f"--mode global takes no --pool: use --constraint 'attribute:{POOL_ATTRIBUTE} == NAME'")
-    if route is not None and expose is None:
+    if (route or more_route) and expose is None:
         raise Misused("--host, --path, --tcp, --certificate and --health-path need --expose")
     if expose is not None and not ports:
         raise Misused("--expose needs --port: the port at which the container listens")
@@ -94,8 +95,9 @@ async def create_service(
     definition = await _checked(session, params)
     payer.check(definition)
     await _require_secrets(session, edits)
-    new = NewRoute(cluster, name, payer.team, expose, ports[0], route or RouteOptions()) if expose else None
-    if new is not None:
+    given = (route or RouteOptions(), *more_route)
+    routes = [NewRoute(cluster, name, payer.team, expose, ports[0], options) for options in given if expose]
+    for new in routes:
         await new.check(session)
 
     request: Json = {
@@ -107,13 +109,15 @@ async def create_service(
         **({"tags": [{"key": TEAM_TAG, "value": team}]} if team else {}),
         **({} if grace_s is None else {"healthCheckGracePeriodSeconds": grace_s}),
     }
-    async with new.opened(session) if new else nullcontext() as entry:
+    async with AsyncExitStack() as stack:
+        entries = [await stack.enter_async_context(new.opened(session)) for new in routes]
+        groups = {entry.target_group_arn: entry.to_map() for entry in entries}
         request["taskDefinition"] = await _register(session, params)  # only now: the port may be busy
-        request |= {"loadBalancers": [entry.to_map()]} if entry else {}
+        request |= {"loadBalancers": [*groups.values()]} if groups else {}
         await session.call("ecs", "CreateService", request)
     await _set_healthy_after(session, cluster, name, healthy_after_s)
     _warn_of_sharing(session, definition, count)
-    url = new.url((await session.feed()).state) if new else ""
+    url = routes[0].url((await session.feed()).state) if routes else ""
     await session.send({"url": url})  # a wait that is resumed does not know it
     return {**await outcome(session, cluster, name, wait, quiet=True, fail_fast=True), "url": url}
 

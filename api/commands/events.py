@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trio
 
+from api.commands import repeated
 from api.commands.session import Json, Session, validating
 from api.ecs.arns import EcsArns
 from api.stream.event import Event, Filter, Position, Type
@@ -21,6 +22,8 @@ async def list_events(
     account: str,
     cluster: str = "",
     service: str = "",
+    more_cluster: tuple[str, ...] = (),
+    more_service: tuple[str, ...] = (),
     types: tuple[Type, ...] = (),
     after: str | None = None,
     since_ms: int | None = None,
@@ -30,18 +33,20 @@ async def list_events(
     permissions, journal = session.permissions, session.journal
     arns = (await session.context()).arns if session.is_remote else EcsArns(region, account)
     is_visible = readable_by(permissions.who, arns)
-    if cluster:
-        await permissions.require_own_work("ecs:DescribeTasks", cluster)
-        await session.warn_unknown_cluster(cluster)
-    if service:
+    clusters, services = {cluster, *more_cluster} - {""}, {service, *more_service} - {""}
+    for name in sorted(clusters):
+        await permissions.require_own_work("ecs:DescribeTasks", name)
+        await session.warn_unknown_cluster(name)
+    for name in sorted(services):
         state = (await session.feed()).state
-        views = (it for each in ([cluster] if cluster else state.clusters) for it in state.services(each))
+        views = (it for each in clusters or state.clusters for it in state.services(each))
         known = [it.name for it in views if permissions.allows(to_read(arns, it.cluster, it.service.team))]
-        session.warn_unknown("service", service, known)
+        session.warn_unknown("service", name, known)
     position = await _start(session, after, since_ms)
     end = None if follow else Position(await journal.revision())
-    wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
-    same = {"region": region, "account": account, "cluster": cluster, "service": service, "types": types}
+    wanted = Filter(types=frozenset(types), clusters=clusters, services=services)
+    same = {"region": region, "account": account, "types": types}
+    same |= repeated(cluster=sorted(clusters), service=sorted(services))
 
     def resume() -> Json:
         return {"resume": ("ListEvents", {**same, "follow": follow, "after": str(position)})}

@@ -15,6 +15,7 @@ from agent.client.logs import LogReader, LogsAway, LogsRemoved, ReceiverAway
 from agent.client.merge import Stream, merged
 from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
+from api.commands import repeated
 from api.commands.job_lookup import current, require_reading, selected, to_read, visible_job
 from api.commands.session import Json, Session, validating
 from cluster.batch import jobs
@@ -42,7 +43,9 @@ async def get_job_logs(
     job: str,
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+    more_index: tuple[int, ...] = (),
     attempt: Annotated[int | None, range(1, ATTEMPT_NUMBERS)] = None,
+    more_attempt: tuple[int, ...] = (),
     lines: Annotated[int | None, range(2**31)] = None,
     follow: bool = False,
     done: Mapping[str, str] | None = None,
@@ -56,10 +59,11 @@ async def get_job_logs(
     """
     position = _Position.of(done or {}, counts or {}, reached or {})
     view, feed = await visible_job(session, cluster, job), await session.feed()
-    chosen = selected(view, step, index)
+    chosen = selected(view, step, index, *more_index)
     await require_reading(session, feed.state, view, (each for each, _ in chosen))
     cursors = [_Cursor(each, indexes) for each, indexes in chosen]
-    same = {"cluster": cluster, "job": view.id, "step": step, "index": index, "attempt": attempt}
+    same = {"cluster": cluster, "job": view.id, "step": step}
+    same |= repeated(index=(index, *more_index), attempt=(attempt, *more_attempt))
 
     async def send_resume() -> None:
         params = {**same, "follow": follow, "lines": lines, **position.to_params()}
@@ -76,7 +80,7 @@ async def get_job_logs(
             for cursor in cursors:
                 async with aclosing(cursor.new_attempts(session, feed, cluster, view.id)) as found:
                     async for each in found:
-                        if attempt in (None, each.number) and not position.is_done(each):
+                        if {attempt, *more_attempt} & {None, each.number} and not position.is_done(each):
                             await sender.begin(cursor.step, each, lines)
                         if position.newly_done >= DONE_BETWEEN_RESUMES:
                             await send_resume()

@@ -72,7 +72,7 @@ def current(state: ClusterState, cluster: str, job_id: str) -> JobView:
     return view
 
 
-def selected(view: JobView, step: str, index: int | None) -> list[tuple[Step, range]]:
+def selected(view: JobView, step: str, index: int | None, *more: int) -> list[tuple[Step, range]]:
     """Return the steps that a command means, in the order of the graph, each with its tasks."""
     steps = view.job.ordered_steps()
     if step:
@@ -83,6 +83,7 @@ def selected(view: JobView, step: str, index: int | None) -> list[tuple[Step, ra
         steps = [only]
     if index is None:
         return [(each, range(each.count)) for each in steps]
-    if index >= (count := max(each.count for each in steps)):
-        raise Misused(f"--index: expected 0 to {count - 1}, got {index}")
-    return [(each, range(index, index + 1)) for each in steps if index < each.count]
+    indexes, count = sorted({index, *more}), max(each.count for each in steps)
+    if outside := [n for n in indexes if n not in range(count)]:
+        raise Misused(f"--index: expected 0 to {count - 1}, got {outside[0]}")
+    return [(each, range(n, n + 1)) for each in steps for n in indexes if n < each.count]

@@ -32,6 +32,7 @@ async def get_job_outputs(
     job: str,
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+    more_index: tuple[int, ...] = (),
     only_list: bool = False,
     skip: Mapping[str, str] | None = None,
 ) -> Json:
@@ -42,7 +43,7 @@ async def get_job_outputs(
     """
     view, state = await visible_job(session, cluster, job), (await session.feed()).state
     result, chosen = {"job": view.id, "state": str(view.state)}, []
-    steps = selected(view, step, index)
+    steps = selected(view, step, index, *more_index)
     await require_reading(session, state, view, (each for each, _ in steps))
     for each, indexes in steps:
         # Read first: then the newest success of each of these tasks is the one that counts.

@@ -80,12 +80,14 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
     return await _description(session, current(state, cluster, job_id))
 
 
-async def list_jobs(session: Session, *, cluster: str, team: str = "", active: bool = False) -> Json:
+async def list_jobs(
+    session: Session, *, cluster: str, team: str = "", more_team: tuple[str, ...] = (), active: bool = False
+) -> Json:
     """Send the jobs in pages, oldest first; at least one page."""
     await session.permissions.require_own_work(SEE, cluster)
     await session.require_cluster(cluster)
     state = (await session.feed()).state
-    ids = [view.id for view in jobs.all_jobs(state, cluster) if team in ("", view.job.team)]
+    ids = [view.id for view in jobs.all_jobs(state, cluster) if {team, *more_team} & {"", view.job.team}]
     for start in range(0, len(ids) or 1, PAGE_ROWS):
         views = filter(None, (state.job(cluster, job_id) for job_id in ids[start : start + PAGE_ROWS]))
         shown = (view for view in views if may(session, SEE, view) and not (active and view.state.has_ended))
@@ -105,10 +107,11 @@ async def list_attempts(
     job: str,
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+    more_index: tuple[int, ...] = (),
 ) -> Json:
     """Send the ``steps``' names; then pages of the placed attempts, by step, index and number."""
     view, feed = await visible_job(session, cluster, job), await session.feed()
-    steps, rows = selected(view, step, index), list[Json]()
+    steps, rows = selected(view, step, index, *more_index), list[Json]()
     await session.send({"job": view.id, "attempts": [], "steps": [each.name for each, _ in steps]})
     for each, indexes in steps:
         pages = jobs.attempt_pages(session.journal, feed, cluster, view.id, each.name, indexes)

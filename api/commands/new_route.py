@@ -6,7 +6,7 @@ It comes first, so that the service's first deployment is behind the balancers a
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 import trio
@@ -28,8 +28,10 @@ LISTEN_S_MAX = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteOptions(Record):
-    """As in ``synod expose``."""
+    """As in ``synod expose``. The ports default to those of the service's first route."""
 
+    port: int | None = None
+    container_port: int | None = None
     host: str | None = None
     path: str | None = None
     tcp: bool = False
@@ -37,6 +39,8 @@ class RouteOptions(Record):
     health_path: str | None = None
 
     def problem(self) -> str | None:
+        if any(port not in expose.PORTS for port in (self.port, self.container_port) if port is not None):
+            return "expected a port from 1 to 65535"
         return f"this API does not know the option {min(self.extra)[:60]}" if self.extra else None
 
 
@@ -50,9 +54,9 @@ class NewRoute:
     def __init__(
         self, cluster: str, name: str, team: str, port: int, container_port: int, given: RouteOptions
     ) -> None:
-        self._name, self._container_port = name, container_port
+        self._name, self._container_port = name, given.container_port or container_port
         self._wish = expose.Exposure(
-            port,
+            given.port or port,
             host=given.host,
             path=given.path,
             tcp=given.tcp,
@@ -60,7 +64,7 @@ class NewRoute:
             health_path=given.health_path,
             goes_with_service=True,
         )
-        self._group = expose.group_name(cluster, name, team, name, container_port, self._wish)
+        self._group = expose.group_name(cluster, name, team, name, self._container_port, self._wish)
 
     async def check(self, session: Session) -> None:
         """Raise what ``opened`` would, as far as that is known beforehand."""
@@ -88,7 +92,8 @@ class NewRoute:
             )
         except (ApiError, Failed):
             if self._group not in balanced_services((await session.feed()).state):
-                await expose.remove_route(session, call, wish, self._name, {self._group})
+                with suppress(ApiError):  # routes that differ only in their certificates are one
+                    await expose.remove_route(session, call, wish, self._name, {self._group})
                 await expose.delete_unused(session, call, self._group)
             raise
 

@@ -48,7 +48,13 @@ async def get_secret(session: Session, *, name: str, stage: str, version: str = 
 
 
 async def put_secret(
-    session: Session, *, name: str, value: str, stage: str, description: str | None = None
+    session: Session,
+    *,
+    name: str,
+    value: str,
+    stage: str,
+    more_stage: tuple[str, ...] = (),
+    description: str | None = None,
 ) -> Json:
     """Add a version to a secret, creating it if need be. ``name`` may be the ARN that it is to have."""
     suffix, version = "", str(uuid.uuid4())
@@ -65,7 +71,9 @@ async def put_secret(
             raise Rejected(f"the ARN of {name} ends in -{before.suffix}, and only an operator can change it")
         if before.deleted_at is not None:
             raise Misused(f"{name} is scheduled for deletion: restore it, or run `synod secret rm {name}`")
-        added = SecretVersion(id=version, stages=(stage,), created_at=now, is_binary=not _is_text(data))
+        added = SecretVersion(
+            id=version, stages=(stage, *more_stage), created_at=now, is_binary=not _is_text(data)
+        )
         after = replace(with_version(before, added), changed_at=now, suffix=suffix or before.suffix)
         if description is not None:
             after = replace(after, description=description)

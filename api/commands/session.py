@@ -20,7 +20,7 @@ from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT
 from api.aws.arns import Arns
 from api.aws.errors import NO_SHARE, unknown_operation
-from api.commands import AWS_SERVICES, OPERATIONS, SERVICE
+from api.commands import AWS_SERVICES, OPERATIONS, REPEATS_MAX, SERVICE
 from cluster.codec import Record, on_wire
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
@@ -242,6 +242,8 @@ def _arguments(function: Any, params: Mapping[str, Any]) -> Json:
         raise Misused(f"this API does not know the parameter {min(parsed.extra)[:60]}: upgrade it")
     arguments = {name: getattr(parsed, name) for name in ranges}
     for name, value in arguments.items():
+        if name.startswith("more_") and len(value) >= REPEATS_MAX:
+            raise Misused(f"{name.removeprefix('more_')}: expected at most {REPEATS_MAX} values")
         for allowed in ranges[name]:
             if value is not None and value not in allowed:
                 raise Misused(f"{name}: expected {allowed[0]} to {allowed[-1]}, got {value}")

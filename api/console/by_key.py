@@ -16,7 +16,7 @@ from http import HTTPStatus
 import trio
 
 from agent.client.deletions import Deletions
-from agent.client.follow import FOLLOW_INTERVAL_S, Selection, written
+from agent.client.follow import FOLLOW_INTERVAL_S, Selection, tasks_of, written
 from agent.client.logs import LogReader, LogsAway
 from agent.client.places import names_of, only_container
 from agent.client.sessions import relay
@@ -30,7 +30,6 @@ from api.console.rows import Json
 from api.core.routes import Route, Visit
 from api.core.settings import EXEC_PATH, LOGS_PATH
 from cluster.ops import ClusterError, find_task
-from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.http import Reply
 
@@ -82,8 +81,9 @@ class Inside:
         wire.require_method(visit, "GET")
         state, viewer, query = await visit.api.live.latest(), wire.viewer_of(visit), visit.request.query
         one = None if "service" in query else _task(visit, state)
-        service = "" if one else wire.name(visit, "service")
-        if service:
+        services = [] if one else sorted(set(query["service"].split(",")))
+        for service in services:
+            wire.checked_name(service, "service")
             visit.require(viewer.on("services", service))
             if state.service(viewer.cluster, service) is None:
                 raise wire.not_found(f"service {service} in cluster {viewer.cluster}")
@@ -99,7 +99,7 @@ class Inside:
         def choose(state: ClusterState) -> Sequence[TaskView]:
             views: Sequence[TaskView]
             if one is None:
-                views = state.tasks(viewer.cluster, group=SERVICE_GROUP + service)
+                views = tasks_of(state, viewer.cluster, services)
                 if visit.who.tenant_of(viewer.cluster):  # the name may have been another's before
                     views = [view for view in views if visit.may(viewer.on("tasks", view.id))]
             else:

@@ -38,8 +38,12 @@ def number(visit: Visit, parameter: str, digits_max: int = DIGITS_MAX) -> int | 
 
 def name(visit: Visit, parameter: str, default: str = "") -> str:
     """Return a parameter that is a name. Raises ``ApiError``."""
+    return checked_name(visit.request.query.get(parameter, default), parameter)
+
+
+def checked_name(text: str, parameter: str) -> str:
     try:
-        return check_name(visit.request.query.get(parameter, default), parameter)
+        return check_name(text, parameter)
     except NameInvalid:
         raise invalid(f"{parameter} must be 1 to 255 letters, digits, hyphens and underscores.") from None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -79,14 +80,14 @@ class Filter:
     """Which events a reader wants. What is empty lets all pass."""
 
     types: frozenset[Type] = frozenset()
-    cluster: str = ""
-    service: str = ""
+    clusters: Collection[str] = ()
+    services: Collection[str] = ()
 
     def passes(self, event: Event) -> bool:
         return (
             (not self.types or event.type in self.types)
-            and self.cluster in ("", event.cluster)
-            and self.service in ("", event.service)
+            and (not self.clusters or event.cluster in self.clusters)
+            and (not self.services or event.service in self.services)
         )
 
 

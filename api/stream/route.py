@@ -70,8 +70,8 @@ class Stream:
             raise ApiError("MethodNotAllowed", "Events are read with GET.", status=405)
         wanted, after, follows = _asked(visit.request)
         present = Position((await visit.api.live.latest()).revision)
-        if wanted.cluster:
-            visit.require(on_own_work(visit.who, self.hub.arns, "ecs:DescribeTasks", wanted.cluster))
+        for cluster in wanted.clusters:
+            visit.require(on_own_work(visit.who, self.hub.arns, "ecs:DescribeTasks", cluster))
         if after is not None:
             await self._check(visit, after, present)
         self.admit(visit)
@@ -170,5 +170,6 @@ def _asked(request: Request) -> tuple[Filter, Position | None, bool]:
         position = None if after is None else Position.read(after)
     except ValueError as error:
         raise invalid(f"{'Last-Event-ID' if resumed else 'after'}: {error}.") from None
-    wanted = Filter(types=types, cluster=query.get("cluster", ""), service=query.get("service", ""))
+    clusters, services = ({query.get(name, "")} - {""} for name in ("cluster", "service"))
+    wanted = Filter(types=types, clusters=clusters, services=services)
     return wanted, position, query.get("follow") != "false"

@@ -97,6 +97,11 @@ def _options() -> Iterator[str]:
         " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
         " rounded to the nearest MiB; an option that counts whole seconds or days refuses a fraction.\n"
     )
+    yield (
+        "A repeatable option takes effect each time, and lists with commas (`--endpoints`, `--members`,"
+        " `--roles`, `--runtime`) are joined. Of any other option, and of one NAME in `NAME=VALUE`, only the"
+        " last counts, with a warning.\n"
+    )
     yield "`synod COMMAND --help` has examples. Many commands share these:\n"
     yield from _table(("option", "default", "what"), shared)
     for name, command in commands:
@@ -134,7 +139,7 @@ def _rows(command: click.Command) -> Iterator[tuple[str, str, str]]:
             if option.required:
                 default = "required"
             elif option.show_default is True and option.default != "":
-                default = _shown(option.default)
+                default = _shown(option.default[0] if isinstance(option.default, list) else option.default)
             yield f"`{names}{value}`", default, _line(text)
 
 

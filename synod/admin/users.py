@@ -72,23 +72,24 @@ async def set_policies(journal: Journal, name: str, policies: Sequence[Attached]
     await transact(journal, write, f"policies of user {name}")
 
 
-async def remove(journal: Journal, name: str, access_key: str | None) -> None:
-    """Remove a user or a role, or only one access key. Raises ``ClusterError``."""
+async def remove(journal: Journal, name: str, access_keys: tuple[str, ...]) -> None:
+    """Remove a user or a role, or only these access keys. Raises ``ClusterError``."""
 
     async def write(transaction: Transaction) -> None:
         user = await _find(transaction, name)
-        if access_key is None:
+        if not access_keys:
             transaction.delete(TABLE.key(name))
             transaction.delete_range(*prefix_range(TABLE.key(name) + b"/"))
             return
-        kept = tuple(key for key in user.keys if key.id != access_key)
-        if kept == user.keys:
-            hint = near(access_key, (key.id for key in kept))
-            raise ClusterError(f"{name} has no access key {access_key}{hint}")
+        known = [key.id for key in user.keys]
+        for access_key in access_keys:
+            if access_key not in known:
+                raise ClusterError(f"{name} has no access key {access_key}{near(access_key, known)}")
+            transaction.delete(users.secret_key(name, access_key))
+        kept = tuple(key for key in user.keys if key.id not in access_keys)
         transaction.put(TABLE.key(name), replace(user, keys=kept).pack())
-        transaction.delete(users.secret_key(name, access_key))
 
-    await transact(journal, write, f"key of user {name} removed" if access_key else f"remove user {name}")
+    await transact(journal, write, f"key of user {name} removed" if access_keys else f"remove user {name}")
 
 
 async def _find(transaction: Transaction, name: str) -> User:

@@ -11,7 +11,6 @@ from synod.cli.joining import join, join_token_option, own_identity, own_identit
 from synod.cli.options import (
     DIRECTORY,
     PORT,
-    RUNTIME_CHOICES,
     Duration,
     InBytes,
     InSeconds,
@@ -25,6 +24,7 @@ from synod.cli.options import (
     parse_address,
     program_options,
     resource_option,
+    runtime_option,
     sample_option,
 )
 from synod.cli.providers import pool_attributes, pool_options
@@ -78,12 +78,10 @@ def _introspection_address(text: str) -> str:
     default=10.0,
     help="Time without a heartbeat after which the agent counts as disconnected.",
 )
-@option(
-    "--runtime",
-    type=click.Choice(RUNTIME_CHOICES),
-    default="process",
-    help="Run tasks as local processes, on a Docker engine, or both: then a task that can run either way"
+@runtime_option(
+    "Run tasks as local processes, on a Docker engine, or both: then a task that can run either way"
     " gets the first.",
+    default="process",
 )
 @option(
     "--confine/--no-confine",

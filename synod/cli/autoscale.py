@@ -11,7 +11,7 @@ from synod.cli import completing
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
-from synod.cli.options import TIME, Decorator, examples, option
+from synod.cli.options import TIME, Decorator, examples, option, parse_pairs
 from synod.cli.output import clock, emit, table
 
 ACTIVITIES_SHOWN = 10
@@ -24,11 +24,8 @@ def _positive(_context: click.Context, _option: click.Parameter, value: float | 
 
 
 def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> Json | None:
-    pairs = {}
-    for text in given:
-        name, _, pairs[name] = text.partition("=")
-        if not (name and pairs[name]):
-            raise click.BadParameter(f"expected NAME=VALUE, got {text[:60]!r}")
+    if "" in (pairs := parse_pairs(given)).values():
+        raise click.BadParameter("expected NAME=VALUE, got an empty value")
     return pairs or None
 
 

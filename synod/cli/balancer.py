@@ -17,12 +17,12 @@ from synod.cli.failures import misuse, rejected
 from synod.cli.joining import join, join_token_option, own_identity
 from synod.cli.options import (
     DIRECTORY,
+    address_option,
     cluster_id_option,
     endpoints_option,
     examples,
     identity_options,
     option,
-    parse_address,
     program_options,
     sample_option,
 )
@@ -50,12 +50,9 @@ from synod.cli.output import warn
     help="Stop the HAProxy that a balancer left running; with --endpoints, also deregister the balancer.",
 )
 @option("--bind", default="", metavar="ADDRESS", help="IP address to listen on.  [default: all]")
-@option(
+@address_option(
     "--usage",
     "usage_listen",
-    type=lambda text: text and parse_address(text),
-    default="",
-    metavar="HOST:PORT",
     help="Address at which the history of requests is served.  [default: any port, on the interface that "
     "reaches the journal]",
 )

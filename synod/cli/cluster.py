@@ -19,12 +19,12 @@ from synod.admin.words import enumerated
 from synod.cli.common import load_local, shown_path
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import (
-    RUNTIME_CHOICES,
     Duration,
     dir_option,
     examples,
     json_option,
     option,
+    runtime_option,
     timeout_option,
 )
 from synod.cli.output import emit, progress, warn
@@ -91,10 +91,8 @@ class Layout(NamedTuple):
     metavar="PORT",
     help=f"Port of the API; 0: no API.  [default: --base-port + {API_PORT_ABOVE}; 0 without agents]",
 )
-@option(
-    "--runtime",
-    type=click.Choice(RUNTIME_CHOICES),
-    help="What agents run tasks with; a task that can run either way gets the first. Kept across restarts."
+@runtime_option(
+    "What agents run tasks with; a task that can run either way gets the first. Kept across restarts."
     "  [default: process,docker where Docker is found, else process]",
 )
 @option(

@@ -25,8 +25,8 @@ from synod.cli.values import to_json, to_text
 @target_options
 @click.argument("first", metavar="R1", type=click.IntRange(0))
 @click.argument("second", metavar="R2", type=click.IntRange(0))
-@option("--prefix", type=key_bytes, default="", help="Filter by key prefix.")
-def diff(target: Target, first: int, second: int, prefix: bytes) -> None:
+@option("--prefix", "prefixes", type=key_bytes, multiple=True, help="Filter by key prefix; repeatable.")
+def diff(target: Target, first: int, second: int, prefixes: tuple[bytes, ...]) -> None:
     """Show which keys differ between two revisions.
 
     + created, - deleted, ~ changed. A change that was reverted in between is not shown; `synod tail` shows
@@ -40,9 +40,11 @@ def diff(target: Target, first: int, second: int, prefix: bytes) -> None:
     async def show(journal: Journal) -> None:
         await check_reached(journal, max(first, second))
         with listing.open(target.as_json, {"from": first, "to": second}) as add:
-            async with aclosing(differences(journal, first, second, prefix)) as pages:
-                async for page in pages:
-                    add(page)
+            for prefix in sorted(set(prefixes)) or [b""]:
+                if not any(map(prefix.startswith, set(prefixes) - {prefix})):  # else a shorter one covers it
+                    async with aclosing(differences(journal, first, second, prefix)) as pages:
+                        async for page in pages:
+                            add(page)
 
     print_from(target, show)
 

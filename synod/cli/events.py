@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from api.commands import repeated
 from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
 from api.stream.event import Position, Type
 from journal.text import printable
@@ -31,7 +32,9 @@ from synod.cli.tasks import mesos_name
 @option("--follow", "-f", is_flag=True, help="Follow new events until Ctrl-C.")
 @since_option("[default: 1h; with -f: now]")
 @option("--after", metavar="POSITION", help="Start after this revision, or this event's position.")
-@option("--service", default="", metavar="NAME", help="Filter by service, including its tasks.")
+@option(
+    "--service", multiple=True, metavar="NAME", help="Filter by service, including its tasks; repeatable."
+)
 @option(
     "--type",
     "types",
@@ -39,7 +42,7 @@ from synod.cli.tasks import mesos_name
     type=click.Choice([*map(str, Type)]),
     help="Filter by event type; repeatable.",
 )
-@option("--cluster-name", default="", metavar="NAME", help="Filter by ECS cluster.  [default: all]")
+@option("--cluster-name", multiple=True, metavar="NAME", help="Filter by ECS cluster; repeatable.")
 @option(
     "--region",
     default=REGION_DEFAULT,
@@ -50,14 +53,7 @@ from synod.cli.tasks import mesos_name
     default=ACCOUNT_DEFAULT,
     help="Account in the ARNs of --json. With an access key, the API's applies.",
 )
-def events(
-    target: AnyTarget,
-    follow: bool,
-    since_ms: int | None,
-    after: str | None,
-    cluster_name: str,
-    **filters: Any,
-) -> None:
+def events(target: AnyTarget, follow: bool, since_ms: int | None, after: str | None, **filters: Any) -> None:
     """Show events of tasks, instances, services, deployments and jobs.
 
     With --json, each line is an event in EventBridge's format.
@@ -68,7 +64,8 @@ def events(
         Position.read("0" if after is None else after)
     if since_ms is None and not follow:
         since_ms = parse_since("1h")
-    params = {"cluster": cluster_name, "after": after, "since_ms": since_ms, "follow": follow, **filters}
+    names = repeated(cluster=filters.pop("cluster_name"), service=filters.pop("service"))
+    params = {**names, "after": after, "since_ms": since_ms, "follow": follow, **filters}
 
     def show(part: Json) -> None:
         for row in part["events"]:

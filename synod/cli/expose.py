@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain, product
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +14,8 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
 from synod.cli.failures import rejected
 from synod.cli.options import PORT, WholeDuration, examples, option
-from synod.cli.output import emit_json, table
+from synod.cli.output import emit_json, table, warn
+from synod.cli.service_options import routes_of, routing
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -31,15 +33,10 @@ if TYPE_CHECKING:
 )
 @workload_options
 @click.argument("name", metavar="SERVICE", shell_complete=completing.services)
-@option("--port", type=PORT, required=True, help="Listener port.")
-@option("--host", help="Only requests for this host; * and ? are wildcards.")
-@option("--path", help="Only requests for this path; * and ? are wildcards.")
+@option("--port", "ports", type=PORT, multiple=True, required=True, help="Listener port; repeatable.")
+@routing
 @option("--container-port", type=PORT, help="Container port; required if the task has several.")
-@option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests.")
 @option("--grpc", is_flag=True, help="The service uses gRPC; --health-path is then a method to call.")
-@option(
-    "--certificate", metavar="SECRET", help="Terminate TLS with the PEM certificate and key in this secret."
-)
 @option(
     "--health-path",
     metavar="PATH",
@@ -54,13 +51,26 @@ if TYPE_CHECKING:
 @option("--sticky/--no-sticky", default=None, help="Enable sticky sessions.")
 @option("--remove", is_flag=True, help="Remove this route.")
 @option("--wait", is_flag=True, help="Wait until the port is served and a task is healthy.")
-def expose(target: AnyTarget, cluster_name: str, **options: Any) -> None:
+def expose(target: AnyTarget, cluster_name: str, ports: tuple[int, ...], **options: Any) -> None:
     """Put a service behind the load balancers.
 
     The first time, a rolling deployment replaces its tasks; the old ones serve meanwhile.
     """
-    params = {"cluster": cluster_name, **options}
-    _show(call(target, "synod", "ExposeService", params, waits=options["wait"]), target.as_json)
+    routes = routes_of(options | {"certificate": ()} if options["remove"] else options)
+    rows: dict[int, list[Json]] = {}
+    for port, route in product(dict.fromkeys(ports), routes):
+        waits = options["wait"] and route is routes[-1]
+        params = {"cluster": cluster_name, **options, **route, "port": port, "wait": waits}
+        try:
+            result = call(target, "synod", "ExposeService", params, waits=waits)
+        except Exception:
+            if rows:
+                warn(
+                    f"stopped at {route['host'] or '*'}:{port}{route['path'] or ''}; earlier routes are done"
+                )
+            raise
+        rows[port] = result["routes"]
+    _show(result | {"routes": [*chain(*rows.values())]}, target.as_json)
 
 
 @click.group(epilog=examples("synod lb list", "synod lb forget edge-2"))

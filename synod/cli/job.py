@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from api.commands import repeated
 from journal.text import printable
 from synod.cli import job_text
 from synod.cli.api_client import workload_options
@@ -30,7 +31,13 @@ TROUBLES_SHOWN = 10
 
 job_argument = click.argument("name", metavar="JOB")
 step_argument = click.argument("step", default="", required=False)
-index_option = option("--index", type=click.IntRange(0), metavar="N", help="Only this task of an array.")
+index_option = option(
+    "--index",
+    type=click.IntRange(0),
+    multiple=True,
+    metavar="N",
+    help="Only this task of an array; repeatable.",
+)
 wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
 
 
@@ -143,8 +150,8 @@ def _run(target: AnyTarget, operation: str, cluster: str, params: Json, done: st
 )
 @workload_options
 @option("--active", is_flag=True, help="Only jobs that have not ended.")
-@option("--team", default="", help="Only this team's jobs.")
-def list_jobs(target: AnyTarget, active: bool, team: str, cluster_name: str) -> None:
+@option("--team", multiple=True, help="Only this team's jobs; repeatable.")
+def list_jobs(target: AnyTarget, active: bool, team: tuple[str, ...], cluster_name: str) -> None:
     """List jobs, oldest first."""
     head = {"cluster": cluster_name}
 
@@ -154,7 +161,7 @@ def list_jobs(target: AnyTarget, active: bool, team: str, cluster_name: str) -> 
 
     listing = Listing[Json]("jobs", dict, job_text.JOB_COLUMNS, job_text.job_cells, ("priority",))
     with listing.open(target.as_json, head) as add:
-        params = {"cluster": cluster_name, "team": team, "active": active}
+        params = {"cluster": cluster_name, "active": active, **repeated(team=team)}
         call(target, "synod", "ListJobs", params, on_part=on_page, prints=True)
 
 
@@ -175,7 +182,7 @@ def show_job(target: AnyTarget, name: str, cluster_name: str) -> None:
 @job_argument
 @step_argument
 @index_option
-def list_attempts(target: AnyTarget, name: str, step: str, index: int | None, cluster_name: str) -> None:
+def list_attempts(target: AnyTarget, name: str, step: str, index: tuple[int, ...], cluster_name: str) -> None:
     """List a job's attempts, with their outcomes and exit codes."""
     head, step_width = {"cluster": cluster_name}, 0
 
@@ -193,7 +200,7 @@ def list_attempts(target: AnyTarget, name: str, step: str, index: int | None, cl
         job_text.NUMBERS,
     )
     with listing.open(target.as_json, head) as add:
-        params = {"cluster": cluster_name, "job": name, "step": step, "index": index}
+        params = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
         call(target, "synod", "ListAttempts", params, on_part=on_page, prints=True)
 
 
@@ -208,10 +215,19 @@ def list_attempts(target: AnyTarget, name: str, step: str, index: int | None, cl
 @job_argument
 @step_argument
 @index_option
-@option("--attempt", type=click.IntRange(1), metavar="N", help="Only this attempt.  [default: all]")
+@option(
+    "--attempt", type=click.IntRange(1), multiple=True, metavar="N", help="Only this attempt; repeatable."
+)
 @option("--follow", "-f", is_flag=True, help="Follow until the tasks have ended.")
 @option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each attempt.")
-def job_logs(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> int:
+def job_logs(
+    target: AnyTarget,
+    name: str,
+    cluster_name: str,
+    index: tuple[int, ...],
+    attempt: tuple[int, ...],
+    **params: Any,
+) -> int:
     """Print what a job's tasks have written.
 
     A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if a log
@@ -231,15 +247,15 @@ def job_logs(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> 
             for line in part.pop("lines"):
                 emit_json({**part, "line": line.encode("latin-1").decode(errors="replace")})
         else:
-            prefix = "" if tasks == 1 and params["attempt"] else f"{job_text.label(part)} | "
+            prefix = "" if tasks == len(attempt) == 1 else f"{job_text.label(part)} | "
             emit_bytes("".join(f"{prefix}{line}\n" for line in part["lines"]).encode("latin-1"))
 
     with until_interrupted(params["follow"]):
-        given = {"cluster": cluster_name, "job": name, **params}
+        given = {"cluster": cluster_name, "job": name, **params, **repeated(index=index, attempt=attempt)}
         counts = call(target, "synod", "GetJobLogs", given, on_part=on_part, prints=True)
         if not counts["attempts"]:
-            warn("no such attempt has started" if params["attempt"] else "no such task has started")
-            return FAILED if params["attempt"] else DONE
+            warn("no such attempt has started" if attempt else "no such task has started")
+            return FAILED if attempt else DONE
         of = f"of {counts['attempts']} logs"
         if counts["unreachable"]:
             raise CommandFailed(f"{counts['unreachable']} {of} could not be read", code=UNAVAILABLE)
@@ -267,7 +283,7 @@ def job_logs(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> 
     help="Where to put them.  [default: the job's id]",
 )
 def fetch_outputs(
-    target: AnyTarget, name: str, cluster_name: str, directory: Path | None, **params: Any
+    target: AnyTarget, name: str, cluster_name: str, directory: Path | None, step: str, index: tuple[int, ...]
 ) -> None:
     """Download what a job's tasks left in SYNOD_OUTPUT.
 
@@ -276,11 +292,12 @@ def fetch_outputs(
     """
     from synod.cli.job_fetch import Download, checked
 
-    given, outputs = {"cluster": cluster_name, "job": name, **params}, dict[str, int]()
+    given = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
+    outputs: dict[str, int] = {}
     listing = {**given, "only_list": True}
     found = call(target, "synod", "GetJobOutputs", listing, on_part=lambda it: outputs.update(it["outputs"]))
     job_id, state = checked(found["job"]), found["state"]
-    with closing(Download(directory or Path(job_id), job_id, **params)) as download:
+    with closing(Download(directory or Path(job_id), job_id, step, index)) as download:
         given |= {"job": job_id, "skip": download.begin(outputs)}
         if len(download.kept) < len(outputs):
             call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)

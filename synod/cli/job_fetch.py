@@ -28,10 +28,10 @@ _MAKE_WAY = "Remove it, or name another directory with --to."
 
 
 class Download:
-    """Takes the parts of ``GetJobOutputs``, for the outputs of one job that ``step`` and ``index`` select."""
+    """Takes the parts of ``GetJobOutputs``, for the outputs of a job that ``step`` and ``indexes`` select."""
 
-    def __init__(self, directory: Path, job: str, step: str, index: int | None) -> None:
-        self.directory, self._step, self._index = directory, step, index
+    def __init__(self, directory: Path, job: str, step: str, indexes: tuple[int, ...]) -> None:
+        self.directory, self._step, self._indexes = directory, step, indexes
         self.fetched = 0
         self.kept: list[str] = []
         """The places that an earlier run has filled."""
@@ -85,7 +85,7 @@ class Download:
 
     def _is_selected(self, place: str) -> bool:
         step, index = _task_of(place)
-        return self._step in ("", step) and self._index in (None, index)
+        return self._step in ("", step) and (not self._indexes or index in self._indexes)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

@@ -12,14 +12,13 @@ import trio
 from agent.client.attach import run_at, run_in
 from agent.client.deletions import Deletions
 from agent.client.fallback import has_files
-from agent.client.follow import Selection
+from agent.client.follow import Selection, tasks_of
 from agent.client.local_logs import LocalLog
 from agent.client.logs import LogsAway
 from agent.client.places import Place, TaskElsewhere, definition_of, find_place, only_container
 from agent.client.terminal import is_terminal, wanted_here
 from cluster.feed import ClusterFeed
 from cluster.ops import ClusterError, find_task
-from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal
 from synod.cli import completing
@@ -45,9 +44,10 @@ FOLLOW_INTERVAL_S = 0.2
 @click.argument("task", required=False, shell_complete=completing.tasks)
 @option(
     "--service",
-    metavar="NAME",
+    is_list=True,
+    metavar="NAME,…",
     shell_complete=completing.services,
-    help="Show all tasks of this service, merged by time.",
+    help="Show all tasks of these services, merged by time.",
 )
 @option("--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C.")
 @since_option()
@@ -80,9 +80,10 @@ def logs(
                 print_merged, journal, feed, target.access(), selection=selection, deletions=deletions
             )
             if service is not None:
-                if feed.state.service(cluster_name, name) is None:
-                    raise ClusterError(f"there is no service {name} in cluster {cluster_name}")
-                await merged(lambda state: state.tasks(cluster_name, group=SERVICE_GROUP + name))
+                services = name.split(",")
+                if unknown := [one for one in services if feed.state.service(cluster_name, one) is None]:
+                    raise ClusterError(f"there is no service {unknown[0]} in cluster {cluster_name}")
+                await merged(lambda state: tasks_of(state, cluster_name, services))
                 return
             if feed.state.service(cluster_name, name) and name.strip(string.hexdigits):
                 raise CommandFailed(f"{name} is a service, not a task", hint=f"Use --service {name}.")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,9 @@ import click
 from journal import endpoints
 from journal.errors import InvalidRequest
 from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
+from journal.text import printable
 from synod import units
+from synod.cli.output import warn
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -31,9 +33,45 @@ NODE = click.IntRange(1, 2**32 - 1)
 YEAR_S = 365 * 86_400
 
 
+class Option(click.Option):
+    """Click keeps only the last value of an option that is not ``multiple``. This one warns of that.
+
+    If it ``is_list``, with commas, the lists are joined instead.
+    """
+
+    def __init__(self, *names: Any, is_list: bool = False, **settings: Any) -> None:
+        super().__init__(*names, **settings)
+        self.is_list = is_list
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        """Have the parser collect all values."""
+        action = "append_const" if self.is_flag else "append"
+        for names, const in ((self.opts, True), (self.secondary_opts, False)):
+            parser.add_option(self, names, self.name, action, self.nargs, const)
+
+    def merged(self, values: list[Any]) -> Any:
+        """Return what counts of the parser's values."""
+        if self.is_list and len(values) > 1:
+            return ",".join(dict.fromkeys(part for text in values for part in endpoints.split(text)))
+        return values if self.multiple else values[-1]
+
+    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> Any:
+        if not (values := opts.get(self.name)):
+            return super().consume_value(ctx, opts)
+        if len(set(values) if self.is_flag else values) > 1 and not (self.multiple or self.is_list):
+            _warn_repeated("/".join(self.opts + self.secondary_opts))
+        return super().consume_value(ctx, {self.name: self.merged(values)})
+
+
+def _warn_repeated(name: str) -> None:
+    """It names no value, which may be a secret."""
+    if not click.get_current_context().resilient_parsing:  # as when a shell completes the line
+        warn(f"warning: {printable(name)} is given more than once; only the last counts")
+
+
 def option(*names: str, **settings: Any) -> Decorator:
-    """Return a ``click.option`` whose help shows its default, unless that is empty or 0."""
-    return click.option(*names, **{"show_default": bool(settings.get("default")), **settings})
+    """Return an ``Option`` whose help shows its default, unless that is empty or 0."""
+    return click.option(*names, cls=Option, **{"show_default": bool(settings.get("default")), **settings})
 
 
 def options(*group: Decorator) -> Decorator:
@@ -198,6 +236,8 @@ def parse_pairs(given: Iterable[str]) -> dict[str, str]:
         name, equals, value = text.partition("=")
         if not (name and equals):
             raise click.BadParameter(f"{text!r} is not NAME=VALUE")
+        if name in pairs:
+            _warn_repeated(name)
         pairs[name] = value
     return pairs
 
@@ -228,6 +268,11 @@ def amounts_option(*names: str, help: str, **types: Duration | Size) -> Decorato
     return option(*names, multiple=True, callback=amounts, metavar="NAME=NUMBER", help=f"{help}; repeatable.")
 
 
+def runtime_option(text: str, **settings: Any) -> Decorator:
+    choices = click.Choice(["process", "docker", "process,docker", "docker,process"])
+    return option("--runtime", type=choices, is_list=True, help=text, **settings)
+
+
 def address_option(*names: str, help: str) -> Decorator:
     """Return an optional ``host:port``; the command gets "" without it."""
     return option(
@@ -239,6 +284,7 @@ def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
     return option(
         "--endpoints",
         type=parse_endpoints,
+        is_list=True,
         required=required,
         envvar="SYNOD_ENDPOINTS",
         metavar="HOST:PORT,…",
@@ -256,7 +302,7 @@ def _roles(text: str) -> tuple[str, ...]:
 
 
 def roles_option(text: str) -> Decorator:
-    return option("--roles", type=_roles, default="", metavar="ROLE,…", help=text)
+    return option("--roles", type=_roles, is_list=True, default="", metavar="ROLE,…", help=text)
 
 
 def since_option(note: str = "") -> Decorator:
@@ -265,7 +311,9 @@ def since_option(note: str = "") -> Decorator:
 
 
 def members_option(text: str, **settings: Any) -> Decorator:
-    return option("--members", type=parse_members, metavar="N=HOST:PORT,…", help=text, **settings)
+    return option(
+        "--members", type=parse_members, is_list=True, metavar="N=HOST:PORT,…", help=text, **settings
+    )
 
 
 def timeout_option(default_s: float, text: str = "How long to wait for a response.") -> Decorator:
@@ -312,7 +360,6 @@ tls_option = option(
 identity_options = options(
     identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), tls_option
 )
-RUNTIME_CHOICES = ("process", "docker", "process,docker", "docker,process")
 machine_options = options(
     roles_option("This machine's roles: server, worker, edge.  [default: all that it may have]"),
     option("--address", default="", metavar="IP", help="Where other machines reach it.  [default: detected]"),

@@ -9,6 +9,7 @@ from typing import BinaryIO
 
 import click
 
+from api.commands import repeated
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED
@@ -51,8 +52,9 @@ secret.add_command(rotate_key)
 @option("--value", help="The value. It is visible in the process list and in shell history.")
 @option(
     "--stage",
-    default="AWSCURRENT",
-    help="Staging label of the new version; any other than AWSCURRENT leaves the current value in use.",
+    multiple=True,
+    default=["AWSCURRENT"],
+    help="Staging label of the new version; repeatable. Without AWSCURRENT, the current value stays in use.",
 )
 @option("--description", help="Description; not encrypted.")
 def put(
@@ -60,7 +62,7 @@ def put(
     name: str,
     file: BinaryIO | None,
     value: str | None,
-    stage: str,
+    stage: tuple[str, ...],
     description: str | None,
 ) -> None:
     """Create or update a secret.
@@ -69,7 +71,7 @@ def put(
     an ARN, the secret gets that ARN, so existing task definitions find it.
     """
     data = base64.b64encode(_value(file, value)).decode()
-    params = {"name": name, "value": data, "stage": stage, "description": description}
+    params = {"name": name, "value": data, "description": description, **repeated(stage=stage)}
     result = call(target, "synod", "PutSecret", params)
     emit(target.as_json, result, result["version"])
 

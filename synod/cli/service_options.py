@@ -8,27 +8,21 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from itertools import product
 from typing import Any
 
 import click
 
+from api.commands import repeated
+from synod.cli.client import Json
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
-
-Json = dict[str, Any]
 
 _HEALTH = {
     "health_interval": "interval",
     "health_timeout": "timeout",
     "health_retries": "retries",
-}
-_ROUTE = {
-    "host": "host",
-    "path": "path",
-    "tcp": "tcp",
-    "certificate": "certificate",
-    "health_path": "healthPath",
 }
 _EDITS = {
     "image": "image",
@@ -132,21 +126,28 @@ common = options(
     pool_option(" With update, '' removes them."),
     option("--detach", "-d", is_flag=True, help="Return at once."),
 )
+routing = options(
+    option("--host", multiple=True, help="Only requests for this host; * and ? are wildcards. Repeatable."),
+    option("--path", multiple=True, help="Only requests for this path; * and ? are wildcards. Repeatable."),
+    option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests."),
+    option(
+        "--certificate", multiple=True, metavar="SECRET", help="TLS certificate and key, as PEM; repeatable."
+    ),
+)
 creating = options(
     option("--port", "ports", type=PORT, multiple=True, help="Port of the container; repeatable."),
-    option("--expose", type=PORT, help="Port of the load balancers, for HTTP requests to the first --port."),
+    option(
+        "--expose", type=PORT, multiple=True, help="Balancers' HTTP port for the first --port; repeatable."
+    ),
     option(
         "--publish",
         "-p",
         type=port_pair,
         multiple=True,
         metavar="PUBLIC:PORT",
-        help="Short for --expose PUBLIC --port PORT --tcp.",
+        help="Short for --expose PUBLIC --port PORT --tcp; repeatable.",
     ),
-    option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests."),
-    option("--host", help="Only requests for this host; * and ? are wildcards."),
-    option("--path", help="Only requests for this path; * and ? are wildcards."),
-    option("--certificate", metavar="SECRET", help="Terminate TLS with the PEM in this secret."),
+    routing,
     option("--health-path", metavar="PATH", help="Path that must return 2xx or 3xx to the balancers."),
     option(
         "--mode",
@@ -186,20 +187,33 @@ updating = options(
 
 def to_create(given: Json) -> Json:
     """Return the parameters of CreateService."""
-    if published := given["publish"]:
-        if len(published) > 1 or given["expose"]:
-            raise misuse("give one --publish or --expose; add further ports with `synod expose`")
-        [(public, port)] = published
-        given = {**given, "expose": public, "ports": (port, *given["ports"]), "tcp": True}
-    plain = ("image", "command", "ports", "expose", "constraints", "team")
+    if given["publish"] and given["expose"]:
+        raise misuse("give --publish or --expose; add further ports with `synod expose`")
+    ports = given["publish"] or [(public, None) for public in given["expose"] or [None]]
+    shared = {"tcp": given["tcp"] or bool(given["publish"]), "healthPath": given["health_path"]}
+    routes = [
+        _given({**route, **shared, "port": public, "containerPort": port})
+        for public, port in ports
+        for route in routes_of(given)
+    ]
+    routes[0].pop("containerPort", None)  # it is the first of the ports
     return _given(
         {
-            **{name: given[name] for name in plain},
+            **{name: given[name] for name in ("image", "command", "constraints", "team")},
             **_of_service(given),
+            "ports": (*dict.fromkeys(port for _, port in given["publish"]), *given["ports"]),
             "daemon": given["mode"] == "global",
-            "route": _given({field: given[name] for name, field in _ROUTE.items()}),
+            "expose": routes[0].pop("port", None),
+            **repeated(route=routes),
         }
     )
+
+
+def routes_of(given: Json) -> list[Json]:
+    """Return every combination of the repeatable options of ``routing``."""
+    names = ("host", "path", "certificate")
+    combinations = product(*(given[name] or [None] for name in names))
+    return [dict(zip(names, values, strict=True)) for values in dict.fromkeys(combinations)]
 
 
 def to_update(given: Json) -> Json:

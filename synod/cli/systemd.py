@@ -14,7 +14,7 @@ from click.core import ParameterSource
 
 from synod.cli.failures import MISUSE, misuse
 from synod.cli.joining import NEEDS_IDENTITY, check_token
-from synod.cli.options import examples
+from synod.cli.options import Option, examples, option
 from synod.cli.programs import check_start
 from synod.local.kinds import DIALECTS
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
@@ -35,7 +35,7 @@ DISK_FAILED = 3
         "synod systemd --user www api --endpoints 10.0.0.1:7401 --listen 10.0.0.1:8400",
     ),
 )
-@click.option("--user", help="User to run as.  [default: synod; root for an agent]")
+@option("--user", help="User to run as.  [default: synod; root for an agent]")
 @click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api", *DIALECTS, "balancer"]))
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
 def systemd(program: str, options: Sequence[str], user: str | None) -> None:
@@ -104,15 +104,16 @@ def _given(command: click.Command, context: click.Context, words: Sequence[str])
     Of the environment only the endpoints are taken: a service has another one.
     """
     typed, _arguments, _order = command.make_parser(context).parse_args(list(words))
-    for option in command.params:
-        name, flag = option.name or "", max(option.opts, key=len)
+    for parameter in command.params:
+        assert isinstance(parameter, Option)
+        name, flag = parameter.name or "", max(parameter.opts, key=len)
         source = context.get_parameter_source(name)
         if source is ParameterSource.COMMANDLINE:
             if isinstance(path := context.params[name], Path) and not path.is_absolute():
                 raise misuse(f"{flag} {path}: a unit needs an absolute path")
             # Omitting such a flag would mean a third thing.
-            is_negated = typed[name] is False and option.default is None
-            yield (option.secondary_opts[0], True) if is_negated else (flag, typed[name])
+            is_negated = (value := parameter.merged(typed[name])) is False and parameter.default is None
+            yield (parameter.secondary_opts[0], True) if is_negated else (flag, value)
         elif source is ParameterSource.ENVIRONMENT and name == "endpoints":
             yield flag, ",".join(context.params[name])
 
@@ -122,9 +123,9 @@ def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> No
     needed = {"node": ("--listen",), **dict.fromkeys(("agent", "balancer"), ("--endpoints", "--dir"))}.get(
         program, ["--endpoints"]
     )
-    for option in needed:
-        if not given.get(option):
-            raise misuse(f"{option} is needed")
+    for flag in needed:
+        if not given.get(flag):
+            raise misuse(f"{flag} is needed")
     if "--join-token" in given:
         check_token(given["--join-token"], "api" if program in DIALECTS else program)
         if program in ("scheduler", "api", *DIALECTS) and "--identity" not in given:
@@ -202,12 +203,12 @@ def _program() -> list[str]:
 
 
 def _words(given: Mapping[str, Any]) -> Iterator[str]:
-    for option, value in given.items():
+    for flag, value in given.items():
         if value is True:
-            yield option
+            yield flag
         elif value is not False:
             for each in value if isinstance(value, list) else [value]:
-                yield from (option, each)
+                yield from (flag, each)
 
 
 def _quoted(word: str) -> str:

@@ -28,19 +28,20 @@ from synod.cli.webhook import names_below
     )
 )
 @target_options
-@option("--rule", default="", metavar="NAME", help="Filter by rule; on a custom bus, BUS/NAME.")
+@option("--rule", "rules", multiple=True, metavar="[BUS/]NAME", help="Filter by rule; repeatable.")
 @option("--retry", is_flag=True, help="Send the dead letters again.")
 @option("--drop", is_flag=True, help="Delete the dead letters.")
-def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
+def undelivered(target: Target, rules: Sequence[str], retry: bool, drop: bool) -> None:
     """List, retry or drop undelivered events."""
     if retry and drop:
         raise misuse("--retry and --drop cannot be combined")
 
     async def act(journal: Journal) -> None:
-        dead = await _failed(journal, DEAD, rule)
-        waiting = [] if dead and (retry or drop) else await _failed(journal, OUTBOX, rule)
-        if rule and not dead and not waiting and rule not in (rules := await _rule_names(journal)):
-            raise CommandFailed(f"there is no rule {rule}{near(rule, rules)}")
+        dead = await _failed(journal, DEAD, rules)
+        waiting = [] if dead and (retry or drop) else await _failed(journal, OUTBOX, rules)
+        for rule in sorted({*rules} - {"", *(at.record.rule for at in (*dead, *waiting))}):
+            if rule not in (known := await _rule_names(journal)):
+                raise CommandFailed(f"there is no rule {rule}{near(rule, known)}")
         if not retry and not drop:
             _show([at.record for at in (*dead, *waiting)], target.as_json)
             return
@@ -68,12 +69,13 @@ async def _rule_names(journal: Journal) -> list[str]:
     return [*await names_below(journal, RULES), *await names_below(journal, BUS_RULES)]
 
 
-async def _failed(journal: Journal, prefix: bytes, rule: str) -> list[At[Delivery]]:
+async def _failed(journal: Journal, prefix: bytes, rules: Sequence[str]) -> list[At[Delivery]]:
     return [
         At(delivery, at.mod)
         async for page in journal.scan_pages(*prefix_range(prefix))
         for _, at in page.items
-        if (delivery := readable(Delivery, at.value)) and delivery.error and rule in ("", delivery.rule)
+        if (delivery := readable(Delivery, at.value)) and delivery.error
+        if not any(rules) or delivery.rule in rules
     ]
 
 

@@ -272,11 +272,11 @@ def list_(target: Target) -> None:
 @user.command(epilog=examples("synod user rm ci", "synod user rm ci --key AKIASYNOD…"))
 @target_options
 @name_argument
-@option("--key", metavar="ID", help="Remove only this access key.")
-def rm(target: Target, name: str, key: str | None) -> None:
+@option("--key", "keys", multiple=True, metavar="ID", help="Remove only this access key; repeatable.")
+def rm(target: Target, name: str, keys: tuple[str, ...]) -> None:
     """Remove a user or a role.
 
     Its keys stop working at once.
     """
-    with_journal(target, lambda journal: users.remove(journal, name, key))
-    emit(target.as_json, {"name": name}, f"removed {key or name}")
+    with_journal(target, lambda journal: users.remove(journal, name, keys))
+    emit(target.as_json, {"name": name}, f"removed {', '.join(keys) or name}")

@@ -118,23 +118,24 @@ def pin(target: Target, name: str, instance: str, empty: bool, cluster_name: str
 @volume.command(epilog=examples("synod volume rm shop_data", "synod volume rm shop_data --on 77b0"))
 @cluster_options
 @click.argument("name", metavar="VOLUME")
-@option("--on", metavar="INSTANCE", help="Delete only the unused copy on this instance.")
+@option("--on", multiple=True, metavar="INSTANCE", help="Delete only the unused copy there; repeatable.")
 @option("--forget", is_flag=True, help="Continue if a machine is gone; its data is not deleted.")
-def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: str) -> None:
+def rm(target: Target, name: str, on: tuple[str, ...], forget: bool, cluster_name: str) -> None:
     """Delete a volume and all copies of its data.
 
     Exit code 2 while a task or a service uses it.
     """
-    if on is not None and forget:
+    if on and forget:
         raise misuse("--on and --forget cannot be combined")
 
     async def act(volumes: Volumes, find: Find) -> tuple[dict[str, Any], list[str]]:
-        if on is None:
+        if not on:
             deleted, left = await volumes.remove(name, forget=forget)
         else:
-            view = find(on)
-            await volumes.remove_copy(name, view)
-            deleted, left = [view.id], []
+            views = {view.id: view for view in map(find, on)}
+            for view in views.values():
+                await volumes.remove_copy(name, view)
+            deleted, left = [*views], []
         lines = [f"deleted volume {name} on instance {each[:SHOWN_INSTANCE]}" for each in deleted]
         lines += [f"volume {name} was left on instance {each[:SHOWN_INSTANCE]}: not deleted" for each in left]
         return {"name": name, "deleted": deleted, "forgotten": left}, lines

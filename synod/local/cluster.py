@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from synod.local.balancers import stop_proxies
-from synod.local.commands import agent_words, node_words, program_words
+from synod.local.commands import agent_words, node_words, overridden, program_words
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import Children, ProcessRef, last_lines, poll, stop_all, wait_ended
@@ -487,7 +487,7 @@ class LocalCluster(ClusterPlan):
         environment["PYTHONPATH"] = f"{source}{os.pathsep}{inherited}" if inherited else source
         environment[logfile.PATH_VARIABLE] = str(self.log(name))
         environment[logfile.SIZE_VARIABLE] = os.environ.get(logfile.SIZE_VARIABLE, "")
-        command = [*command, *self._identity_words(state, name)]
+        command = overridden(command, self._identity_words(state, name))
         ref = self._children.spawn(self._command(name, command), self.log(name), environment)
         state.running[name] = ref
         self._file.write(state)

@@ -3,17 +3,30 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from synod.local.kinds import kind_of
 from synod.local.state import ADD, HOST, AgentPlan, NodePlan, PoolAgentPlan, State, http_port
 
 
+def overridden(words: Sequence[str], later: Sequence[str]) -> list[str]:
+    """Return both, without the options that ``later`` gives again: a program would warn, or join them."""
+    replaced = {word.partition("=")[0] for word in later} - {"--attributes", "--provider"}
+    kept, is_kept = [], True
+    for word in words:
+        if word.startswith("--"):
+            is_kept = word.partition("=")[0] not in replaced
+        if is_kept:
+            kept.append(word)
+    return [*kept, *later]
+
+
 def node_words(state: State, plan: NodePlan, folder: Path) -> list[str]:
     words = ["node", "--node", str(plan.node), "--dir", str(folder)]
     words += ["--listen", plan.endpoint, "--cluster", state.cluster]
     words += ["--http-listen", plan.http, "--direct-listen", plan.direct]
-    return [*words, *state.node_args, *start_words(state, plan)]
+    return overridden(overridden(words, state.node_args), start_words(state, plan))
 
 
 def start_words(state: State, plan: NodePlan) -> list[str]:
@@ -48,7 +61,7 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
         words += ["--attributes", f"{name}={value}"]
     if isinstance(plan, PoolAgentPlan):
         words += [f"--cluster-name={plan.cluster}", f"--pool={plan.pool}", f"--machine={plan.machine}"]
-    return [*words, *state.agent_args]
+    return overridden(words, state.agent_args)
 
 
 def program_words(state: State, name: str, folder: Path) -> list[str]:
@@ -56,9 +69,9 @@ def program_words(state: State, name: str, folder: Path) -> list[str]:
     kind = kind_of(name)
     words = [kind, "--endpoints", _endpoints(state), "--cluster", state.cluster, *http_words(state, name)]
     if kind == "api":
-        return [*words, "--listen", f"{HOST}:{state.api_port}", *state.api_args]
+        return overridden([*words, "--listen", f"{HOST}:{state.api_port}"], state.api_args)
     if kind != "scheduler":
-        return [*words, *state.extras[name]]
+        return overridden(words, state.extras[name])
     if state.healthy_after_s is not None:
         words += ["--healthy-after", f"{state.healthy_after_s:g}"]
     if state.provides:
@@ -66,7 +79,7 @@ def program_words(state: State, name: str, folder: Path) -> list[str]:
 
         provider = [sys.executable, "-P", "-m", "synod.local.provider", str(folder)]
         words += ["--provider", f"*={shlex.join(provider)}"]
-    return [*words, *state.scheduler_args]
+    return overridden(words, state.scheduler_args)
 
 
 def http_words(state: State, name: str) -> list[str]:

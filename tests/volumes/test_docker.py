@@ -200,7 +200,7 @@ def test_diverged_copies_wait_for_a_choice_and_a_vanished_one_is_not_replaced(si
     assert site.synod("volume", "rm", "wiki_data", "--on", stale).code == 2  # it is the only one left
     site.must("volume", "pin", "wiki_data", chosen, "--empty")
     until(lambda: rows(site.data(chosen, "wiki_data")) == ["old"])
-    site.must("volume", "rm", "wiki_data", "--on", stale)
+    site.must("volume", "rm", "wiki_data", "--on", stale, "--on", stale[:12])
     assert not site.data(stale, "wiki_data").exists()
     site.stop_service("wiki-db")
 

@@ -178,6 +178,14 @@ def test_strangers_are_refused_and_audited(secured: Secured) -> None:
     assert ("login", "ci") in [(entry["event"], entry["who"]) for entry in entries]
 
 
+def test_two_keys_are_removed_together_or_not_at_all(secured: Secured) -> None:
+    first, second = secured.user("kay", "--read-only")[0], secured.user("kay", verb="rotate")[0]
+    assert "no access key none" in secured.synod("user", "rm", "kay", "--key", first, "--key", "none", code=1)
+    secured.synod("user", "rm", "kay", "--key", first, "--key", second)
+    listed = secured.synod("user", "list")
+    assert "kay" in listed and first not in listed and second not in listed
+
+
 def test_keys_are_rotated_and_rights_changed_while_the_api_runs(secured: Secured) -> None:
     first, second = secured.user("ann", "--read-only"), secured.user("ann", verb="rotate")
     old, new = secured.client("ecs", first), secured.client("ecs", second)

@@ -279,6 +279,7 @@ def test_synod_logs_reads_a_service_and_since(served: Served, ecs: Ecs, tasks: l
     command = ["sh", "-c", "printf 'up \\033[31m\\n'; sleep 1000"]
     define(ecs, "talks", container={"command": command})
     ecs.create_service(serviceName="talks", taskDefinition="talks", desiredCount=2)
+    ecs.create_service(serviceName="mute", taskDefinition="talks", desiredCount=0)
     endpoints = ["--endpoints", ",".join(served.cluster.endpoints)]
 
     def synod(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -287,6 +288,8 @@ def test_synod_logs_reads_a_service_and_since(served: Served, ecs: Ecs, tasks: l
 
     try:
         until(lambda: synod("--service", "talks").stdout.count(" main | up \x1b[31m\n") == 2)
+        assert synod("--service", "talks", "--service", "mute").stdout.count(" main | up ") == 2
+        ecs.delete_service(service="mute")
         done = synod(tasks[0], "--since", "1d", "--lines", "2")
         assert (done.returncode, done.stdout, done.stderr) == (0, "two ERROR\nthree\n", "")
         assert synod("--service", "none").returncode == 1

@@ -123,6 +123,10 @@ def test_each_attempts_output_and_exit_code_can_be_read(job):
     attempts = job("attempts flaky --json").json["attempts"]
     assert [(it["index"], it["attempt"], it["exit_code"]) for it in attempts] == [(i, n, n) for i, n in every]
     assert job("logs flaky a --index 7 --attempt 2").out == "try 2\n"
+    several = job("logs flaky a --index 7 --index 3 --attempt 1 --attempt 2").out
+    assert several.splitlines() == [f"a[{index}]#{n} | try {n}" for index in (3, 7) for n in (1, 2)]
+    attempts = job("attempts flaky a --index 7 --index 3 --json").json["attempts"]
+    assert {attempt["index"] for attempt in attempts} == {3, 7}
     assert job("logs flaky --index 7 --attempt 2 --json").json["line"] == "try 2"
     assert job("logs flaky a --attempt 4").code == 1 and job("logs flaky a --index 10").code == 64
     assert "did you mean a?" in job("logs flaky aa").err

@@ -18,6 +18,7 @@ from cluster import keys
 from journal import sync
 from journal.security.credentials import Credentials
 from journal.security.records import issued_key
+from synod.local.commands import overridden
 from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
@@ -108,7 +109,7 @@ def start_agent(synod: Synod, site: Site, *words: str) -> None:
     """By the printed command, with one endpoint that is dead."""
     command = shlex.split(token(synod, site, "agent", "--name", INSTANCE, *words)["command"])[1:]
     endpoints = ("--endpoints", f"{site.first},{site.dead}")
-    site.start("agent", command, *endpoints, "--introspection", "off", "--cgroup-parent", "")
+    site.start("agent", overridden(command, endpoints), "--introspection", "off", "--cgroup-parent", "")
 
 
 def test_identities_that_were_signed_on_a_disk_are_listed(synod: Synod, site: Site) -> None:

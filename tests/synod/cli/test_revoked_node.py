@@ -32,7 +32,8 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 def test_a_revoked_node_gets_no_data_until_it_has_a_new_identity(
     role: str, machines: Machines, synod: Synod
 ) -> None:
-    target = (*machines.target, "--timeout", "60")
+    operator = (*machines.target[2:], "--timeout", "60")
+    target = (*machines.target[:2], *operator)
     endpoints = dict(zip(NODES, machines.target[1].split(","), strict=True))
 
     def nodes() -> dict[int, Any]:
@@ -55,13 +56,13 @@ def test_a_revoked_node_gets_no_data_until_it_has_a_new_identity(
 
     def has_key() -> bool:
         local = ("--consistency", "local", "--endpoints", endpoints[out])
-        return synod("get", "later", *target, *local).out.strip() == "secret"
+        return synod("get", "later", *operator, *local).out.strip() == "secret"
 
     until(lambda: all(listed()[f"node/{node}"]["state"] == "valid" for node in NODES))
     assert listed()["node/1"]["expires_s"] == Credentials(machines.folder / "node 1/identity").expires_at
     out = next((node for node, said in nodes().items() if said["role"] == role), 1)
     others = [node for node in NODES if node != out]
-    rest = (*target, "--endpoints", ",".join(endpoints[node] for node in others))
+    rest = (*operator, "--endpoints", ",".join(endpoints[node] for node in others))
 
     assert "Its peers send it nothing more" in synod("revoke", f"node/{out}", *rest).out
     until(lambda: all(map(refuses, others)))

@@ -118,6 +118,9 @@ def test_diff(synod: Synod) -> None:
     assert shown == {"diff/changed": ("1", "2"), "diff/gone": ("x", None), "diff/made": (None, "new")}
     backwards = synod("diff", str(end), str(start), "--prefix", "diff/", "--json").json["changes"]
     assert {change["key"] for change in backwards} == set(shown)
+    prefixes = "--prefix=else", "--prefix=diff/m", "--prefix=diff/"
+    several = synod("diff", str(start), str(end), *prefixes, "--json").json["changes"]
+    assert [change["key"] for change in several] == [*shown, "elsewhere"]
     table = synod("diff", str(first), str(end)).out
     assert re.search(r"^\+ +diff/made", table, re.M) and re.search(r"^- +diff/gone", table, re.M)
     assert "nothing differs" in synod("diff", str(end), str(end)).out

@@ -1,0 +1,187 @@
+"""An option that is given twice takes effect twice, or warns that only the last counts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+import pytest
+import trio
+from botocore.awsrequest import AWSRequest
+
+from api.commands import deploy
+from api.core.settings import LOGS_PATH
+from cluster import keys
+from cluster.records.balancing import BalancerProcess
+from cluster.records.events import Delivery
+from journal import sync
+from synod.cli import client
+from synod.cli.app import run
+from synod.cli.options import Option
+from synod.jobs.file import read_job
+from synod.local.commands import agent_words, node_words, program_words
+from synod.local.state import AgentPlan, NodePlan, State
+from synod.machine.plan import PROBE_PORTS, Machine, options_of
+from tests.support.api.callers import signed_by
+from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.commands import parameters, parsed
+
+
+def consumed(option, words, **settings):
+    """Return an option's value before its type reads it."""
+    with click.Context(click.Command("any", params=[option]), **settings) as context:
+        return option.consume_value(context, context.command.make_parser(context).parse_args(words)[0])[0]
+
+
+def test_no_option_drops_a_value_silently(capsys):
+    for path, option in parameters():
+        if isinstance(option, click.Argument):
+            continue
+        first, last = option.opts[0], (option.opts + option.secondary_opts)[-1]
+        assert isinstance(option, Option), (path, first)
+        if "," in (option.metavar or "") + "".join(getattr(option.type, "choices", ())):
+            assert option.is_list or option.multiple, (path, first)
+        count = 0 if option.is_flag else option.nargs
+        once = [last, *["secret-b"] * count]
+        twice = [first, *["secret-a"] * count, *once]
+        alone = consumed(option, once)
+        consumed(option, [*twice], resilient_parsing=True)
+        assert capsys.readouterr() == ("", "")
+
+        value, (out, err) = consumed(option, twice), capsys.readouterr()
+        if option.multiple or option.is_list:
+            assert value in (["secret-a", "secret-b"], "secret-a,secret-b") and not err, (path, first)
+        elif option.is_flag and not option.secondary_opts:
+            assert value is True and not err, (path, first)
+        else:
+            assert value == alone and first in err and "only the last counts" in err, (path, first)
+        assert not out and "secret-" not in err
+
+
+def test_one_name_with_two_values_warns(capsys):
+    assert parsed("run x -e A=1 -e B=2 -e A=3")["environment"] == {"A": "3", "B": "2"}
+    assert capsys.readouterr().err == "synod: warning: A is given more than once; only the last counts\n"
+
+
+def test_a_unit_has_each_option_once(synod):
+    lists = "--endpoints a:1 --endpoints b:1,a:1 --runtime docker --runtime process"
+    done = synod(*f"systemd agent --dir /a --dir /b {lists}".split())
+    for words in ("--endpoints a:1,b:1 ", "--runtime docker,process ", "--dir /b "):
+        assert words in done.out and done.out.count(words.split()[0]) == 1
+    assert done.err.count("only the last counts") == 1
+
+
+def test_the_lines_that_synod_builds_do_not_warn(capsys):
+    node, agent, folder = NodePlan(1, "a:1"), AgentPlan(1, attributes={"a": "1"}), Path("/none")
+    more = ["--http-listen=b:2"]
+    own = ["--cpu", "7", "--endpoints", "b:1", "--attributes", "b=2"]
+    state = State("c", [node], [agent], more, own, scheduler_args=more, api_args=more, extras={"blox": more})
+    given = parsed(agent_words(state, agent, folder))
+    assert (given["cpu"], given["endpoints"], given["attributes"]) == (7, ("b:1",), {"a": "1", "b": "2"})
+    programs = [program_words(state, name, folder) for name in ("scheduler-1", "api", "blox")]
+    for words in (node_words(state, node, folder), *programs):
+        assert parsed(words)["http_listen"] == "b:2"
+    machine = Machine("c", "m", "127.0.0.1", "1", True, node=1, mark="1", placement=("--pool=p",))
+    for program in PROBE_PORTS:
+        endpoints = [] if program == "node" else ["--endpoints", "a:1"]
+        parsed([program, *options_of(machine, program, "/none"), *endpoints])
+    assert capsys.readouterr().err == ""
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """Return a function that gives the operations that a command line calls, with their parameters."""
+
+    def of(line):
+        made = []
+
+        def record(_target, _service, operation, params, *_, **__):
+            made.append({"operation": operation, **params})
+            if operation != "ExposeService":
+                raise click.Abort
+            return {"routes": [], "balancers": []}
+
+        monkeypatch.setattr(client, "_call_once", record)
+        run([*line.split(), "--endpoints", "127.0.0.1:1"])
+        return made
+
+    return of
+
+
+def test_an_older_api_knows_the_parameters_of_single_values(calls):
+    [create] = calls("service create web --image x -p 8080:80 --certificate c")
+    assert (create["expose"], create["ports"]) == (8080, [80])
+    assert create["route"] == {"tcp": True, "certificate": "c"} and "more_route" not in create
+    exposed = calls("expose web --port 80 --host a --host b --host a --wait")
+    assert [(call["host"], call["wait"]) for call in exposed] == [("a", False), ("b", True)]
+
+
+def routes(state):
+    return sorted(
+        f"{at.record.port} {''.join(condition.values[0] for condition in rule.conditions)}"
+        for at in state.listeners.values()
+        for rule in at.record.rules
+    )
+
+
+async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls, monkeypatch):
+    monkeypatch.setattr(deploy, "require_docker", lambda *_: None)
+    async with shared_cluster(tmp_path, schedulers=0) as shared:
+
+        async def synod(line):
+            for call in calls(line):
+                await shared.command("admin", **call)
+
+        balancer = BalancerProcess(ports=(80, 81, 82, 83), troubles=("port 99 is busy",))
+        await shared.here.journal.put(keys.balancer_process("p"), balancer.pack())
+        create = "service create web --image x -d --port 8000 --host a --host b --expose 80"
+        with pytest.raises(Refused, match="port 99 is busy"):
+            await synod(f"{create} --expose 99")
+        assert not shared.state.listeners and not shared.state.target_groups
+        await synod(f"{create} --expose 81")
+        assert routes(shared.state) == ["80 a", "80 b", "81 a", "81 b"]
+        await synod("expose web --port 80 --host c --host d --path /x --path /y")
+        await synod("expose web --port 80 --port 81 --host a --host b --remove")
+        assert routes(shared.state) == ["80 c/x", "80 c/y", "80 d/x", "80 d/y"]
+        await synod("service create db --image x -d -p 82:1 -p 83:2")
+        entries = shared.state.service("default", "db").service.load_balancers
+        assert [entry.container_port for entry in entries] == [1, 2]
+
+
+async def test_filters_add_up_and_each_needs_its_permission(tmp_path, autojump_clock, calls):
+    async with shared_cluster(tmp_path, teams=("data", "zebra")) as shared:
+        job = read_job(b"tasks: {a: {image: x, command: [x], count: 3}}", "j", "/j").to_params()
+        for user in ("data", "zebra", "admin"):
+            await shared.define(f"{user}-g", user)
+            await shared.aws(
+                user, "CreateService", serviceName=user, taskDefinition=f"{user}-g", desiredCount=1
+            )
+            await shared.command(user, "SubmitJob", submission=job)
+        await trio.sleep(2)
+
+        async def synod(line, user="admin"):
+            return await shared.command(user, **calls(line)[0])
+
+        jobs = (await synod("job list --team data --team zebra"))["jobs"]
+        assert sorted(row["team"] for row in jobs) == ["data", "zebra"]
+        listed = await synod("events --after 0 --service data --service zebra --type deployment")
+        assert {row["resource"].rpartition("/")[2] for row in listed["events"]} == {"data", "zebra"}
+        assert listed["resume"][1]["more_service"] == ["zebra"]
+        with pytest.raises(Refused, match="not authorized"):
+            await synod("events --cluster-name default --cluster-name zebra", "data")
+        with pytest.raises(Refused, match="at most 100"):
+            await synod("job list" + " --team data" * 101)
+        logs = AWSRequest("GET", f"http://api.example{LOGS_PATH}?cluster=default&service=data%2Czebra")
+        assert b"not authorized" in (await shared.app.respond(signed_by("data", "synod", logs))).body
+
+
+def test_dead_letters_of_two_rules(synod, here):
+    with sync.connect(here.endpoints) as journal:
+        for rule in "abc":
+            letter = Delivery(
+                rule=rule, target="t", order=f"{1:018}.{0:010}", event="", queued_at=1.0, error="e"
+            )
+            journal.put(letter.dead_key, letter.pack())
+    assert "no rule d" in synod("undelivered", "--rule", "a", "--rule", "d", "--drop").err
+    assert synod("undelivered", "--rule", "a", "--rule", "b", "--drop", "--json").json == {"dropped": 2}
+    assert synod("undelivered", "--drop", "--json").json == {"dropped": 1}
