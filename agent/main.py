@@ -22,7 +22,6 @@ from structlog.typing import FilteringBoundLogger
 from agent.both import BothRuntimes
 from agent.control.groups import Groups, why_unenforceable
 from agent.control.loop import Agent
-from agent.control.neighbours import choose_subnet, keep_routes, leave_network, open_network
 from agent.control.presence import AgentError, Foreign, SubnetTaken
 from agent.control.succession import succeed, until_adopted
 from agent.control.surroundings import Surroundings
@@ -30,18 +29,21 @@ from agent.decide.groups import Site
 from agent.decide.model import ContainerState, LocalTask
 from agent.decide.subnets import AUTO
 from agent.directories.keeper import DirectoryKeeper
-from agent.directories.start import keep_directories
 from agent.dns.listening import ROUTED
-from agent.dns.start import serve_names
 from agent.dns.upstream import PORT as DNS_PORT
 from agent.docker.api import DockerApi
 from agent.docker.trash import replace_with_file
-from agent.executors.start import executor_attributes, in_executors, keep_executors, with_executors_logs
+from agent.features.credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
+from agent.features.directories import keep_directories
+from agent.features.dns import serve_names
+from agent.features.executors import executor_attributes, in_executors, keep_executors, with_executors_logs
+from agent.features.network import choose_subnet, keep_routes, leave_network, open_network
+from agent.features.usage import with_usage
 from agent.host.attributes import ZONE, machine_attributes
 from agent.host.confine import prepare, prepare_for_tenants
 from agent.host.folder import AgentFolder, FolderError
 from agent.host.size import Size, measure
-from agent.images.start import Fetcher, keep_images
+from agent.images.fetcher import Fetcher, keep_images
 from agent.images.store import ImageStore
 from agent.logs.copies import Copies
 from agent.logs.engine import of_engine
@@ -65,7 +67,6 @@ from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Port
 from agent.serve.relay import Relay
 from agent.serve.sampler import Sampler
-from agent.serve.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
 from agent.serve.task_metadata import (
     OWN_PORT_FILE,
     at_engine,
@@ -76,7 +77,6 @@ from agent.serve.task_metadata import (
     of_process,
     serve_tasks,
 )
-from agent.serve.usage import with_usage
 from agent.sessions import command
 from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers

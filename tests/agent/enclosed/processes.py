@@ -14,11 +14,11 @@ import trio
 import agent.net.network
 from agent.decide.model import LocalTask, Phase
 from agent.decide.network import has_tasks, mending, name_of
+from agent.features.credentials import _listen_in
 from agent.host.folder import log_files
 from agent.net.network import SubnetRefused, TaskNetwork, clear, look
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
-from agent.serve.task_credentials import _listen_in
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run

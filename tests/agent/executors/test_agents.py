@@ -432,4 +432,4 @@ async def test_an_executor_that_ignores_kill_is_stopped(cluster: LocalCluster, d
 
 def test_an_agent_without_executors_does_not_load_their_code() -> None:
     script = "import sys, agent.main; print(*sorted(it for it in sys.modules if 'agent.executors.' in it))"
-    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "agent.executors.start\n"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "\n"

@@ -1,0 +1,1 @@
+"""What connects each feature to an agent."""
