@@ -1,6 +1,8 @@
 """Runs tasks on one machine and reports what became of them. From the top; each imports only what is below:
 
-* ``main``: the program. ``runtimes`` sets up the runtimes that its ``options`` name.
+* ``main``: the program, and its list of features. ``assembly`` builds what they share.
+* ``features``: each one's attributes, hooks, routes and background work. Their machinery is further down.
+* ``runtimes`` sets up the runtimes that the ``options`` name.
 * ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
 * ``images``: the images that `synod apply` builds.
 * ``executors``: the API for Mesos executors, and the tasks inside them.
@@ -9,8 +11,10 @@
 * ``control``: the control loop, registration and lease.
 * ``logs``, ``volumes``, ``sessions``: what containers wrote, their data, and commands in them.
 * ``docker``, ``process``, ``both``: runtimes. ``mesos``: the directories of Mesos's tasks, and their fetcher.
+* ``sandbox``: isolation for untrusted code.
 * ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
 * ``supervisor`` with ``supervision``: the parent process of containers. Running tasks know its path.
+* ``task_hooks``: the points in a task's life at which the loop and the runtimes call features.
 * ``runtime``: the interface of a runtime, and one in memory for tests. ``repeat``: periodic chores.
 * ``decide``: what to do next, from what is desired and what is there. It is pure.
 

@@ -31,6 +31,7 @@ from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.sandbox.process import probe
 from agent.serve.introspection import OFF
+from agent.task_hooks import Link
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
@@ -52,6 +53,10 @@ class Opened:
     def each(self) -> list[ProcessRuntime | DockerRuntime]:
         return [it for it in (self.processes, self.docker) if it is not None]
 
+    @property
+    def routed_bridges(self) -> RoutedBridges | None:
+        return self.docker.bridges if self.docker and isinstance(self.docker.bridges, RoutedBridges) else None
+
     async def network_of(self, local: LocalTask) -> int | None:
         """Return a task's network namespace, an open file; None if it has none now."""
         if self.processes is not None and (local.is_process or self.docker is None):
@@ -66,6 +71,7 @@ async def open_runtimes(
     log: FilteringBoundLogger,
     told: Mapping[str, Mapping[str, str]],
     network: TaskNetwork | None,
+    link: Link,
 ) -> Opened:
     """``told``: by runtime, what the environment of each container has besides.
 
@@ -84,11 +90,11 @@ async def open_runtimes(
     for name in runtimes:
         environment = {"SYNOD_CLUSTER": options.cluster, "SYNOD_INSTANCE": instance, **told.get(name, {})}
         if name == PROCESS:
-            opened[name] = await _processes(options, folder, environment, cgroups, network)
+            opened[name] = await _processes(options, folder, environment, cgroups, network, link)
         else:
             api = await stack.enter_async_context(DockerApi(options.docker_socket))
             own = network if options.task_subnet else None  # else the engine gives addresses
-            opened[name] = await _docker(options, folder, environment, cgroups, own, api, log)
+            opened[name] = await _docker(options, folder, environment, cgroups, own, link, api, log)
     first = opened[runtimes[0]]
     if len(opened) == 1:
         return replace(first, cgroups=cgroups)
@@ -118,6 +124,7 @@ async def _processes(
     environment: Mapping[str, str],
     cgroups: Cgroups | None,
     network: TaskNetwork | None,
+    link: Link,
 ) -> Opened:
     logs = _log_limits(options)
     runtime = ProcessRuntime(
@@ -128,6 +135,7 @@ async def _processes(
         cgroups=cgroups,
         file_systems=options.task_file_systems,
         network=network,
+        link=link,
         is_confined=options.confine,
     )
     able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
@@ -143,6 +151,7 @@ async def _bridges(
     options: AgentOptions,
     folder: AgentFolder,
     network: TaskNetwork | None,
+    link: Link,
     api: DockerApi,
     info: Mapping[str, Any],
 ) -> Bridges:
@@ -161,7 +170,7 @@ async def _bridges(
         await network.open_blocks()
     except OSError as error:
         raise AgentError(f"task subnet {network.subnet} is unavailable: {error.strerror}") from None
-    return RoutedBridges(api, options.cluster, instance, network, info.get("ServerVersion", ""))
+    return RoutedBridges(api, options.cluster, instance, network, info.get("ServerVersion", ""), link)
 
 
 async def _docker(
@@ -170,6 +179,7 @@ async def _docker(
     environment: Mapping[str, str],
     cgroups: Cgroups | None,
     network: TaskNetwork | None,
+    link: Link,
     api: DockerApi,
     log: FilteringBoundLogger,
 ) -> Opened:
@@ -199,7 +209,8 @@ async def _docker(
         credentials=Credentials(log),
         file_systems=options.task_file_systems,
         network=network,
-        bridges=await _bridges(options, folder, network, api, info),
+        link=link,
+        bridges=await _bridges(options, folder, network, link, api, info),
         gpus_total=options.resources.get(GPU, 0),
         is_confined=options.confine,
         logs=LogDefaults(

@@ -3,5 +3,5 @@
 * ``loop`` reconciles what the ``replica`` says is desired with the containers of the ``machine``,
   and ``reports`` what became of them.
 * ``presence``: registration and lease. ``succession``: when another cluster has the journal's address.
-* ``surroundings``: the cluster's names and other machines. ``neighbours``: the routes to their tasks.
+* ``surroundings``: the cluster's names and other machines. ``groups``: security groups.
 """

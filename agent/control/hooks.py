@@ -40,13 +40,13 @@ class Hooks:
         self,
         folder: Path,
         tasks: Mapping[str, LocalTask],
+        start: Start,
         *,
         look_at: Callable[[str], None],
         wall: Callable[[], float],
         log: FilteringBoundLogger,
     ) -> None:
-        self.start: Start | None = None
-        """Runs a command in a container. None: the runtime cannot."""
+        self._start = start
         self.drained: set[Where] = set()
         """Running containers whose drain step is over, however it went."""
         self.idle: dict[Where, bool] = {}
@@ -131,14 +131,13 @@ class Hooks:
 
     async def _run(self, where: Where, hook: Hook) -> int:
         """Return the exit code. The output may hold secrets, and is dropped. Raises ``CannotRun``."""
-        if self.start is None:
-            raise CannotRun("this runtime runs no commands in containers")
 
         async def discard(_kind: Kind, _data: bytes) -> None:
             await trio.sleep(OUTPUT_PAUSE_S)
 
         try:
-            async with self.start(Wanted(task=where[0], container=where[1], command=hook.command)) as command:
+            wanted = Wanted(task=where[0], container=where[1], command=hook.command)
+            async with self._start(wanted) as command:
                 await command.hear(b"")
                 return await command.run(discard)
         except (OSError, ExceptionGroup) as error:  # whatever a task's command does, the agent goes on

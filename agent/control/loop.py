@@ -7,7 +7,7 @@ Tasks in one nursery, and one short task per offer, start or stop under way:
 * ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
 * ``Hooks`` (``agent.control.hooks``) runs containers' drain steps and idle probes;
 * ``Reporter`` (``agent.control.reports``) tells the journal what became of tasks;
-* ``_act`` asks ``reconcile`` what to do after every change, and does it.
+* ``_act`` asks ``reconcile`` what to do after every change, and does it, with ``agent.task_hooks``.
 
 All of them only ever add to what is known and set ``_changed``. None of them stops a task
 because the journal is away: without it they wait, and what runs goes on running.
@@ -19,6 +19,7 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
 from itertools import takewhile
+from pathlib import Path
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -51,7 +52,6 @@ from agent.decide.reconcile import (
     is_empty,
     reconcile,
 )
-from agent.decide.resolvers import Resolvers
 from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
@@ -59,15 +59,11 @@ from agent.host.folder import AgentFolder
 from agent.host.task_inputs import Giver
 from agent.net.ports import busy_ports
 from agent.runtime import Runtime
+from agent.sessions import command
+from agent.task_hooks import HookRunner
 from cluster import keys, offers
 from cluster.containers.confinement import Confinement
-from cluster.records import (
-    ContainerInstance,
-    DesiredStatus,
-    LastStatus,
-    TaskDefinition,
-    TaskStatus,
-)
+from cluster.records import ContainerInstance, DesiredStatus, LastStatus, TaskDefinition, TaskStatus
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import At
 from journal.client import Journal, OfferRejected, at_least
@@ -101,8 +97,17 @@ class Agent:
         runtime: Runtime,
         registration: ContainerInstance,
         *,
+        hooks: HookRunner,
+        start_command: command.Start,
+        replace_with_file: Callable[[Path], None] | None,
+        runtimes: tuple[str, ...],
+        confinement: Confinement | None,
+        confines: str,
+        came_round: Callable[[], None],
         incarnation: str,
         wall: Callable[[], float],
+        machine_wall: Callable[[], float],
+        is_time_certain: Callable[[], bool],
         rng: random.Random,
         log: FilteringBoundLogger,
         lease_ttl_s: float = 10.0,
@@ -123,24 +128,18 @@ class Agent:
             ttl_s=lease_ttl_s,
             measured=measured,
         )
-        self.came_round: Callable[[], None] = lambda: None
+        self._came_round = came_round
         """Called whenever all is done that can be done for now."""
-        self.is_time_certain: Callable[[], bool] = lambda: True
+        self._is_time_certain = is_time_certain
         """Until it is, no stopped task is removed for its age."""
-        self.machine_wall = wall
+        self.machine_wall = machine_wall
         """The clock by which the runtime dates containers."""
-        self.leaving: Callable[[LocalTask], Awaitable[None]] = _nothing_left
-        """Called before a task is removed from this machine. Where it raises ``OSError`` the task stays."""
-        self.finishing: Callable[[LocalTask, TaskStatus], TaskStatus | None] = lambda _local, status: status
-        """Adds to STOPPED what a task has left in its directories. None: not yet, ``look_at`` follows."""
-        self.look_at = self._look_at
+        self.start_command = start_command
         self.kept_tasks_max = KEEP_STOPPED_TASKS_MAX
-        self.giver = Giver(journal, self.cluster, self.instance, file_systems or {})
-        self.resolvers = Resolvers()
-        """Whom containers are told to ask for names."""
-        self.confinement: Confinement | None = None
-        self.confines = ""
-        self.runtimes: tuple[str, ...] = ("",)
+        self.runtimes, self.confinement, self.confines = runtimes, confinement, confines
+        self._hooks = hooks
+        self._replace_with_file = replace_with_file
+        self._giver = Giver(journal, self.cluster, self.instance, file_systems or {}, hooks)
         self._journal = journal
         self._folder = folder
         self.wall = wall
@@ -164,7 +163,7 @@ class Agent:
             folder,
             self.presence,
             self.traffic,
-            changed=self._look_at,
+            changed=self.look_at,
             reloaded=self._look_at_all,
             log=log,
         )
@@ -173,7 +172,7 @@ class Agent:
             self.cluster,
             self.instance,
             self._records,
-            look_at=self._look_at,
+            look_at=self.look_at,
             pause=self._pause,
             log=log,
         )
@@ -186,14 +185,19 @@ class Agent:
         self._confirmed_at: dict[str, float] = {}
         self._retry_at = float("inf")
         self._changed = trio.Event()
+        self._container_hooks = Hooks(
+            folder.path, self._local, start_command, look_at=self.look_at, wall=machine_wall, log=log
+        )
         self.machine = Machine(
-            runtime, under_way=self._under_way, wake=self._wake, look_at=self._look_at, log=log
+            runtime,
+            hooks,
+            attend=self._container_hooks.attend,
+            under_way=self._under_way,
+            wake=self._wake,
+            look_at=self.look_at,
+            log=log,
         )
         self.machine.expect(self._local)
-        self.hooks = Hooks(
-            folder.path, self._local, look_at=self._look_at, wall=lambda: self.machine_wall(), log=log
-        )
-        self.machine.beside.append(self.hooks.attend)
 
     @property
     def local(self) -> Mapping[str, LocalTask]:
@@ -210,22 +214,22 @@ class Agent:
         """How much of the journal this agent knows."""
         return self._records.revision
 
-    async def run(self) -> None:
-        """Register, take back what runs, and run tasks until cancelled. Raises ``AgentError``."""
+    async def run(self, attributes: Mapping[str, str]) -> None:
+        """Register with these attributes too, and run tasks until cancelled. Raises ``AgentError``."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self.machine.runtime.run)
             nursery.start_soon(self.machine.adopt)
             nursery.start_soon(self.machine.notice_starts)
-            nursery.start_soon(self._stay)
+            nursery.start_soon(self._stay, attributes)
             nursery.start_soon(self._records.follow)
             nursery.start_soon(self._act)
             self._empty_trash()
 
-    async def _stay(self) -> None:
+    async def _stay(self, attributes: Mapping[str, str]) -> None:
         """Stay registered and alive. An instance that was deregistered is left once it is empty."""
         try:
-            await self.presence.run()
+            await self.presence.run(attributes)
         except Deregistered:
             self._log.warning("instance.deregistered", why="this agent exits once its tasks have stopped")
             self._deregistered = True
@@ -252,7 +256,7 @@ class Agent:
             view = self._view()
             if self._deregistered and is_empty(view):
                 self._empty.set()
-            decision = self._with_directories(reconcile(view))
+            decision = self._with_stop_hooks(reconcile(view))
             self._unsettled.difference_update(decision.settled, decision.steady)
             self._steady.update((task, self._local[task]) for task in decision.steady)
             self._report([each for each in decision.actions if isinstance(each, Report)])
@@ -262,7 +266,7 @@ class Agent:
             if self._write_down([each.local for each in decision.actions if isinstance(each, WriteDown)]):
                 await trio.lowlevel.checkpoint()
                 continue
-            self.came_round()
+            self._came_round()
             deadline = min(
                 decision.wake_at if decision.wake_at is not None else float("inf"),
                 self._retry_at,
@@ -288,14 +292,15 @@ class Agent:
             unreadable=frozenset(self._records.unreadable),
             definitions=self._definitions,
             given=self._given,
+            needs_preparing=self._hooks.needs_preparing,
             reported=self._records.reported,
             unreadable_reports=self._records.unreadable_reports,
             local=self._local,
             containers=self._stamps.corrected(self.machine.containers, self.machine_wall(), self.wall()),
             signalled=self.machine.signalled,
             unseen=self.machine.unseen,
-            drained=self.hooks.drained,
-            idle=self.hooks.idle,
+            drained=self._container_hooks.drained,
+            idle=self._container_hooks.idle,
             refused=self.machine.refused,
             gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
@@ -304,7 +309,7 @@ class Agent:
             young=self._young.keys(),
             now=now,
             wall=self.wall(),
-            keep_stopped_s=self._keep_stopped_s if self.is_time_certain() else float("inf"),
+            keep_stopped_s=self._keep_stopped_s if self._is_time_certain() else float("inf"),
             surplus=self._surplus,
             confinement=self.confinement,
             confines=self.confines,
@@ -320,16 +325,16 @@ class Agent:
         found = surplus(records.desired or {}, records.reported, self.kept_tasks_max, self.wall())
         self._surplus = {*found, *(task for task in self._surplus if task in self._local)}
         for task in found:
-            self._look_at(task)
+            self.look_at(task)
 
-    def _with_directories(self, decision: Decision) -> Decision:
-        """Hold back the report that a task has stopped until its output and checkpoint are durable."""
+    def _with_stop_hooks(self, decision: Decision) -> Decision:
+        """Let hooks add to the report that a task has stopped, or hold it back."""
         actions: list[Action] = []
         for action in decision.actions:
             if isinstance(action, Report) and action.status.last_status is LastStatus.STOPPED:
                 local = self._local.get(action.task)
-                if local is not None and local.has_directories:
-                    status = self.finishing(local, action.status)
+                if local is not None:
+                    status = self._hooks.on_stop(local, action.status)
                     actions += [replace(action, status=status)] if status else []
                     continue
             actions.append(action)
@@ -344,6 +349,8 @@ class Agent:
         if not tasks:
             return False
         try:
+            for local in tasks:
+                self._hooks.before_write(local)
             self._folder.write(*tasks)
         except OSError as error:
             if len(tasks) > 1:  # one task's fault must not hold up the others
@@ -364,7 +371,7 @@ class Agent:
         try:
             match action:
                 case Drain(task, container):
-                    self.hooks.drain(task, container)
+                    self._container_hooks.drain(task, container)
                 case Terminate(task, container):
                     self.machine.signal(task, container, kill=False)
                 case Kill(task, container):
@@ -378,11 +385,8 @@ class Agent:
                     elif local.id not in self._records.reported:
                         self._young.setdefault(local.id, trio.current_time() + YOUNG_S)
                     given = self._given.get(local.id, NOTHING_GIVEN)
-                    self.machine.start(
-                        replace(self.resolvers.given_to(local), given=given, reserved=self.traffic.ports),
-                        container,
-                        attempt,
-                    )
+                    local = replace(local, given=given, reserved=self.traffic.ports)
+                    self.machine.start(self._hooks.before_start(local), container, attempt)
                 case FetchDefinition(name, revision):
                     self._under_way("fetch", name, lambda: self._fetch(name, revision))
                 case FetchSecrets(local):
@@ -410,7 +414,7 @@ class Agent:
     def _wake(self) -> None:
         self._changed.set()
 
-    def _look_at(self, task: str) -> None:
+    def look_at(self, task: str) -> None:
         self._unsettled.add(task)
         self._steady.pop(task, None)
         self._wake()
@@ -430,6 +434,16 @@ class Agent:
         records = self._records
         is_known = records.desired is None or task in records.desired or task in self._local
         return self.has_stopped(task) or not is_known
+
+    def is_unclaimed(self, task: str) -> bool:
+        """Say whether a task is gone, or was reported as stopped: with that, its claim was released."""
+        report = self._records.reported.get(task)
+        return task not in self._local or bool(report and report.record.last_status is LastStatus.STOPPED)
+
+    def host_of(self, task: str) -> str:
+        """Return the task that has this one's processes and logs: its executor, or else itself."""
+        local = self._local.get(task)
+        return (local and local.executor) or task
 
     def strays(self, task: str) -> list[LocalTask]:
         """Return what runs here although this journal never placed it, unless ``task`` has started too."""
@@ -460,16 +474,16 @@ class Agent:
         """Delete a task from this machine: first what the runtime has of it, then its record."""
         local = self._local[task]
         try:
-            await self.leaving(local)
+            await self._hooks.before_removal(local)
             await self.machine.runtime_of(task).remove(local)
             self._folder.remove(task)
         except OSError as error:
             self._log.error("machine.refused", action="ForgetFolder", task=task, reason=str(error))
             await trio.sleep(MACHINE_RETRY_S)
-            self._look_at(task)
+            self.look_at(task)
             return
         del self._local[task]
-        self._look_at(task)
+        self.look_at(task)
         self._given.pop(task, None)
         self.machine.forget(local)
         self._confirmed_at.pop(task, None)
@@ -482,7 +496,9 @@ class Agent:
         async def empty() -> None:
             while self._folder.has_trash:
                 self._folder.has_trash = False
-                await trio.to_thread.run_sync(self._folder.empty_trash, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(
+                    self._folder.empty_trash, self._replace_with_file, abandon_on_cancel=True
+                )
 
         if self._folder.has_trash:
             self._under_way("empty", "trash", empty)
@@ -520,7 +536,7 @@ class Agent:
     async def _give(self, local: LocalTask) -> None:
         """Get what a task is to be given. It stays in memory for as long as the task is here."""
         try:
-            given = await self.giver.given(local)
+            given = await self._giver.given(local)
         except JournalError as error:
             delayed(self._log, self._journal, "secrets.delayed", error, task=local.id)
             await self._pause()
@@ -606,11 +622,7 @@ class Agent:
                     self._records.gone.add(action.task)  # the commit is as good as a consistent read
         for action in actions:
             self._busy.discard(("forget", action.task))
-            self._look_at(action.task)
+            self.look_at(action.task)
 
     async def _pause(self) -> None:
         await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))
-
-
-async def _nothing_left(_local: LocalTask) -> None:
-    pass

@@ -16,6 +16,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase, Signalled
 from agent.runtime import Runtime, TellsStarts
+from agent.task_hooks import HookRunner
 
 SIGNAL_RETRY_S = 0.05
 MACHINE_RETRY_S = 1.0
@@ -35,7 +36,9 @@ class Machine:
     def __init__(
         self,
         runtime: Runtime,
+        hooks: HookRunner,
         *,
+        attend: Callable[[str, str, ContainerState], Awaitable[None]],
         under_way: UnderWay,
         wake: Callable[[], None],
         look_at: Callable[[str], None],
@@ -45,12 +48,9 @@ class Machine:
         self.containers: dict[tuple[str, str], ContainerState] = {}
         self.signalled: dict[tuple[str, str], Signalled] = {}
         self.runtime = runtime
-        self.runtime_of: Callable[[str], Runtime] = lambda _task: self.runtime
-        """Returns the runtime of a task: executors and the tasks inside them have their own."""
-        self.beside: list[Callable[[str, str, ContainerState], Awaitable[None]]] = []
-        """Each runs for every container, by its task and name, and is cancelled when that container ends."""
-        self.not_running: Callable[[str, str], None] = lambda _task, _container: None
-        """Hears of a container for which ``beside`` does not run: it did not start, or has ended already."""
+        self._hooks = hooks
+        self._attend = attend
+        """Runs the drain step and the idle probe of a container, until that ends."""
         self._under_way = under_way
         self._wake = wake
         self._look_at = look_at
@@ -61,6 +61,9 @@ class Machine:
         """Containers whose start was heard, and that were not seen running since."""
         self._expected: dict[tuple[str, str], trio.Event] = {}
         """Containers from before the agent's start that were not inspected yet."""
+
+    def runtime_of(self, task: str) -> Runtime:
+        return self._hooks.runtime_for(task) or self.runtime
 
     def expect(self, tasks: Mapping[str, LocalTask]) -> None:
         """Take every container that was written down for one that may run, until it was looked at."""
@@ -157,14 +160,14 @@ class Machine:
             self._started.discard((task, container))
             self._under_way("watch", f"{task}/{container}", lambda: self._watch(task, container))
         else:
-            self.not_running(task, container)
+            self._hooks.on_not_running(task, container)
             self._notice_start((task, container))
 
     async def _watch(self, task: str, container: str) -> None:
         known = self.containers[task, container]
         async with trio.open_nursery() as nursery:
-            for beside in self.beside:
-                nursery.start_soon(beside, task, container, known)
+            nursery.start_soon(self._attend, task, container, known)
+            self._hooks.while_running(nursery, task, container, known)
             while known.phase in WATCHED:
                 state = await self.runtime_of(task).changed(task, container, known)
                 self.containers[task, container] = state

@@ -8,7 +8,7 @@ deregistered instance does not come back.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -105,11 +105,6 @@ class Presence:
         self._measured = measured
         self._trouble_changed = trio.Event()
 
-    def set_attribute(self, name: str, value: str) -> None:
-        """Change an attribute that the instance is to register with. Call it before the agent runs."""
-        given = {each.name: each.value or "" for each in self._wanted.attributes}
-        self._wanted = replace(self._wanted, attributes=attributes(given | {name: value}))
-
     def set_trouble(self, why: str, *, takes_processes: bool = False) -> None:
         """Have no task placed here, or only processes, for this reason; "": have all placed again."""
         if why != self._alive.trouble:
@@ -147,8 +142,10 @@ class Presence:
             return self._alive.trouble
         return "not registered yet" if self.connected_at is None else "the agent's lease may have expired"
 
-    async def run(self) -> None:
-        """Stay registered and alive until cancelled. Raises ``AgentError``."""
+    async def run(self, more: Mapping[str, str]) -> None:
+        """Stay registered, with ``more`` attributes, and alive until cancelled. Raises ``AgentError``."""
+        own = {attribute.name: attribute.value or "" for attribute in self._wanted.attributes}
+        self._wanted = replace(self._wanted, attributes=attributes({**own, **more}))
         backoff = BACKOFF_S_MIN
         while True:
             try:

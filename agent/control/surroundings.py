@@ -27,10 +27,12 @@ RETRY_S = 5.0
 
 
 class Surroundings:
-    def __init__(self, cluster: str, *, names: bool, machines: bool) -> None:
+    def __init__(
+        self, cluster: str, *, names: bool, machines: bool, on_names: Callable[[], None] | None
+    ) -> None:
         self.machines_changed = trio.Event()
         """Set once ``machines`` would return something else than it did last."""
-        self.on_names: Callable[[], None] = lambda: None
+        self._on_names = on_names
         """Is called when the names have changed."""
         self._cluster = cluster
         self._registrations = keys.within(cluster, Kind.INSTANCE)
@@ -61,5 +63,6 @@ class Surroundings:
     def _hear(self, commit: Commit | None) -> None:
         if commit is None or any(change.key.startswith(self._registrations) for change in commit.changes):
             self.machines_changed.set()
-        if commit is None or any(change.key.startswith(keys.NAMES) for change in commit.changes):
-            self.on_names()
+        has_names = commit is None or any(change.key.startswith(keys.NAMES) for change in commit.changes)
+        if has_names and self._on_names:
+            self._on_names()

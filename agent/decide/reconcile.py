@@ -32,7 +32,7 @@ The rules, in the order in which they are applied:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import get_args
 
@@ -45,16 +45,9 @@ from agent.decide.traffic import is_reachable, picks_port
 from cluster import offers
 from cluster.containers.confinement import Confinement, hazards_of
 from cluster.containers.runtimes import needs_container, runtime_for
-from cluster.records import (
-    DesiredStatus,
-    LastStatus,
-    StopCode,
-    Task,
-    TaskDefinition,
-    TaskStatus,
-)
+from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskDefinition, TaskStatus
 from cluster.records.container_hooks import DRAIN_LABEL
-from cluster.records.pins import shared_volumes, with_replaced_volumes
+from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
 from cluster.state import At
 from journal.types import Revision
@@ -80,6 +73,8 @@ class View:
     """Tasks whose status in the journal cannot be decoded, with the revision of that."""
     given: Mapping[str, Given] = field(default_factory=dict)
     """By task: its secrets and environment files. Absent: not asked for yet."""
+    needs_preparing: Callable[[LocalTask], bool] = lambda _local: False
+    """Says whether a task waits for ``given`` even if it has neither."""
     local: Mapping[str, LocalTask] = field(default_factory=dict)
     containers: Mapping[tuple[str, str], ContainerState] = field(default_factory=dict)
     """By (task, container); absent: CREATED."""
@@ -493,7 +488,7 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
         return End(StopCode.TASK_FAILED_TO_START, f"CannotCreateContainerError: this instance {why}")
     if starts and here.is_untouched:
         host.hold(here.local)
-    if starts and needs_more(here.local):
+    if starts and (here.local.files or any(needs(here.local.definition)) or view.needs_preparing(here.local)):
         given = view.given.get(here.local.id)
         if given is None:
             plan.actions.append(FetchSecrets(here.local))
@@ -502,13 +497,6 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
             return End(StopCode.TASK_FAILED_TO_START, given.problem)
     plan.actions.extend(starts)
     return None
-
-
-def needs_more(local: LocalTask) -> bool:
-    """Say whether a task's containers are to be given what is not in its definition."""
-    if local.needs_data or any(needs(local.definition)):
-        return True
-    return bool(local.files or local.role or shared_volumes(local.definition))
 
 
 def _stop(view: View, plan: _Plan, here: _Here) -> None:

@@ -11,7 +11,7 @@ data never passes through it. An archive is one file: it is durable after one sy
 * ``fetcher``: gets archives from wherever they are, once for all tasks;
 * ``keeper``: fills a task's directories before its start, and saves them after its end;
 * ``eviction``: whose data makes room in a full store (pure);
-* ``collector``: deletes what nothing refers to; ``start``: connects all this to an agent.
+* ``collector``: deletes what nothing refers to.
 
 ``agent.host.job_directories`` creates the directories themselves. A task that uses none of them pays for
 only that, and a listing.

@@ -6,6 +6,5 @@
 ``upstream``   asks the machine's resolvers
 ``server``     UDP and TCP, limits, and who may have queries forwarded
 ``listening``  where it listens, and which of these addresses containers are told
-``start``      puts these together for an agent
 =============  ==========================================================================
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -27,6 +27,7 @@ from agent.docker.sandbox import Sandboxes
 from agent.host.cgroups import Cgroups
 from agent.mesos import fetching
 from agent.net.network import TaskNetwork
+from agent.task_hooks import Link
 from cluster.records import ContainerDefinition, NetworkBinding
 
 
@@ -47,8 +48,7 @@ class Creator:
     logs: LogDefaults | None
     is_confined: bool
     gpus_total: int
-    address: Callable[[], str]
-    is_over: Callable[[str], bool]
+    link: Link
 
     def __post_init__(self) -> None:
         self._fetchers = Fetchers(self.api, self.folder)
@@ -88,7 +88,7 @@ class Creator:
             parent = self.cgroups.path(local.id)
         told: Mapping[str, str] = {}
         if self.network is not None and has_own_network(local.definition):
-            told = self.network.told
+            told = self.link.awsvpc_environment
         bindings: tuple[NetworkBinding, ...] = ()
         if local.definition.mesos_sandbox is None:
             ranges = await trio.to_thread.run_sync(pick_ranges, local, container)
@@ -114,7 +114,7 @@ class Creator:
         )
         config = with_options(config, local, container)
         config = with_directories(config, local, self._task_folder(local.id))
-        config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.address())
+        config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.link.address())
         config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)
         if self.is_confined or local.task.confined:
             config = await confined(config, self.api)
@@ -131,7 +131,7 @@ class Creator:
         return gpus.of_labels(
             each["Labels"]
             for each in found
-            if each["State"] == "running" or not self.is_over(each["Labels"][spec.TASK])
+            if each["State"] == "running" or not self.link.is_over(each["Labels"][spec.TASK])
         )
 
     def _task_folder(self, task: str) -> Path:

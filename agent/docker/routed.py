@@ -18,6 +18,7 @@ from agent.docker.api import DockerApi
 from agent.docker.bridges import CLUSTER, NETWORK, OPTION, TENANT, Bridges, Provided, digest, gateway_of, ipam
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.network import TaskNetwork
+from agent.task_hooks import Link
 from cluster.state.names import NameTable
 from cluster.syntax.networks import ROUTED, is_cut_off, names_in
 
@@ -31,11 +32,10 @@ class RoutedBridges(Bridges):
     """The blocks of one agent. ``version``: the engine's."""
 
     def __init__(
-        self, api: DockerApi, cluster: str, instance: str, network: TaskNetwork, version: str
+        self, api: DockerApi, cluster: str, instance: str, network: TaskNetwork, version: str, link: Link
     ) -> None:
         super().__init__(api, cluster, instance)
-        self.resolver = ""
-        """Where containers reach the agent's DNS server."""
+        self._resolvers = link.resolvers
         self._network = network
         major = version.partition(".")[0]
         self._options = {OPTION + "enable_ip_masquerade": "false"}  # the agent does, but not to other tasks
@@ -75,9 +75,9 @@ class RoutedBridges(Bridges):
     async def configured(self, config: dict[str, Any], tenant: str) -> dict[str, Any]:
         if not names_in(config["Labels"]):
             return config
-        if not self.resolver:
+        if not (resolver := self._resolvers().bridge):
             raise Unfit("its networks need the agent's DNS server: see dns.not_for_containers in the log")
-        servers = list(dict.fromkeys((self.resolver, *config["HostConfig"]["Dns"])))
+        servers = list(dict.fromkeys((resolver, *config["HostConfig"]["Dns"])))
         host = {**config["HostConfig"], "Dns": servers}
         return await super().configured({**config, "HostConfig": host}, tenant)
 

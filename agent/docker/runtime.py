@@ -8,7 +8,7 @@ to look at it again.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -42,8 +42,9 @@ from agent.host.checks import Checks
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net import probes
-from agent.net.namespaces import Restrict, check_enforceable
+from agent.net.namespaces import check_enforceable
 from agent.net.network import TaskNetwork, address_of
+from agent.task_hooks import STANDALONE, Link
 from cluster.records import HealthCheck, NetworkBinding
 
 __all__ = ["EXIT_NOT_STARTED", "IMAGES_PULLED_MAX", "REFUSALS_MAX", "DockerRuntime", "Pull", "stop_all"]
@@ -75,6 +76,7 @@ class DockerRuntime:
         is_confined: bool = False,
         logs: LogDefaults | None = None,
         bridges: Bridges | None = None,
+        link: Link = STANDALONE,
     ) -> None:
         """``network``: gives tasks with a network of their own their addresses; None: the engine does.
         ``gpus_total``: how many the machine has for tasks."""
@@ -82,24 +84,14 @@ class DockerRuntime:
         self._folder = folder.resolve()
         self._cgroups = cgroups
         self._network = network
-        self.is_over: Callable[[str], bool] = lambda _: False
-        """Says whether a task has given back what it claimed, such as GPUs."""
-        self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
-        """Gets the task's own network namespace before a container starts in it."""
-        self.restrict: Restrict | None = None
-        self.on_trouble: Callable[[str], None] = lambda _: None
-        """Hears why no container can be started at present; "" when they can again."""
+        self._link = link
         self.images = Images(api, self._folder, wall=wall, log=log)
         self.bridges = bridges or Bridges(api, "", instance)
         self.sandboxes = Sandboxes(api, cgroups)
-        self.address = ""
-        """Where the cluster reaches this machine, if that is known."""
         self._checks = Checks(wall)
-        self.pauses = Pauses(api, instance, None if network is None else self._connect)
+        self.pauses = Pauses(api, instance, None if network is None else self._connect, link.is_reserved)
         self._notes = Notes(self._folder, wall)
-        self._events = Events(
-            api, instance, self.pauses, on_trouble=lambda why: self.on_trouble(why), wall=wall, log=log
-        )
+        self._events = Events(api, instance, self.pauses, on_trouble=link.on_trouble, wall=wall, log=log)
         self.pulls = Pulls(
             api,
             self._folder,
@@ -107,6 +99,7 @@ class DockerRuntime:
             self.images,
             behaviour=pull,
             credentials=credentials,
+            fetch_built=link.fetch_built,
             wall=wall,
             log=log,
         )
@@ -124,8 +117,7 @@ class DockerRuntime:
             logs=logs,
             is_confined=is_confined,
             gpus_total=gpus_total,
-            address=lambda: self.address,
-            is_over=lambda task: self.is_over(task),
+            link=link,
         )
         self.starter = Starter(
             api=api,
@@ -136,6 +128,7 @@ class DockerRuntime:
             pauses=self.pauses,
             sandboxes=self.sandboxes,
             announce=self._announce,
+            provide_volumes=link.provide_volumes,
             wall=wall,
             log=log,
         )
@@ -246,7 +239,7 @@ class DockerRuntime:
         check = HealthCheck.from_map(told["check"])
         assert check.probe is not None
         own = (*(each.private_ipv4_address for each in known.network_interfaces), *known.addresses)
-        addresses = probes.of_machine(self.address) if told["isOnHost"] else own[:1]
+        addresses = probes.of_machine(self._link.address()) if told["isOnHost"] else own[:1]
         inside = partial(self.network_of, where[0]) if note.get("hasGroups") else None
         passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout, inside)
         while True:
@@ -297,12 +290,13 @@ class DockerRuntime:
         return open_network(pause) if pause else None
 
     async def _restrict(self, local: LocalTask, name: str) -> None:
-        check_enforceable(local, is_able=self.restrict is not None)
-        assert self.restrict is not None
+        restrict = self._link.restriction()
+        check_enforceable(local, is_able=restrict is not None)
+        assert restrict is not None
         if (namespace := await self.network_of(local.id)) is None:
             raise Unfit("security groups need the task's pause container, whose process the agent cannot see")
         try:
-            await self.restrict(local, namespace)
+            await restrict(local, namespace)
         finally:
             os.close(namespace)
         self._notes.write(local.id, name, hasGroups=True)
@@ -311,8 +305,8 @@ class DockerRuntime:
         if local.task.security_groups:
             await self._restrict(local, name)
         joins = has_own_network(local.definition) and not local.container(name).disable_networking
-        if joins and self.before_start and (pause := await self._api.inspect(spec.pause_name(local.id))):
-            await self.before_start(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
+        if joins and (pause := await self._api.inspect(spec.pause_name(local.id))):
+            await self._link.hooks.on_network(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
 
     def _task_folder(self, task: str) -> Path:
         return self._folder / "tasks" / task

@@ -7,7 +7,7 @@ goes on.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,6 +33,7 @@ from agent.docker.spec import Image
 from agent.docker.turns import STARTS_A_CORE, Turns
 from agent.host.folder import container_folder
 from agent.mesos import fetching
+from agent.task_hooks import ProvideVolumes
 from cluster.containers.runtimes import ATTACH_LABEL
 from cluster.records.tasks import INTERRUPTED
 
@@ -40,9 +41,6 @@ EXIT_NOT_STARTED = 128
 REFUSALS_MAX = 5
 """A container fails to start when the engine has refused so often what it needs; a bad request, at once."""
 _OF_CONTAINER = ("CannotCreateContainerError", "CannotStartContainerError")
-
-ProvideVolumes = Callable[[LocalTask, Set[str]], Awaitable[LocalTask | str]]
-"""Has these of a task's volumes here. Returns the task as it mounts them, or why it must not start."""
 
 
 @dataclass(kw_only=True)
@@ -57,12 +55,11 @@ class Starter:
     pauses: Pauses
     sandboxes: Sandboxes
     announce: Callable[[LocalTask, str], Awaitable[None]]
+    provide_volumes: ProvideVolumes | None
     wall: Callable[[], float]
     log: FilteringBoundLogger
 
     def __post_init__(self) -> None:
-        self.provide_volumes: ProvideVolumes | None = None
-        """For the ``VOLUME`` of images: see ``cluster.storage.image_volumes``."""
         self._turns = Turns(STARTS_A_CORE * (os.cpu_count() or 1))
         self._preparing: dict[tuple[str, str], trio.CancelScope] = {}
         """Containers on their way to a start that was not asked for yet: a stop still prevents it."""

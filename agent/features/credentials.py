@@ -7,7 +7,7 @@ link-local address instead, which takes firewall rules and allows one agent a ma
 A task's network (awsvpc) exists before its containers, so the listener does too. In bridge mode Docker makes
 the network as it starts the container, and the listener follows.
 
-The same port takes the calls that are signed with these keys (``relay``).
+The same port takes the calls that are signed with these keys (``agent.serve.relay``).
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ import hmac
 import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
+from typing import Self
 
 import trio
-from structlog.typing import FilteringBoundLogger
 
-from agent.control.loop import Agent
 from agent.decide import sdk
 from agent.decide.model import ContainerState, Given, LocalTask
-from agent.docker.api import DockerApi, DockerError
-from agent.serve.introspection import Names
+from agent.docker.api import DockerError
+from agent.features import Context, Feature
 from agent.serve.relay import REQUEST_BYTES_MAX, Relay
+from agent.serve.task_metadata import listen_for_tasks
 from agent.supervisor import join_network
 from cluster import keys
 from cluster.secrets.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
-from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import HttpServer, Limits, Reply, Request, text
 
@@ -45,67 +45,55 @@ ONLY_TASKS = (
 )
 
 
-class TaskCredentials:
-    """Of one agent, which it hooks into. ``sockets``: one at ``HOST``; ``engine``: None for processes.
-
-    ``relay``: None without an identity.
-    """
-
-    def __init__(
-        self,
-        agent: Agent,
-        journal: Journal,
-        sockets: list[trio.SocketListener],
-        engine: DockerApi | None,
-        relay: Relay | None,
-        names: Names,
-        nursery: trio.Nursery,
-        log: FilteringBoundLogger,
-    ) -> None:
-        self._agent = agent
-        self._journal = journal
+class TaskCredentials(Feature):
+    def __init__(self, context: Context, sockets: list[trio.SocketListener]) -> None:
+        super().__init__(context)
+        self._agent, self._journal, self._log = context.agent, context.journal, context.log
+        self._names = context.options.names
         self._sockets = sockets
         self._port: int = sockets[0].socket.getsockname()[1]
-        self._engine = engine
-        self._nursery = nursery
-        self._log = log
-        self._relay = relay
-        self._names = names
+        access = context.access
+        relay = self._relay = Relay(context.journal, access.credentials, context.nursery) if access else None
         limits = Limits(connections_max=256, body_bytes_max=REQUEST_BYTES_MAX)
         self._server = HttpServer(
-            self._respond, log, limits, uncounted=lambda: relay.inflight.total() if relay else 0
+            self._respond, self._log, limits, uncounted=lambda: relay.inflight.total() if relay else 0
         )
         """One for all listeners, so that its limit holds however many tasks there are."""
         self._inside: dict[tuple[str, str], trio.CancelScope] = {}
         """Ends the listener of a (task, container)."""
         self._secrets: dict[str, bytes] = {}
         """Of their roles, by task: keys are renewed while the journal is away."""
-        agent.giver.of_role = self._given
-        agent.machine.beside.append(self._serve_inside)
-        agent.machine.not_running = self._close
 
-    async def serve(self) -> None:
+    @classmethod
+    async def open(cls, context: Context) -> Self | None:
+        sockets, _ = await listen_for_tasks(context.folder.path, HOST, context.log, CREDENTIALS_PORT_FILE)
+        return cls(context, sockets) if sockets else None
+
+    async def run(self) -> None:
         """Serve the machine's own network until cancelled."""
         await self._server.serve(self._sockets)
 
-    async def _given(self, local: LocalTask) -> Given:
-        """Return what tells a task's SDKs where their keys and the API are. Raises ``JournalError``."""
+    def needs_preparing(self, local: LocalTask) -> bool:
+        return bool(local.role)
+
+    async def give(self, local: LocalTask, given: Given) -> Given:
+        """Add what tells a task's SDKs where their keys and the API are. Raises ``JournalError``."""
         secret = await self._secret(local)
         if secret is None:  # definitions that come from AWS name roles that they do not need here
             self._log.warning("task.role_unknown", task=local.id, role=local.role, action="it gets no keys")
-            return Given(lacks_keys=self._relay is not None)
+            return replace(given, lacks_keys=self._relay is not None)
         url = f"http://{HOST}:{self._port}"
         variables = {
+            **given.variables,
             "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{url}{PATH}{local.id}",
             "AWS_CONTAINER_AUTHORIZATION_TOKEN": fetch_token(secret, local.id),
         }
         if self._relay is None:
-            return Given(variables=variables)
+            return replace(given, variables=variables)
         # Tasks have had operators' roles since 0.2.0, and may call AWS itself with keys that we cannot see.
         settings = sdk.settings(url, self._names.region) if secret.startswith(FROM_IAM) else {}
-        return Given(
-            variables=variables | {"SYNOD_API_URL": url}, sdk_settings=settings, account=self._names.account
-        )
+        variables["SYNOD_API_URL"] = url
+        return replace(given, variables=variables, sdk_settings=settings, account=self._names.account)
 
     async def _secret(self, local: LocalTask) -> bytes | None:
         if local.id not in self._secrets:
@@ -146,7 +134,7 @@ class TaskCredentials:
         }
         return Reply(json.dumps(told).encode(), HTTPStatus.OK, "application/json")
 
-    async def open_in(self, local: LocalTask, container: str, network: Path) -> None:
+    async def on_network(self, local: LocalTask, container: str, network: Path) -> None:
         """Listen in the network namespace of a container, if its task has a role."""
         if not local.role:
             return
@@ -160,18 +148,21 @@ class TaskCredentials:
         if made is not None:
             self._close(local.id, container)
             scope = self._inside[local.id, container] = trio.CancelScope()
-            self._nursery.start_soon(self._serve_at, made, scope)
+            self.context.nursery.start_soon(self._serve_at, made, scope)
 
     async def _serve_at(self, made: socket.socket, scope: trio.CancelScope) -> None:
         with made, scope:
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(made))
             await self._server.serve([listener])
 
+    def on_not_running(self, task: str, container: str) -> None:
+        self._close(task, container)
+
     def _close(self, task: str, container: str) -> None:
         if (scope := self._inside.pop((task, container), None)) is not None:
             scope.cancel()
 
-    async def _serve_inside(self, task: str, container: str, state: ContainerState) -> None:
+    async def while_running(self, task: str, container: str, state: ContainerState) -> None:
         """Serve in the network of a running container until cancelled: a socket keeps its network alive."""
         local = self._agent.local.get(task)
         if local is None or not local.role or not state.runtime_id:
@@ -179,10 +170,10 @@ class TaskCredentials:
         try:
             if (task, container) not in self._inside:
                 pid = state.runtime_id
-                if self._engine is not None and not local.is_process:
-                    found = await self._engine.inspect(state.runtime_id)
+                if self.context.engine is not None and not local.is_process:
+                    found = await self.context.engine.inspect(state.runtime_id)
                     pid = found["State"]["Pid"] if found else "0"
-                await self.open_in(local, container, Path(f"/proc/{pid}/ns/net"))
+                await self.on_network(local, container, Path(f"/proc/{pid}/ns/net"))
             await trio.sleep_forever()
         except DockerError as error:
             self._log.warning("task.credentials_unreachable", task=task, reason=str(error))

@@ -1,12 +1,13 @@
-"""Connects the parts of this package to an agent."""
+"""Gives jobs' tasks their inputs, and saves their checkpoints and outputs (``agent.directories``)."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 import trio
-from structlog.typing import FilteringBoundLogger
 
 from agent.control.loop import Agent
 from agent.decide.model import LocalTask
@@ -17,76 +18,87 @@ from agent.directories.serve import PATH, ArchiveServer
 from agent.directories.shared import SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import LocalStore
+from agent.features import Context, Feature
 from agent.host.folder import AgentFolder, FolderError, container_folder
 from agent.host.job_directories import NOTICE, home_of
 from agent.host.trees import remove
 from agent.logs.lines import notice
-from agent.options import AgentOptions, RuntimeKind
+from agent.options import RuntimeKind
 from agent.repeat import repeat
-from agent.serve.listener import Port
+from agent.serve.listener import Route
 from agent.supervision.output import SPOOL, Log, Spool
 from cluster.kinds import NAME, digest
-from cluster.records import DesiredStatus
+from cluster.records import DesiredStatus, TaskStatus
 from cluster.records.logs import group_of
-from journal.client import Journal
 from journal.errors import JournalError
-from journal.security.access import Access
 
 ARCHIVES, SCRATCH = "jobs", "fetched"
 """In the agent's directory."""
 
 
-async def keep_directories(
-    options: AgentOptions,
-    folder: AgentFolder,
-    agent: Agent,
-    port: Port,
-    journal: Journal,
-    access: Access | None,
-    nursery: trio.Nursery,
-    log: FilteringBoundLogger,
-) -> DirectoryKeeper:
-    """Serve and collect archives in ``nursery``, and give the agent's tasks their directories."""
-    cluster = options.cluster
-    local = await trio.to_thread.run_sync(_open_store, folder.path, options.kept_job_bytes_max)
-    mount = options.shared_jobs
-    shared = SharedStore(partial(_shared_root, Path(mount), folder)) if mount else None
-    fetcher = Fetcher(
-        journal,
-        cluster,
-        agent.instance,
-        access,
-        local,
-        shared,
-        folder.path / SCRATCH,
-        wait_s=options.job_data_wait_s,
-        bytes_max=options.kept_job_bytes_max,
-    )
-    collectors = [Collector(journal, cluster, store, log) for store in (local, shared) if store]
-    keeper = DirectoryKeeper(
-        task_folder=folder.task_folder,
-        sources=Sources(journal, cluster),
-        fetcher=fetcher,
-        store=local,
-        shared=shared,
-        bytes_max=options.job_directory_bytes_max,
-        links_inputs=options.runtime is RuntimeKind.DOCKER or options.confine,
-        is_stopping=partial(_is_stopping, agent),
-        make_room=collectors[0].make_room,
-        tell=partial(_tell, folder.path),
-        finished=agent.look_at,
-        nursery=nursery,
-        log=log,
-    )
-    agent.giver.of_directories, agent.finishing = keeper.provide, keeper.finish
-    server = ArchiveServer(journal, cluster, local, shared, port.audit, secure=access is not None)
-    port.routes[PATH] = server.respond
-    failed = partial(log.warning, "job.data_not_collected")
-    nursery.start_soon(repeat, fetcher.trim, COLLECT_S, OSError, failed)
-    for collector in collectors:
-        collect = partial(_collect, agent, collector)
-        nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
-    return keeper
+class JobDirectories(Feature):
+    def __init__(self, context: Context, local: LocalStore) -> None:
+        super().__init__(context)
+        options, folder, agent, journal = context.options, context.folder, context.agent, context.journal
+        cluster, log, is_secure = options.cluster, context.log, context.access is not None
+        mount = options.shared_jobs
+        shared = SharedStore(partial(_shared_root, Path(mount), folder)) if mount else None
+        fetcher = Fetcher(
+            journal,
+            cluster,
+            agent.instance,
+            context.access,
+            local,
+            shared,
+            folder.path / SCRATCH,
+            wait_s=options.job_data_wait_s,
+            bytes_max=options.kept_job_bytes_max,
+        )
+        self._collectors = [Collector(journal, cluster, store, log) for store in (local, shared) if store]
+        self._keeper = DirectoryKeeper(
+            task_folder=folder.task_folder,
+            sources=Sources(journal, cluster),
+            fetcher=fetcher,
+            store=local,
+            shared=shared,
+            bytes_max=options.job_directory_bytes_max,
+            links_inputs=options.runtime is RuntimeKind.DOCKER or options.confine,
+            is_stopping=partial(_is_stopping, agent),
+            make_room=self._collectors[0].make_room,
+            tell=partial(_tell, folder.path),
+            finished=agent.look_at,
+            nursery=context.nursery,
+            log=log,
+        )
+        self._server = ArchiveServer(journal, cluster, local, shared, context.audit, secure=is_secure)
+
+    @classmethod
+    async def open(cls, context: Context) -> Self:
+        bytes_max = context.options.kept_job_bytes_max
+        return cls(context, await trio.to_thread.run_sync(_open_store, context.folder.path, bytes_max))
+
+    async def run(self) -> None:
+        failed = partial(self.context.log.warning, "job.data_not_collected")
+        for collector in self._collectors:
+            collect = partial(_collect, self.context.agent, collector)
+            self.context.nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
+        await repeat(self._keeper.fetcher.trim, COLLECT_S, OSError, failed)
+
+    def routes(self) -> Mapping[str, Route]:
+        return {PATH: Route(self._server.respond, roles=None)}
+
+    def needs_preparing(self, local: LocalTask) -> bool:
+        return local.needs_data
+
+    async def prepare(self, local: LocalTask) -> str:
+        return await self._keeper.provide(local)
+
+    def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
+        """Hold the report back until the task's output and checkpoint are durable."""
+        return self._keeper.finish(local, status) if local.has_directories else status
+
+    async def before_removal(self, local: LocalTask) -> None:
+        await self._keeper.leave(local)
 
 
 def _open_store(folder: Path, bytes_max: int) -> LocalStore:

@@ -1,4 +1,4 @@
-"""A network for an agent's tasks, and the routes to those of other machines.
+"""A network for an agent's tasks: its firewall, their security groups, and the routes to other machines.
 
 There is no overlay and no daemon: machines in one network send to each other's subnets directly. Who is there
 comes from the journal's tail. Without it the routes stay as they are.
@@ -6,17 +6,38 @@ comes from the journal's tail. Without it the routes stay as they are.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
+from typing import Self
+
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.groups import Groups, why_unenforceable
 from agent.control.loop import Agent
 from agent.control.presence import AgentError
 from agent.control.surroundings import Surroundings
+from agent.decide.groups import Site
 from agent.decide.model import LEFT
 from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
+from agent.dns.listening import ROUTED
+from agent.dns.upstream import PORT as DNS_PORT
+from agent.features import Context, Feature
 from agent.host.folder import AgentFolder
-from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear, noted_subnet, routed_elsewhere
+from agent.net.firewall import keep_rules, report_blocks
+from agent.net.network import (
+    ENDED_S_MAX,
+    Reserved,
+    SubnetRefused,
+    TaskNetwork,
+    clear,
+    noted_subnet,
+    routed_elsewhere,
+)
+from agent.process.names import machine_resolvers
+from agent.serve.task_metadata import engine_bridge
 from cluster import keys
+from cluster.fit.demands import SECURITY_GROUPS
 from cluster.keys import Kind
 from journal.client import Journal
 from journal.errors import JournalError
@@ -25,6 +46,45 @@ from journal.offers import prefix_range
 RETRY_S = 5.0
 LOOK_AGAIN_S = 30.0
 """So often routes are looked at even if nobody came or went."""
+
+
+class Network(Feature):
+    async def run(self) -> None:
+        context, network, log = self.context, self.context.network, self.context.log
+        context.nursery.start_soon(context.surroundings.run, context.journal, log)
+        if network is not None:
+            context.nursery.start_soon(keep_rules, network, log)
+            context.nursery.start_soon(report_blocks, network.interface, ("forward", "input"), log)
+        if context.engine and (bridge := await engine_bridge(context.engine)):  # forwarding is the engine's
+            context.nursery.start_soon(report_blocks, bridge, ("input",), log)
+        if network is not None and network.subnet:
+            await keep_routes(context.surroundings, context.agent.instance, network, log)
+
+
+class SecurityGroups(Feature):
+    def __init__(self, context: Context, why_not: str) -> None:
+        super().__init__(context)
+        agent, folder, network = context.agent, context.folder.path, context.network
+        services = [listener.socket.getsockname() for listener in context.metadata_sockets]
+        services += [(resolver, DNS_PORT) for resolver in (str(ROUTED), *machine_resolvers())]
+        host, is_routed = context.registration.host, bool(context.registration.task_subnet)
+        site = Site(cluster=agent.cluster, host=host, is_routed=is_routed, services=tuple(services))
+        network_of, log = context.runtimes.network_of, context.log
+        self.groups = Groups(site, folder, lambda: agent.local, agent.is_unclaimed, network_of, log, network)
+        self.restriction = None if why_not else self.groups.restrict
+        self._why_not = why_not
+
+    @classmethod
+    async def open(cls, context: Context) -> Self:
+        probe = partial(why_unenforceable, context.network, has_processes=bool(context.runtimes.processes))
+        of_engine = context.runtimes.attributes.get(SECURITY_GROUPS.attribute, "")
+        return cls(context, of_engine or await trio.to_thread.run_sync(probe))
+
+    async def run(self) -> None:
+        await self.groups.run(self.context.journal)
+
+    def attributes(self) -> Mapping[str, str]:
+        return {SECURITY_GROUPS.attribute: self._why_not}
 
 
 async def choose_subnet(
@@ -54,13 +114,15 @@ async def choose_subnet(
     return str(subnet)
 
 
-def open_network(folder: AgentFolder, told: str, log: FilteringBoundLogger) -> TaskNetwork | None:
+def open_network(
+    folder: AgentFolder, told: str, reserved: Reserved, log: FilteringBoundLogger
+) -> TaskNetwork | None:
     """Return what gives tasks addresses of their own, in the subnet that the agent was ``told`` ("" for any).
 
     None: this machine cannot, and nobody said that it must. Raises ``AgentError``.
     """
     try:
-        found = TaskNetwork.open(folder.path, folder.identity.instance, told, log)
+        found = TaskNetwork.open(folder.path, folder.identity.instance, told, reserved, log)
     except SubnetRefused as refused:
         raise AgentError(str(refused)) from refused
     if isinstance(found, TaskNetwork):

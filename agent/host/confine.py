@@ -11,10 +11,12 @@ from typing import Any
 
 from structlog.typing import FilteringBoundLogger
 
+from agent.decide.model import LocalTask
 from agent.host.acls import Unsupported, close_except_to
 from agent.host.folder import AgentFolder, FolderError
 from agent.supervision.state import is_alive, read_json
 from agent.supervisor import write_json
+from agent.task_hooks import TaskHooks
 from cluster.containers.confinement import CONFINES, Confinement
 from cluster.containers.runtimes import DOCKER
 
@@ -50,37 +52,44 @@ def prepare(
         if not note.exists():
             write_json(str(note), {})
         if confinement.runtime != DOCKER:
-            opened.task_mode = 0o700  # until it starts: ``accounts.reserve``
-            _close(folder, log)
+            _close(opened, log)
         return confinement.attributes(since=note.stat().st_mtime)
     except OSError as error:
         raise FolderError(f"--confine: {error.filename or folder}: {error.strerror}") from error
 
 
-def prepare_for_tenants(opened: AgentFolder, log: FilteringBoundLogger) -> dict[str, str]:
-    """Return the attribute of an agent that can confine single tasks, if it can. Raises ``FolderError``."""
-    runtime, note = opened.identity.runtime, opened.path / TENANTS_NOTE
-    only_containers = {CONFINES: DOCKER} if DOCKER in opened.identity.runtimes else {}
-    if runtime == DOCKER or os.geteuid() != 0:
-        return only_containers
+class Tenants(TaskHooks):
+    """Closes the agent's files to its tasks when the first tenant's task comes."""
 
-    def close() -> None:
-        write_json(str(note), {})
-        opened.task_mode = 0o700
-        _close(opened.path, log)
-        opened.before_confined = lambda: None
+    def __init__(self, opened: AgentFolder, log: FilteringBoundLogger) -> None:
+        self._opened, self._log = opened, log
+        self._must_close = opened.identity.runtime != DOCKER and os.geteuid() == 0
 
-    opened.before_confined = close
-    try:
-        if note.exists():
-            with suppress(Unsupported):  # tenants' tasks wait for it
-                close()
-    except OSError as error:
-        raise FolderError(f"{error.filename or opened.path}: {error.strerror}") from error
-    if _can_link_any_file():
-        log.warning("agent.takes_no_tenants", why=_LINKS_UNPROTECTED)
-        return only_containers
-    return {CONFINES: runtime}
+    def resume(self) -> dict[str, str]:
+        """Close them now if one came earlier; return the attributes to register. Raises ``FolderError``."""
+        folder, identity = self._opened.path, self._opened.identity
+        only_containers = {CONFINES: DOCKER} if DOCKER in identity.runtimes else {}
+        if not self._must_close:
+            return only_containers
+        try:
+            if (folder / TENANTS_NOTE).exists():
+                with suppress(Unsupported):  # tenants' tasks wait for it
+                    self._close()
+        except OSError as error:
+            raise FolderError(f"{error.filename or folder}: {error.strerror}") from error
+        if _can_link_any_file():
+            self._log.warning("agent.takes_no_tenants", why=_LINKS_UNPROTECTED)
+            return only_containers
+        return {CONFINES: identity.runtime}
+
+    def before_write(self, local: LocalTask) -> None:
+        if local.task.confined and self._must_close:
+            self._close()
+
+    def _close(self) -> None:
+        write_json(str(self._opened.path / TENANTS_NOTE), {})
+        _close(self._opened, self._log)
+        self._must_close = False
 
 
 def unconfined_specs(task: Path) -> Iterator[dict[str, Any]]:
@@ -99,7 +108,9 @@ def _can_link_any_file() -> bool:
     return False
 
 
-def _close(folder: Path, log: FilteringBoundLogger) -> None:
+def _close(opened: AgentFolder, log: FilteringBoundLogger) -> None:
+    opened.close_new_tasks()
+    folder = opened.path
     for name in PRIVATE:
         (folder / name).mkdir(exist_ok=True)
     for entry in folder.iterdir():

@@ -96,12 +96,8 @@ class AgentFolder:
     def __init__(self, path: Path, identity: Identity, lock: int) -> None:
         self.path = path
         self.identity = identity
-        self.task_mode = 0o777
+        self._task_mode = 0o777
         """Of new tasks' directories, before the umask."""
-        self.before_confined: Callable[[], None] = lambda: None
-        """Called before a confined task is written down."""
-        self.replace_with_file: Callable[[Path], None] = lambda _directory: None
-        """Called by ``empty_trash`` with a directory that this user cannot delete."""
         self.has_trash = any(path.glob(f"{TRASH}/*"))
         """Whether ``empty_trash`` may have something to do. Its caller resets this."""
         self._lock = lock
@@ -208,6 +204,10 @@ class AgentFolder:
                 found[folder.name] = _read_task(file, self.identity)
         return found
 
+    def close_new_tasks(self) -> None:
+        """From now on a new task's directory is the agent's alone, until it starts: ``accounts.reserve``."""
+        self._task_mode = 0o700
+
     def write(self, *tasks: LocalTask) -> None:
         """Write tasks down, with one sync."""
         if not self._is_marked:
@@ -216,10 +216,8 @@ class AgentFolder:
         files, staged = {}, {}
         for local in tasks:
             folder = self.task_folder(local.id)
-            if local.task.confined:
-                self.before_confined()
             with suppress(FileExistsError):
-                folder.mkdir(mode=self.task_mode)
+                folder.mkdir(mode=self._task_mode)
             path = f"{folder}/task.json"
             files[path] = json.dumps(
                 {
@@ -245,13 +243,16 @@ class AgentFolder:
         (folder / "task.json").unlink(missing_ok=True)
         self.has_trash |= _discard(self.path, folder)
 
-    def empty_trash(self) -> None:
-        """Delete what ``remove`` has left for later. Blocks, for minutes if there are millions of files."""
+    def empty_trash(self, replace_with_file: Callable[[Path], None] | None) -> None:
+        """Delete what ``remove`` has left for later. Blocks, for minutes if there are millions of files.
+
+        ``replace_with_file`` gets each directory that this user cannot delete.
+        """
         with suppress(OSError):
             for each in list((self.path / TRASH).iterdir()):
                 trees.remove(each)
-                if each.is_dir():
-                    self.replace_with_file(each)
+                if replace_with_file and each.is_dir():
+                    replace_with_file(each)
                 with suppress(OSError):
                     each.unlink()
 

@@ -7,7 +7,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -17,6 +17,7 @@ import trio
 from agent.decide import sdk
 from agent.decide.model import Given, LocalTask
 from agent.decide.volumes import Unfit
+from agent.task_hooks import HookRunner
 from cluster import keys
 from cluster.records import ContainerDefinition, EnvironmentFile
 from cluster.secrets import store
@@ -44,27 +45,24 @@ class Giver:
     """Of one agent. ``file_systems``: folders by name, among them those that stand for buckets."""
 
     def __init__(
-        self, journal: Journal, cluster: str, instance: str, file_systems: Mapping[str, str]
+        self,
+        journal: Journal,
+        cluster: str,
+        instance: str,
+        file_systems: Mapping[str, str],
+        hooks: HookRunner,
     ) -> None:
         self._journal = journal
         self._cluster, self._instance = cluster, instance
         self._file_systems = file_systems
-        self.of_role: Callable[[LocalTask], Awaitable[Given]] | None = None
-        """Returns what a task gets from its role. Raises ``JournalError``."""
-        self.of_volumes: Callable[[LocalTask], Awaitable[str]] | None = None
-        """Provides a task's pinned volumes, or returns why it cannot. Raises ``JournalError``."""
-        self.of_directories: Callable[[LocalTask], Awaitable[str]] | None = None
-        """The same for the inputs and the checkpoint of a job's task."""
+        self._hooks = hooks
 
     async def given(self, local: LocalTask) -> Given:
         """Return all that the containers of a task are given, or why they cannot have it. Raises
         ``JournalError`` where that is not known at present."""
         try:
-            if self.of_volumes and (problem := await self.of_volumes(local)):
-                return Given(problem=problem)
-            if self.of_directories and local.needs_data and (problem := await self.of_directories(local)):
-                return Given(problem=problem)
-            given = await self.of_role(local) if self.of_role and local.role else Given()
+            if (given := await self._hooks.prepare(local)).problem:
+                return given
             return replace(given, texts={**await self._secrets(local), **await self._files(local)})
         except SecretMissing as missing:
             return Given(problem=str(missing))

@@ -3,5 +3,5 @@
 * ``archive``: checks an image that was received, before the engine sees it.
 * ``store``: the images in this machine's engine.
 * ``serve``, ``client``: the agent's port.
-* ``start``: connects these to an agent, and fetches what a task needs.
+* ``fetcher``: gets what a task needs from other agents.
 """

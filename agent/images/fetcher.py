@@ -1,4 +1,4 @@
-"""Connects this package to an agent, and fetches the built images that its tasks need."""
+"""Fetches the built images that tasks need from other agents."""
 
 from __future__ import annotations
 
@@ -12,13 +12,9 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.docker.api import DockerError
 from agent.docker.failures import Failed
-from agent.docker.pulls import Pulls
 from agent.images.archive import ImageError
 from agent.images.client import Keeper, at_agent
-from agent.images.serve import PATH, ImageServer
 from agent.images.store import ImageStore
-from agent.repeat import repeat
-from agent.serve.listener import Port
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.containers.images import keepers
@@ -28,7 +24,6 @@ from journal.errors import JournalError
 from journal.offers import prefix_range
 from journal.security.access import Access
 
-COLLECT_S = 600.0
 ASKED_AT_ONCE = 16
 
 
@@ -98,11 +93,3 @@ async def _first_with(image: str, others: list[Keeper], failures: list[str]) -> 
         for _ in range(ASKED_AT_ONCE):
             nursery.start_soon(ask)
     return others.pop(others.index(having[0])) if having else None
-
-
-def keep_images(fetcher: Fetcher, pulls: Pulls, port: Port, nursery: trio.Nursery) -> None:
-    """Serve and collect built images in ``nursery``, and give them to the agent's tasks."""
-    server = ImageServer(fetcher.store, fetcher.instance, port.audit, secure=fetcher.access is not None)
-    port.routes[PATH], pulls.fetch_built = server.respond, fetcher.fetch
-    failed = partial(fetcher.log.warning, "images.not_collected")
-    nursery.start_soon(repeat, fetcher.store.collect, COLLECT_S, DockerError, failed)

@@ -73,13 +73,14 @@ class LogKeeper:
         tasks: Callable[[], Mapping[str, LocalTask]],
         states: Mapping[Key, ContainerState],
         limits: Limits,
+        adopted: Callable[[Key], Awaitable[None]],
         *,
         wall: Callable[[], float],
         log: FilteringBoundLogger,
     ) -> None:
         """Blocks while it opens the store. ``engine``: None without Docker. ``tasks`` and ``states``: of what
         is on this machine."""
-        self.adopted: Callable[[Key], Awaitable[None]] = _at_once
+        self._adopted = adopted
         """Waits until ``states`` is right about a container from before the agent's start."""
         share = (limits.bytes_max or limits.plain_bytes_max) // SEGMENTS_MIN
         self._store = Store(folder / STORE, min(SEGMENT_BYTES, max(share, BLOCK_BYTES)))
@@ -203,7 +204,7 @@ class LogKeeper:
         if self._engine_of(key) is None and definition is not None and not group_of(definition):
             return await trio.to_thread.run_sync(files.read, self._folder, task, container, wanted)
         with trio.move_on_after(READ_WAIT_S) as adopting:
-            await self.adopted(key)
+            await self._adopted(key)
         if adopting.cancelled_caught:
             page = await self._page(key, wanted)
             if not page.lines:
@@ -402,7 +403,3 @@ class LogKeeper:
             self._store.close(key)
         else:
             self._store.remove(key)
-
-
-async def _at_once(_key: Key) -> None:
-    pass

@@ -26,6 +26,7 @@ PUSHED_PATH, COUNTS_PATH = "/v1/pushed", "/v1/counts"
 """See ``agent.logs.intake``."""
 PARCELS_PATH, MOVED_PATH = "/v1/parcels", "/v1/moved"
 """See ``agent.logs.handover``."""
+PATHS = (PATH, STREAMS_PATH, PUSHED_PATH, COUNTS_PATH, PARCELS_PATH, MOVED_PATH)
 OFF = "off"
 JSON = "application/json"
 
@@ -35,14 +36,16 @@ KeptStreams = Callable[[str, str], Sequence[Mapping[str, Any]]]
 """Returns the stored streams: of a group ("": of all), with names that begin so."""
 
 
-def answering(
-    read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStreams = lambda _group, _prefix: []
-) -> Respond:
+async def not_found(_request: Request) -> Reply:
+    return text(f"not found: there are {PATH} and {STREAMS_PATH}", HTTPStatus.NOT_FOUND)
+
+
+def answering(read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStreams) -> Respond:
     """Return what answers requests. ``knows`` says whether a (task, container) is here."""
 
     async def respond(request: Request) -> Reply:
         if request.path not in (PATH, STREAMS_PATH):
-            return text(f"not found: there are {PATH} and {STREAMS_PATH}", HTTPStatus.NOT_FOUND)
+            return await not_found(request)
         if request.method not in ("GET", "HEAD"):
             return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         query = request.query

@@ -18,8 +18,6 @@ from cluster.fit.demands import escape_from_groups
 
 T = TypeVar("T")
 
-Restrict = Callable[[LocalTask, int], Awaitable[None]]
-"""Loads a task's security groups into its namespace, an open file. Raises ``OSError``."""
 OpenNetwork = Callable[[], Awaitable[int | None]]
 """Returns a namespace as an open file, which the caller closes; None if it has ended."""
 

@@ -71,6 +71,8 @@ PROBES: tuple[Command, ...] = (
 )
 """What it takes, tried in a network that nobody else is in."""
 SOURCES_PROBE: Command = ("iptables", "-w", "-t", "raw", "-A", "PREROUTING", "-m", "rpfilter")
+Reserved = Callable[[], frozenset[str]]
+"""Returns the addresses that no new task may get: a balancer may still send to them, for one."""
 
 
 class SubnetRefused(Exception):
@@ -81,13 +83,10 @@ class TaskNetwork:
     """The network of one agent's tasks."""
 
     def __init__(
-        self, network: Network, log: FilteringBoundLogger, last: int, *, has_nat_table: bool = False
+        self, network: Network, reserved: Reserved, log: FilteringBoundLogger, last: int, has_nat_table: bool
     ) -> None:
         """``last``: after which number of an address the next is looked for."""
-        self.told: Mapping[str, str] = {}
-        """What the environment of containers in it has besides."""
-        self.reserved: Callable[[], frozenset[str]] = frozenset
-        """Returns the addresses to which a balancer may still send."""
+        self._reserved = reserved
         self.has_nat_table = has_nat_table
         self._untranslated: Untranslated | None = None
         self._nat_script = ""
@@ -100,7 +99,9 @@ class TaskNetwork:
         self._lock = trio.Lock()
 
     @classmethod
-    def open(cls, folder: Path, instance: str, told: str, log: FilteringBoundLogger) -> TaskNetwork | str:
+    def open(
+        cls, folder: Path, instance: str, told: str, reserved: Reserved, log: FilteringBoundLogger
+    ) -> TaskNetwork | str:
         """Return the network of an agent, or why this machine has none. ``told``: the subnet, "" for any.
 
         Raises ``SubnetRefused``.
@@ -124,7 +125,7 @@ class TaskNetwork:
         )
         network = replace(network, checks_sources=network.is_open and _can_check_sources(log))
         return cls(
-            network, log, random.randrange(subnet.num_addresses), has_nat_table=_can_load_nat_table(network)
+            network, reserved, log, random.randrange(subnet.num_addresses), _can_load_nat_table(network)
         )
 
     @property
@@ -160,7 +161,7 @@ class TaskNetwork:
         """Give the free blocks, each with the name for its bridge. No task gets their addresses meanwhile."""
         async with self._lock:
             found = await trio.to_thread.run_sync(self._mend)
-            used = [*used_addresses(self._network, found), *map(IPv4Address, self.reserved())]
+            used = [*used_addresses(self._network, found), *map(IPv4Address, self._reserved())]
             free = free_blocks(self._network.subnet, used)
             yield [(block, bridge_of(self._network.name, block, is_cut_off=is_cut_off)) for block in free]
             self._mended = None  # the new bridge needs a rule, which is no repair
@@ -215,7 +216,7 @@ class TaskNetwork:
         note = folder / NOTE
         known = address_of(folder)
         number = number_of(self._network, known.private_ipv4_address if known else "")
-        picked = pick(self._network, found, task, number, self._last, self.reserved())
+        picked = pick(self._network, found, task, number, self._last, self._reserved())
         if picked is None:
             raise OSError(errno.EADDRNOTAVAIL, f"no address of {self._network.subnet} is free")
         if picked != number:

@@ -16,7 +16,7 @@ import stat
 import subprocess
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -36,7 +36,7 @@ from agent.host.confine import TENANTS_NOTE
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net import probes
-from agent.net.namespaces import Restrict, check_enforceable
+from agent.net.namespaces import check_enforceable
 from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
@@ -47,6 +47,7 @@ from agent.supervision.container import SUPERVISOR_KILLED
 from agent.supervision.isolation import hold_variables
 from agent.supervision.state import put_text
 from agent.supervisor import boot_id, write_json
+from agent.task_hooks import STANDALONE, Link
 from cluster.records import HealthCheck, NetworkBinding
 from journal.program.pidfd import open_pidfd, send_signal
 
@@ -69,6 +70,7 @@ class ProcessRuntime:
         network: TaskNetwork | None = None,
         wall: Callable[[], float] = time.time,
         is_confined: bool = False,
+        link: Link = STANDALONE,
     ) -> None:
         """``network``: for tasks that have one of their own; None: they are in this machine's."""
         self._folder = folder.resolve()
@@ -78,17 +80,11 @@ class ProcessRuntime:
         self._file_systems = dict(file_systems or {})
         self._network = network
         self._is_confined = is_confined
-        self.gives_resolvers = False
-        """Whether ``dnsServers`` hold in the machine's network, too. That takes the right to mount."""
-        self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
-        """Gets the task's own network namespace before a container starts in it."""
-        self.restrict: Restrict | None = None
+        self._link = link
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
         self._supervisors = Supervisors(self._folder)
-        self.address = ""
-        """Where the cluster reaches this machine, if that is known."""
         self._checks = Checks(wall)
         self._fetching: dict[str, trio.CancelScope] = {}
         """By task: a stop interrupts it."""
@@ -111,10 +107,10 @@ class ProcessRuntime:
         async with self._joining.setdefault(local.id, trio.Lock()):
             network = await self._join(local, self._network)
             try:
-                if network is not None and self.restrict is not None and local.task.security_groups:
-                    await self.restrict(local, network)
-                if network is not None and self.before_start is not None:
-                    await self.before_start(local, container, Path(f"/proc/self/fd/{network}"))
+                if network is not None:
+                    if local.task.security_groups and (restrict := self._link.restriction()):
+                        await restrict(local, network)
+                    await self._link.hooks.on_network(local, container, Path(f"/proc/self/fd/{network}"))
                 await self._start(local, container, attempt, network)
             finally:
                 if network is not None:
@@ -125,7 +121,7 @@ class ProcessRuntime:
         folder = base / f"{RESTART}{attempt}" if attempt else base
         folder.mkdir(parents=True, exist_ok=True)
         try:
-            check_enforceable(local, is_able=network is not None and self.restrict is not None)
+            check_enforceable(local, is_able=network is not None and self._link.restriction() is not None)
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
@@ -221,7 +217,7 @@ class ProcessRuntime:
             if check is None or known.started_at is None:
                 await self._until_ended(folder)
                 continue
-            passes = partial(_passes, folder, check, known, self.address)
+            passes = partial(_passes, folder, check, known, self._link.address())
             checking = partial(self._checks.until_changed, (task, container), folder, check, known.started_at)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_first, nursery.cancel_scope, self._until_ended, folder)
@@ -287,7 +283,8 @@ class ProcessRuntime:
         first = read_json(f"{base}/spec.json") or {}
         told = tuple(NetworkBinding.from_map(each) for each in first.get("networkBindings", ()))
         group = self._cgroups.make(local, container) if self._cgroups is not None else None
-        own = self._network.told if has_network and self._network is not None else {}
+        own = self._link.awsvpc_environment if has_network else {}
+        resolvers = self._link.resolvers()  # it has none for processes without the right to mount
         account, is_confined = None, self._is_confined or local.task.confined
         if local.task.confined:
             close_volumes(self._folder)
@@ -307,9 +304,9 @@ class ProcessRuntime:
             group=group,
             file_systems=self._file_systems,
             has_network=has_network,
-            has_resolver=self.gives_resolvers and bool(container.dns_servers),
+            has_resolver=bool((resolvers.of_processes or resolvers).machine and container.dns_servers),
             account=account,
-            address=self.address,
+            address=self._link.address(),
             is_confined=is_confined,
         )
 

@@ -1,6 +1,7 @@
 """What an agent serves.
 
-* To tasks: ``task_metadata``, ``task_credentials``.
+* To tasks: ``task_metadata``, and the ``relay`` for their API calls.
 * To programs on its machine: ``introspection``, ``metrics``.
-* To the cluster: the ``listener`` for logs, sessions, volumes and ``usage``, which the ``sampler`` records.
+* To the cluster: the ``listener`` for sessions and features' routes, such as ``files`` and what the
+  ``sampler`` records.
 """

@@ -19,9 +19,10 @@ from agent.decide.model import LocalTask
 from agent.mesos import reading
 from agent.mesos.sandbox import STREAMS, sandbox_of
 from cluster.storage.mesos_paths import Run, parse
-from journal.http import Reply, Request, Respond, text
+from journal.http import Reply, Request, text
 
-PATH = re.compile(r"/files/(debug|browse|read|download)(?:\.json)?")
+VERBS = ("debug", "browse", "read", "download")
+PATHS = {f"/files/{verb}{suffix}": verb for verb in VERBS for suffix in ("", ".json")}
 READ_BYTES_MAX = 1 << 16
 """Of one ``/files/read``, as in Mesos."""
 PIECE_BYTES = 1 << 20
@@ -43,22 +44,20 @@ Piece = Callable[[int], Awaitable[tuple[bytes, int]]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Files:
-    """``folder`` is the agent's. ``others`` get the requests that are not for ``/files``."""
+    """Answers ``PATHS``. ``folder`` is the agent's."""
 
-    others: Respond
     folder: Path
     cluster: str
     instance: str
     tasks: Callable[[], Mapping[str, LocalTask]]
-    refresh: Callable[[LocalTask], Awaitable[None]] | None = None
+    refresh: Callable[[LocalTask], Awaitable[None]] | None
     """Brings a task's ``stdout`` and ``stderr`` up to date, where nothing else does."""
 
     async def respond(self, request: Request) -> Reply:
-        if not (asked := PATH.fullmatch(request.path)):
-            return await self.others(request)
+        verb = PATHS[request.path]
         if request.method not in ("GET", "HEAD"):
             return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
-        if asked[1] == "debug":
+        if verb == "debug":
             return _json({run.path: run.path for _, run in self._runs()})
         query = request.query
         if not (path := query.get("path", "")):
@@ -74,9 +73,9 @@ class Files:
         try:
             if self.refresh and (not names or names[0] in STREAMS):
                 await self.refresh(self.tasks()[run.container])
-            if asked[1] == "browse":
+            if verb == "browse":
                 return await _browse(sandbox, names, path.rstrip("/"))
-            return await (_read if asked[1] == "read" else _download)(sandbox, names, query)
+            return await (_read if verb == "read" else _download)(sandbox, names, query)
         except OSError as error:
             status = _STATUSES.get(error.errno or 0, HTTPStatus.SERVICE_UNAVAILABLE)
             return text(f"{'/'.join(names)[:300]!r}: {error.strerror or error}", status)

@@ -1,23 +1,20 @@
-"""The agent's port for the cluster: logs, commands in containers, and volumes, for those who may."""
+"""The agent's port for the cluster: commands in containers, and the routes of features, for those who may."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from pathlib import Path
+from typing import NamedTuple
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.logs.serve import not_found
 from agent.repeat import repeat
 from agent.sessions.command import Start
 from agent.sessions.serve import PATH, Sessions
-from agent.volumes import serve as volumes
-from agent.volumes.keeper import VolumeKeeper
 from cluster.access.revoked import Revoked
-from cluster.measure import shapes
-from cluster.measure.recorder import READERS
 from cluster.peers import why_not
 from journal.client import Journal
 from journal.errors import JournalError
@@ -33,30 +30,30 @@ AGAIN_S = 5.0
 MAY = (Role.OPERATOR, Role.API)
 
 
+class Route(NamedTuple):
+    respond: Respond
+    roles: Sequence[Role] | None = MAY
+    """Who may call. None: ``respond`` checks its callers itself."""
+    plain_too: bool = True
+    """Whether plaintext callers may too, if the port accepts them."""
+
+
 class Port:
-    """Of one agent. ``logs`` answers who may read them; ``start`` runs commands where ``knows`` says yes."""
+    """Of one agent. ``start`` runs commands in the containers for which ``knows`` says yes."""
 
     def __init__(
         self,
-        logs: Respond,
+        routes: Mapping[str, Route],
         start: Start,
         knows: Callable[[str, str], bool],
         access: Access | None,
-        folder: Path,
+        audit: Audit,
         log: FilteringBoundLogger,
-        keeper: VolumeKeeper | None = None,
     ) -> None:
-        self.audit = Audit(folder / AUDIT)
-        self.routes: dict[str, Respond] = {}
-        """Further paths, which check their callers themselves."""
-        self.history: Respond | None = None
-        """Answers for the history of usage, which schedulers may read too."""
-        self._volumes = (
-            volumes.VolumeServer(keeper, self.audit, log, secure=access is not None) if keeper else None
-        )
+        self._audit = audit
         self._revoked = Revoked()
-        self._sessions = Sessions(start, knows, self._revoked.has, self.audit, log)
-        self._logs = logs
+        self._sessions = Sessions(start, knows, self._revoked.has, audit, log)
+        self._routes = {**routes, PATH: Route(self._sessions.respond, plain_too=False)}
         self._access = access
         self._log = log
 
@@ -73,15 +70,8 @@ class Port:
             await HttpServer(self.respond, self._log, LIMITS, door=door).serve(sockets)
 
     async def respond(self, request: Request) -> Reply:
-        """Answer a request. Who came plain may read only logs and usage, where plain is heard."""
-        if request.path == volumes.PATH and self._volumes is not None:
-            return await self._volumes.respond(request)
-        if request.path in self.routes:
-            return await self.routes[request.path](request)
-        is_session = request.path == PATH
-        history = self.history if request.path == shapes.PATH else None
-        why = why_not(request.caller, READERS if history else MAY, plain_too=not is_session)
-        if why:
-            self.audit.write("refused", request.caller, what=f"{request.method} {request.path}", why=why)
+        respond, roles, plain_too = self._routes.get(request.path, Route(not_found))
+        if roles is not None and (why := why_not(request.caller, roles, plain_too=plain_too)):
+            self._audit.write("refused", request.caller, what=f"{request.method} {request.path}", why=why)
             return text(why, HTTPStatus.FORBIDDEN)
-        return await (self._sessions.respond if is_session else history or self._logs)(request)
+        return await respond(request)

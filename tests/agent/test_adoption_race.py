@@ -6,6 +6,7 @@ import trio
 
 from agent.control.machine import Machine
 from agent.decide.model import ContainerState, Phase
+from agent.task_hooks import HookRunner
 from journal.program.logs import get_logger
 
 
@@ -21,8 +22,8 @@ async def test_a_task_may_be_forgotten_while_another_is_still_being_adopted():
             machine.forget(tasks["old"])
         return ContainerState(phase=Phase.STOPPED)
 
-    quiet = dict.fromkeys(("under_way", "wake", "look_at"), lambda *_: None)
-    machine = Machine(SimpleNamespace(inspect=inspect), log=get_logger(), **quiet)
+    quiet = dict.fromkeys(("attend", "under_way", "wake", "look_at"), lambda *_: None)
+    machine = Machine(SimpleNamespace(inspect=inspect), HookRunner(()), log=get_logger(), **quiet)
     machine.expect(tasks)
     await machine.adopt()
     assert list(machine.containers) == [("slow", "c")]

@@ -14,10 +14,12 @@ import trio
 from agent.decide.blocks import free_blocks
 from agent.decide.model import LocalTask, Phase
 from agent.decide.network import bridge_of
+from agent.decide.resolvers import Resolvers
 from agent.decide.subnets import SPARE, Pool
 from agent.docker import DockerRuntime
 from agent.docker.bridges import NETWORK, Bridges
 from agent.docker.routed import RoutedBridges
+from agent.task_hooks import STANDALONE
 from cluster.records import PortMapping
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL
 from tests.dockerd import Dockerd, dockerd
@@ -193,8 +195,8 @@ async def test_a_tenant_leaves_addresses_for_others(
 
     async with host(docker, tmp_path) as on:
         if is_routed:
-            bridges = RoutedBridges(on.api, "seven", "i-docker", Subnet(), "")
-            bridges.resolver = "127.0.0.9"
+            link = replace(STANDALONE, resolvers=lambda: Resolvers(bridge="127.0.0.9"))
+            bridges = RoutedBridges(on.api, "seven", "i-docker", Subnet(), "", link)
         else:
             bridges = Bridges(on.api, "eight", "i-docker")
             await provide("uses-up;the-pool")

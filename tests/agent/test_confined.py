@@ -23,7 +23,7 @@ import trio
 
 from agent.decide.model import Phase
 from agent.host import task_inputs as given
-from agent.host.confine import prepare, prepare_for_tenants
+from agent.host.confine import Tenants, prepare
 from agent.host.folder import AgentFolder, FolderError
 from agent.main import AgentOptions
 from agent.process.accounts import FIRST, family_id
@@ -326,12 +326,13 @@ async def test_without_acls_a_tenant_waits_for_a_task_from_before(machine: Machi
         folder.write(earlier)
         await started(runtime, earlier)
         for _agent in range(2):
-            assert prepare_for_tenants(folder, structlog.get_logger())
+            hook = Tenants(folder, structlog.get_logger())
+            assert hook.resume()
             with pytest.raises(OSError, match="without ACLs it cannot be closed"):
-                folder.write(tenants)
+                hook.before_write(tenants)
         await runtime.signal(earlier.id, "main", kill=True)
         await ended(runtime)
-        folder.write(tenants)
+        hook.before_write(tenants)
         assert folder.task_folder(earlier.id).stat().st_mode & 0o007 == 0
 
 
@@ -340,12 +341,12 @@ def test_no_process_is_confined_where_it_could_link_any_file(tmp_path, monkeypat
     monkeypatch.setattr("agent.host.confine.PROTECTED_HARDLINKS", setting)
     with closing(AgentFolder.open(tmp_path / "a", "default", "i-1")) as folder:
         setting.write_text("0\n")
-        assert not prepare_for_tenants(folder, log)
+        assert not Tenants(folder, log).resume()
         with pytest.raises(FolderError, match="protected_hardlinks=1"):
             prepare(folder, Confinement("process"), log)
         assert prepare(folder, Confinement("docker"), log)
         setting.write_text("1\n")
-        assert prepare_for_tenants(folder, log) and prepare(folder, Confinement("process"), log)
+        assert Tenants(folder, log).resume() and prepare(folder, Confinement("process"), log)
 
 
 async def test_health_checks_are_confined_even_below_a_closed_directory(machine: Machine) -> None:

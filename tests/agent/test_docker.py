@@ -21,6 +21,7 @@ from agent.docker import spec as docker_spec
 from agent.docker.runtime import REFUSALS_MAX
 from agent.docker.spec import Image
 from agent.host.cgroups import Cgroups, remove_group
+from agent.task_hooks import STANDALONE
 from cluster.records import (
     ContainerDefinition,
     DockerVolume,
@@ -262,9 +263,8 @@ async def test_containers_outlive_their_engine_and_nothing_is_taken_for_stopped(
 ) -> None:
     async with host(docker, tmp_path) as here:
         goes_on, ends = here.task("sleep", "600"), here.task("sh", "-c", "read x < /gate; exit 5")
-        runtime = here.agent()
         tell, troubles = trio.open_memory_channel[str](float("inf"))
-        runtime.on_trouble = tell.send_nowait
+        runtime = here.agent(link=replace(STANDALONE, on_trouble=tell.send_nowait))
         async with tell, troubles, trio.open_nursery() as nursery:
             nursery.start_soon(runtime.run)
             known = await started(runtime, goes_on)
@@ -292,10 +292,10 @@ async def test_containers_outlive_their_engine_and_nothing_is_taken_for_stopped(
 async def test_exit_code_255_from_an_engine_that_was_away_is_unknown(docker: Dockerd, tmp_path: Path) -> None:
     async with host(docker, tmp_path) as here:
         own, missed = (here.task("sh", "-c", "exit 255") for _ in range(2))
-        runtime, away = here.agent(), trio.Event()
+        away = trio.Event()
+        runtime = here.agent(link=replace(STANDALONE, on_trouble=lambda _: away.set()))
         await started(runtime, own)
         assert (await ended(runtime, own)).exit_code == 255
-        runtime.on_trouble = lambda _: away.set()
         with patch.object(here.api, "events", AsyncMock(side_effect=docker_api.DockerAway("killed"))):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(runtime.run)

@@ -18,6 +18,7 @@ from agent.decide.reconcile import needs_more
 from agent.decide.volumes import Unfit
 from agent.docker.firelens import remove_link, routed
 from agent.host.task_inputs import Giver
+from agent.task_hooks import HookRunner
 from cluster.records import LogConfiguration
 from tests.dockerd import Dockerd
 from tests.support.agent.docker import host, of_task
@@ -113,7 +114,7 @@ async def test_a_router_includes_its_configuration_from_a_bucket(tmp_path: Path)
     options = {"config-file-type": "s3", "config-file-value": "arn:aws:s3:::settings/more.conf"}
     local = with_router(local_task("x", image="i"), **options)
     assert needs_more(local)
-    giver = Giver(cast("Any", None), "default", "i-1", {"settings": str(tmp_path)})
+    giver = Giver(cast("Any", None), "default", "i-1", {"settings": str(tmp_path)}, HookRunner(()))
     binds = configured(replace(local, given=await giver.given(local)), tmp_path, "router")["Binds"]
     assert f"{tmp_path}/external.conf:/fluent-bit/etc/external.conf:ro" in binds
     assert (tmp_path / "external.conf").read_text() == "[FILTER]\n"

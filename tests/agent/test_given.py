@@ -20,6 +20,7 @@ from agent.docker.spec import create_config
 from agent.host.folder import container_folder
 from agent.host.task_inputs import Giver, login_of, variables_of
 from agent.process.runtime import ProcessRuntime, beside_command
+from agent.task_hooks import HookRunner
 from api.services import SERVICES
 from cluster.records import EnvironmentFile, KeyValue, LogConfiguration, Secret
 from journal.client import Journal
@@ -79,7 +80,7 @@ def test_environment_files_come_from_the_folder_of_their_bucket(tmp_path: Path, 
     (tmp_path / "settings" / "latin.env").write_bytes(b"A=\xe9")
     (tmp_path / "outside.env").write_text("A=1")
     folders = {"settings": str(tmp_path / "settings")}
-    giver = Giver(cast("Journal", None), "default", "i-1", folders)
+    giver = Giver(cast("Journal", None), "default", "i-1", folders, HookRunner(()))
 
     def ask(file: str) -> Given:
         return trio.run(giver.given, local_task("true", environment_files=(EnvironmentFile(value=file),)))

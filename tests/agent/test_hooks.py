@@ -168,8 +168,7 @@ async def agent(
     tell, news = trio.open_memory_channel[str](10)
     tasks: dict[str, LocalTask] = {"t": local or replace(LOCAL, definition=HOOKED)}
     log = structlog.get_logger()
-    hooks = Hooks(path, tasks, look_at=tell.send_nowait, wall=trio.current_time, log=log)
-    hooks.start = commands.start
+    hooks = Hooks(path, tasks, commands.start, look_at=tell.send_nowait, wall=trio.current_time, log=log)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hooks.attend, *WHERE, RUNNING)
         yield hooks, news

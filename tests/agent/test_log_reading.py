@@ -23,6 +23,7 @@ from agent.logs.lines import LINE_BYTES_MAX, Line, Lines, Wanted, split
 from agent.logs.overflow import PART_BYTES, full_bytes
 from agent.logs.store import DROPPED, About, Store
 from agent.process.spec import LogLimits
+from agent.task_hooks import HookRunner
 from cluster.records import LastStatus, LogConfiguration
 from cluster.records.logs import LogGroupDeletion
 from journal.errors import Unavailable
@@ -189,13 +190,14 @@ async def test_a_log_is_not_complete_before_its_container_is_adopted(
 
     nothing: Any = lambda *_: None  # noqa: E731
     runtime: Any = SimpleNamespace(inspect=inspect)
-    machine = Containers(runtime, under_way=nothing, wake=nothing, look_at=nothing, log=LOG)
-    here.states = machine.containers
+    machine = Containers(
+        runtime, HookRunner(()), attend=nothing, under_way=nothing, wake=nothing, look_at=nothing, log=LOG
+    )
+    here.states, here.adopted = machine.containers, machine.adopted
     for text in ("first", "second"):  # without a stored stream, and with one
         wrote.write(f"{text}\n")
         machine.expect(here.tasks)
         async with here.life() as keeper, trio.open_nursery() as nursery:
-            keeper.adopted = machine.adopted
             with monkeypatch.context() as impatient:
                 impatient.setattr("agent.logs.keeper.READ_WAIT_S", 0)
                 with pytest.raises(OSError, match="has not inspected the container"):

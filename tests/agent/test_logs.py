@@ -148,7 +148,9 @@ async def test_an_agent_serves_them(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     sockets, address = await listen_for_logs("", ["127.0.0.1:7401"], LOG)
     assert address.startswith("127.0.0.1:")
     async with trio.open_nursery() as nursery:
-        respond = answering(partial(trio.to_thread.run_sync, read, tmp_path), lambda *of: of == ("t", "main"))
+        respond = answering(
+            partial(trio.to_thread.run_sync, read, tmp_path), lambda *of: of == ("t", "main"), lambda *_: []
+        )
         nursery.start_soon(HttpServer(respond, LOG).serve, sockets)
         async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
             good = {"task": "t", "container": "main"}

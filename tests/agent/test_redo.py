@@ -175,6 +175,6 @@ def test_a_task_is_removed_however_deep_its_directories_are(tmp_path: Path) -> N
         folder.remove("removed")
         (folder.task_folder("interrupted") / "task.json").unlink()
     with closing(AgentFolder.open(tmp_path, "default", "i-1")) as folder:
-        folder.empty_trash()
+        folder.empty_trash(None)
         assert folder.has_trash, "the next agent goes on with it"
     assert not [*tmp_path.glob("tasks/*"), *tmp_path.glob("trash/*")]

@@ -19,7 +19,7 @@ from agent.client.ask import Agents
 from agent.client.reach import AgentAway, reach
 from agent.client.sessions import at_agent
 from agent.docker.api import DockerApi
-from agent.serve.listener import Port
+from agent.serve.listener import AUDIT, Port, Route
 from agent.sessions import beside
 from agent.sessions.beside import beside_processes
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
@@ -28,6 +28,7 @@ from agent.sessions.in_docker import in_containers
 from agent.sessions.serve import PATH, converse
 from journal.http import Reply, Request, listeners, text
 from journal.security.access import Access
+from journal.security.audit import Audit
 from journal.security.authority import Authority, new_serial
 from journal.security.credentials import Credentials, Tls
 from journal.security.records import REVOKED, pack_revoked, revoked_key
@@ -138,7 +139,8 @@ async def serving(
     sockets = await listeners("127.0.0.1:0")
     there.address = f"127.0.0.1:{sockets[0].socket.getsockname()[1]}"
     access = Access(there.identity("agent", "i-1"), tls) if tls is not None else None
-    port = Port(logs, start, lambda name, _container: name == task, access, folder, there.log.logger)
+    routes, audit = {"/v1/logs": Route(logs)}, Audit(folder / AUDIT)
+    port = Port(routes, start, lambda name, _container: name == task, access, audit, there.log.logger)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(port.serve, sockets, cast(Any, there.journal))
         yield there

@@ -13,6 +13,8 @@ import trio
 from agent.control.loop import Agent
 from agent.host.folder import AgentFolder
 from agent.runtime import MemoryRuntime, Runtime
+from agent.sessions.command import CannotRun
+from agent.task_hooks import HookRunner
 from cluster.feed import ClusterFeed, follow
 from cluster.records import ContainerDefinition, ContainerInstance, TaskDefinition, attributes, resources
 from cluster.state import ClusterState, InstanceView, TaskView
@@ -24,6 +26,10 @@ from tests.journal.node.cluster import ByEndpoint, Cluster, running
 
 CLUSTER = "default"
 WITHIN_S = 60.0
+
+
+def _no_commands(_wanted):
+    raise CannotRun("this runtime runs no commands in containers")
 
 
 class RunningAgent:
@@ -98,6 +104,15 @@ class World:
                             registered_resources=resources(cpu, memory, ports=ports, named=named),
                             attributes=attributes(attrs or {}),
                         ),
+                        hooks=HookRunner(()),
+                        start_command=_no_commands,
+                        replace_with_file=None,
+                        runtimes=("",),
+                        confinement=None,
+                        confines="",
+                        came_round=lambda: None,
+                        machine_wall=trio.current_time,
+                        is_time_certain=lambda: True,
                         incarnation=f"incarnation-{self.clients}",
                         wall=trio.current_time,
                         rng=random.Random(self.clients),
@@ -108,7 +123,7 @@ class World:
                     result.append(handle)
                     started.set()
                     with handle.scope:
-                        await agent.run()
+                        await agent.run({})
             except Exception as error:
                 handle.error = error
             finally:

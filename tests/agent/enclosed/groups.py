@@ -442,7 +442,7 @@ async def test_tasks_of_two_agents_on_one_machine_see_each_others_addresses(tmp_
         peers = []
         for name in ("one", "two"):
             (tmp_path / name / "task").mkdir(parents=True)
-            network = TaskNetwork.open(tmp_path / name, name, "", get_logger())
+            network = TaskNetwork.open(tmp_path / name, name, "", frozenset, get_logger())
             namespace = await network.make("task", tmp_path / name / "task")
             stack.callback(os.close, namespace)
             peers.append(Peer(namespace, address_of(tmp_path / name / "task").private_ipv4_address))
@@ -459,7 +459,7 @@ async def test_nat_lowers_the_ttl_only_towards_members_wherever_their_address_is
     run("ip", "addr", "add", f"{MACHINE}/24", "dev", "out")
     run("ip", "-n", "sytnout", "addr", "add", f"{OUTSIDE}/24", "dev", "out")
     run("ip", "-n", "sytnout", "link", "set", "out", "up")
-    network = TaskNetwork.open(tmp_path, "ttl", "", get_logger())
+    network = TaskNetwork.open(tmp_path, "ttl", "", frozenset, get_logger())
     (tmp_path / "task").mkdir()
     with Stage(None, None, None) as it:
         task = Peer(await network.make("task", tmp_path / "task"), "")
@@ -482,7 +482,10 @@ async def test_nat_lowers_the_ttl_only_towards_members_wherever_their_address_is
 
 
 async def test_the_ttl_rule_is_there_although_docker_gives_all_addresses(tmp_path):
-    network, table = TaskNetwork.open(tmp_path, "engine", "", get_logger()), f"table ip {name_of('engine')}"
+    network, table = (
+        TaskNetwork.open(tmp_path, "engine", "", frozenset, get_logger()),
+        f"table ip {name_of('engine')}",
+    )
     await network.keep_sources(Untranslated(frozenset({OUTSIDE})))
     assert OUTSIDE in run("nft", f"list {table}")
     run("nft", f"delete {table}")

@@ -6,7 +6,9 @@ import dataclasses
 import os
 import signal
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -19,6 +21,7 @@ from agent.host.folder import log_files
 from agent.net.network import SubnetRefused, TaskNetwork, clear, look
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
+from agent.task_hooks import STANDALONE, HookRunner
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run
@@ -50,7 +53,7 @@ def task_of(name: str, **commands: str) -> LocalTask:
 
 
 def opened(folder: Path, told: str = "", instance: str = "i-1") -> TaskNetwork:
-    network = TaskNetwork.open(folder, instance, told, get_logger())
+    network = TaskNetwork.open(folder, instance, told, frozenset, get_logger())
     assert isinstance(network, TaskNetwork), network
     return network
 
@@ -127,7 +130,6 @@ async def test_a_task_has_a_network_of_its_own_and_leaves_nothing(tmp_path: Path
 
 
 async def test_the_agent_listens_in_a_tasks_network_before_the_task_starts(tmp_path: Path) -> None:
-    runtime = ProcessRuntime(tmp_path, network=opened(tmp_path))
     local = task_of("t1", main="busybox netstat -ltn | grep -q 127.0.0.1:9000")
     with ExitStack() as stack, trio.fail_after(DEADLINE_S):
 
@@ -136,7 +138,8 @@ async def test_the_agent_listens_in_a_tasks_network_before_the_task_starts(tmp_p
             assert made is not None
             stack.enter_context(made)
 
-        runtime.before_start = listen
+        link = replace(STANDALONE, hooks=HookRunner([SimpleNamespace(on_network=listen)]))
+        runtime = ProcessRuntime(tmp_path, network=opened(tmp_path), link=link)
         await runtime.start(local, "main")
         state = await runtime.inspect("t1", "main")
         while state.phase is Phase.RUNNING:

@@ -86,7 +86,7 @@ async def test_no_path_fails_or_leads_out_of_its_sandbox(tmp_path):
             family="d", revision=1, container_definitions=(main,), mesos_sandbox=MesosSandbox()
         ),
     )
-    files = Files(others=None, folder=tmp_path, cluster="c", instance="agent", tasks=lambda: {"task": local})
+    files = Files(refresh=None, folder=tmp_path, cluster="c", instance="agent", tasks=lambda: {"task": local})
     statuses = Counter()
     for number, path in enumerate(paths(3_000)):
         operation = ("browse", "read", "download")[number % 3]

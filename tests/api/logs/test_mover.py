@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from unittest.mock import AsyncMock
 
 import msgpack
 import pytest
@@ -50,7 +51,7 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
     machine = await logs.machine(name, of_pool=of_pool, cluster=cluster)
     limits = replace(LIMITS, days=days)
     keeper = LogKeeper(
-        logs.here.path / name, None, dict, {}, limits, wall=lambda: NOW / 1000, log=get_logger()
+        logs.here.path / name, None, dict, {}, limits, AsyncMock(), wall=lambda: NOW / 1000, log=get_logger()
     )
     others = answering(keeper.read, keeper.has, keeper.kept)
     machine.handover = Handover(

@@ -41,7 +41,7 @@ ARN = "arn:aws:logs:us-east-1:000000000000:log-group:g"
 
 class Machine:
     def __init__(self, folder, name):
-        self.earlier = answering(None, lambda *_: False)
+        self.earlier = answering(None, lambda *_: False, lambda *_: [])
         self.intake = Intake(
             parts=opened(folder / name), others=self.earlier, instance=name, is_secure=False, keeps_logs=True
         )

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from agent.host.task_inputs import Giver
+from agent.task_hooks import HookRunner
 from balancer.certificates import Certificates
 from cluster.records import Listener, Secret
 from cluster.records.secrets import SecretVersion, StoredSecret
@@ -37,7 +38,7 @@ async def test_a_deny_holds_without_authentication_too(tmp_path, autojump_clock)
             )
         assert DENIED in (await manager("BatchGetSecretValue", SecretIdList=["s"]))["Errors"][0]["Message"]
         task = local_task("true", secrets=(Secret(name="S", value_from="s"),))
-        assert DENIED in (await Giver(here.journal, "default", "a", {}).given(task)).problem
+        assert DENIED in (await Giver(here.journal, "default", "a", {}, HookRunner(())).given(task)).problem
         certificates = Certificates(here.journal, None, tmp_path)
         await certificates.refresh([Listener(id="l", balancer="b", protocol="HTTPS", certificates=("s",))])
         assert DENIED in certificates.troubles["s"]

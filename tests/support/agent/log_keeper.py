@@ -41,12 +41,15 @@ class Machine:
         self.rules, self.now = GroupRules(), 1000.0
         self.place = 0
 
+    async def adopted(self, _key: tuple[str, str]) -> None:
+        pass
+
     async def read_rules(self, groups: list[str]) -> dict[str, GroupRules]:
         return dict.fromkeys(groups, self.rules)
 
     @asynccontextmanager
     async def life(self) -> AsyncIterator[LogKeeper]:
-        known = self.folder, self.source, lambda: self.tasks, self.states, self.limits
+        known = self.folder, self.source, lambda: self.tasks, self.states, self.limits, self.adopted
         keeper = LogKeeper(*known, wall=lambda: self.now, log=structlog.get_logger())
         async with trio.open_nursery() as nursery:
             await nursery.start(keeper.run, self.read_rules)

@@ -1,0 +1,57 @@
+"""Features that only answer requests."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from agent.features import Feature
+from agent.features.usage import Usage
+from agent.host.attributes import ZONE
+from agent.logs.copies import Copies
+from agent.mesos import sandbox
+from agent.serve.files import PATHS, Files
+from agent.serve.introspection import OFF, serve
+from agent.serve.listener import Route
+from agent.serve.task_metadata import serve_tasks
+from journal.program.watched import version
+
+
+class TaskMetadata(Feature):
+    async def run(self) -> None:
+        context, names = self.context, self.context.options.names
+        zone = context.registration.attribute(ZONE)
+        await serve_tasks(context.metadata_sockets, context.agent, names, context.stats, zone, context.log)
+
+
+class MesosSandboxes(Feature):
+    def attributes(self) -> Mapping[str, str]:
+        return sandbox.attributes(self.context.folder.path)
+
+    def routes(self) -> Mapping[str, Route]:
+        options, agent, engine = self.context.options, self.context.agent, self.context.engine
+        folder, bytes_max = self.context.folder.path, options.log_bytes_max * options.log_files_max
+        files = Files(
+            folder=folder,
+            cluster=agent.cluster,
+            instance=agent.instance,
+            tasks=lambda: agent.local,
+            refresh=Copies(engine, folder, bytes_max).refresh if engine else None,
+        )
+        return dict.fromkeys(PATHS, Route(files.respond))
+
+
+class Monitoring(Feature):
+    """Readiness, metrics, and ECS's introspection endpoint."""
+
+    async def run(self) -> None:
+        options, agent, watched = self.context.options, self.context.agent, self.context.watched
+        watched.replica = lambda: agent.revision
+        watched.reasons.append(agent.presence.not_ready)
+        if options.http_listen:
+            from agent.serve.metrics import metrics_of, usage_of
+
+            watched.metrics.append(partial(metrics_of, agent))
+            watched.metrics.append(partial(usage_of, self.context.feature(Usage).sampler))
+        if options.introspection != OFF:
+            await serve(agent, options.introspection, options.names, version(), self.context.log)

@@ -1,0 +1,159 @@
+"""The hooks of a task's life on a machine, after those of Nomad's allocation runner.
+
+The control loop and the runtimes call them; ``agent.features`` implements them. An agent can be killed at any
+point, and the next one repeats the step, so every hook must be idempotent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from agent.decide.model import ContainerState, Given, LocalTask
+from agent.decide.resolvers import Resolvers
+from agent.runtime import Runtime
+from cluster.records import TaskStatus
+
+Restrict = Callable[[LocalTask, int], Awaitable[None]]
+"""Loads a task's security groups into its namespace, an open file. Raises ``OSError``."""
+ProvideVolumes = Callable[[LocalTask, Set[str]], Awaitable[LocalTask | str]]
+"""Has these of a task's volumes here. Returns the task as it mounts them, or why it must not start."""
+
+
+class TaskHooks:
+    """In the order of a task's life. The control loop waits for those that are not ``async``."""
+
+    def before_write(self, local: LocalTask) -> None:
+        """A new or changed task is about to be written to the agent's directory. ``OSError``: retry."""
+
+    def needs_preparing(self, local: LocalTask) -> bool:
+        """Say whether to call ``prepare`` and ``give``. A task that needs neither starts a round sooner."""
+        return False
+
+    async def prepare(self, local: LocalTask) -> str:
+        """Put what a task needs on this machine, or return why it fails to start. ``JournalError``: retry."""
+        return ""
+
+    async def give(self, local: LocalTask, given: Given) -> Given:
+        """Add to a task's variables, once every ``prepare`` has succeeded. ``JournalError``: retry."""
+        return given
+
+    def runtime_for(self, task: str) -> Runtime | None:
+        """Return a runtime that takes the place of the agent's for this task."""
+        return None
+
+    def before_start(self, local: LocalTask) -> LocalTask:
+        """Return the task as its runtime is to see it. Called for each start of a container."""
+        return local
+
+    async def on_network(self, local: LocalTask, container: str, network: Path) -> None:
+        """A container is about to start in its task's own network namespace (awsvpc)."""
+
+    async def while_running(self, task: str, container: str, state: ContainerState) -> None:
+        """Run beside a container, also an adopted one. Cancelled when it ends."""
+
+    def on_not_running(self, task: str, container: str) -> None:
+        """Instead of ``while_running``: the container did not start, or has ended already."""
+
+    def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
+        """Return the STOPPED status to report. None holds it back: call ``Agent.look_at`` when ready."""
+        return status
+
+    async def before_removal(self, local: LocalTask) -> None:
+        """A stopped task's containers and directory are about to be deleted. ``OSError``: retry."""
+
+
+@dataclass(frozen=True, slots=True)
+class HookRunner:
+    """Calls ``hooks`` first to last on the way to a start, and last to first after the stop."""
+
+    hooks: Sequence[TaskHooks]
+
+    def before_write(self, local: LocalTask) -> None:
+        for hook in self.hooks:
+            hook.before_write(local)
+
+    def needs_preparing(self, local: LocalTask) -> bool:
+        return any(hook.needs_preparing(local) for hook in self.hooks)
+
+    async def prepare(self, local: LocalTask) -> Given:
+        given, needed = Given(), [hook for hook in self.hooks if hook.needs_preparing(local)]
+        for hook in needed:
+            if problem := await hook.prepare(local):
+                return Given(problem=problem)
+        for hook in needed:
+            given = await hook.give(local, given)
+        return given
+
+    def runtime_for(self, task: str) -> Runtime | None:
+        return next(filter(None, (hook.runtime_for(task) for hook in self.hooks)), None)
+
+    def before_start(self, local: LocalTask) -> LocalTask:
+        for hook in self.hooks:
+            local = hook.before_start(local)
+        return local
+
+    async def on_network(self, local: LocalTask, container: str, network: Path) -> None:
+        for hook in self.hooks:
+            await hook.on_network(local, container, network)
+
+    def while_running(self, nursery: trio.Nursery, task: str, container: str, state: ContainerState) -> None:
+        for hook in self.hooks:
+            if type(hook).while_running is not TaskHooks.while_running:  # idle trio tasks would slow starts
+                nursery.start_soon(hook.while_running, task, container, state)
+
+    def on_not_running(self, task: str, container: str) -> None:
+        for hook in self.hooks:
+            hook.on_not_running(task, container)
+
+    def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
+        for hook in reversed(self.hooks):
+            if (amended := hook.on_stop(local, status)) is None:
+                return None
+            status = amended
+        return status
+
+    async def before_removal(self, local: LocalTask) -> None:
+        for hook in reversed(self.hooks):
+            await hook.before_removal(local)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Link:
+    """What a runtime asks of its agent. No field has a default, so none can be forgotten."""
+
+    hooks: HookRunner
+    awsvpc_environment: Mapping[str, str]
+    address: Callable[[], str]
+    """Returns where the cluster reaches this machine, if that is known."""
+    resolvers: Callable[[], Resolvers]
+    restriction: Callable[[], Restrict | None]
+    """Returns None if security groups cannot be enforced."""
+    is_reserved: Callable[[str], bool]
+    """Says whether others may still take an address for that of a task that has ended."""
+    is_over: Callable[[str], bool]
+    """Says whether a task has given back what it claimed, such as GPUs."""
+    on_trouble: Callable[[str], None]
+    """Hears why no container can be started at present; "" when they can again."""
+    fetch_built: Callable[[str], Awaitable[None]] | None
+    """Gets an image that `synod apply` has built from another agent, unless it is here."""
+    provide_volumes: ProvideVolumes | None
+    """For the ``VOLUME`` of images: see ``cluster.storage.image_volumes``."""
+
+
+STANDALONE = Link(
+    hooks=HookRunner(()),
+    awsvpc_environment={},
+    address=str,
+    resolvers=Resolvers,
+    restriction=lambda: None,
+    is_reserved=lambda _address: False,
+    is_over=lambda _task: False,
+    on_trouble=lambda _why: None,
+    fetch_built=None,
+    provide_volumes=None,
+)
+"""For a program that uses a runtime without an agent."""
