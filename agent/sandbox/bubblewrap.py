@@ -59,11 +59,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def main(config: dict[str, Any], command: list[str]) -> int:
     """Run the command in its sandbox; return its exit code."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # it is passed on, once the command runs
-    meter = Meter(config)
+    writable = [f"{STAGE}/{number}" for number, mount in enumerate(config["mounts"]) if mount[2]]
     try:
-        meter.scratch = _stage(config)
-        meter.directories = [f"{STAGE}/{number}" for number, mount in enumerate(config["mounts"]) if mount[2]]
-        verdict = _guard(config, command, meter)
+        verdict = _guard(config, command, Meter(config, writable), _stage(config))
     except OSError as error:
         verdict = _not_started(str(error))
     _remove_groups(config["cgroups"])
@@ -88,7 +86,7 @@ def _stage(config: dict[str, Any]) -> int:
     return os.open(scratch, os.O_RDONLY)
 
 
-def _guard(config: dict[str, Any], command: list[str], meter: Meter) -> dict[str, Any]:
+def _guard(config: dict[str, Any], command: list[str], meter: Meter, scratch: int) -> dict[str, Any]:
     """Start the sandbox, and copy its output until nothing of it is left; return the verdict."""
     (output, its_output), (status, its_status) = os.pipe(), os.pipe()
     os.fchown(its_output, config["user"], config["user"])  # so that it can open /dev/stdout
@@ -98,7 +96,7 @@ def _guard(config: dict[str, Any], command: list[str], meter: Meter) -> dict[str
         _become_sandbox(config, command, its_output, its_status)
     os.close(its_output)
     os.close(its_status)
-    meter.begin()
+    meter.begin(scratch)
     os.set_blocking(1, False)  # the limits must hold while no supervisor reads
     reason, first, unwritten = None, b"", b""
     while True:

@@ -32,8 +32,7 @@ _HEADER_BYTES = 8
 class Guard:
     def __init__(self, config: dict[str, Any]) -> None:
         self._config = config
-        self._meter = Meter(config)
-        self._meter.directories = config["directories"]
+        self._meter = Meter(config, config["directories"])
         self._reason: str | None = None
         self._has_started = False
         self._killed_at = float("-inf")
@@ -103,8 +102,7 @@ class Guard:
             state = json.load(body)["State"]
         if state["Running"] and not self._has_started:
             self._has_started = True
-            self._meter.begin()
-            self._meter.scratch = self._open_scratch(state["Pid"])
+            self._meter.begin(self._open_scratch(state["Pid"]))
         return "failed" if state.get("Error") else str(state["Status"])
 
     def _open_scratch(self, pid: int) -> int | None:

@@ -34,18 +34,19 @@ class Meter:
     ``processEvents``, and ``processPeak``, which counts one process that is not the task's.
     """
 
-    def __init__(self, config: dict[str, Any]) -> None:
+    def __init__(self, config: dict[str, Any], directories: list[str]) -> None:
         self._config = config
         self._limits = config["limits"]
         self._deadline = float("inf")
         self._output_bytes = 0
-        self.scratch: int | None = None
+        self._scratch: int | None = None
         """The sandbox's ``/tmp``, open."""
-        self.directories: list[str] = []
+        self._directories = directories
         """Those on the machine's disk that it may write to: a job's checkpoint and output."""
         self._measure_at = 0.0
 
-    def begin(self) -> None:
+    def begin(self, scratch: int | None) -> None:
+        self._scratch = scratch
         self._deadline = time.monotonic() + self._limits["timeout"]
 
     def admit(self, size: int) -> int:
@@ -64,7 +65,7 @@ class Meter:
             return _reason(f"process limit of {limits['processes']}")
         if self._output_bytes > limits["output"]:
             return _reason(f"output limit of {limits['output']} bytes")
-        is_full = self.scratch is not None and not os.fstatvfs(self.scratch).f_bavail
+        is_full = self._scratch is not None and not os.fstatvfs(self._scratch).f_bavail
         if is_full or self._are_directories_full(is_running=is_running):
             return _reason(f"scratch limit of {limits['scratch']} MiB")
         if is_running and time.monotonic() >= self._deadline:
@@ -73,9 +74,9 @@ class Meter:
 
     def _are_directories_full(self, *, is_running: bool) -> bool:
         began = time.monotonic()
-        if not self.directories or (is_running and began < self._measure_at):
+        if not self._directories or (is_running and began < self._measure_at):
             return False
-        is_full = _reach(self.directories, self._limits["scratch"] << 20)
+        is_full = _reach(self._directories, self._limits["scratch"] << 20)
         self._measure_at = began + max(TICK_S, MEASURING_PART * (time.monotonic() - began))
         return is_full
 

@@ -23,7 +23,6 @@ from agent.decide.statuses import task_status
 from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
 
-LISTEN_DEFAULT = "127.0.0.1:51678"
 OFF = "off"
 DOCKER_ID_CHARACTERS_MIN = 12
 JSON = "application/json"

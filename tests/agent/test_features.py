@@ -143,7 +143,7 @@ ASSIGNABLE = {
     # State that changes while the agent runs.
     *("stream.*", "job.*", "watched.at", "watched.cpu_s", "watched.counters", "task.info", "task.is_to_kill"),
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
-    *("self._retention.rules", "meter.*", "self._meter.*"),
+    "self._retention.rules",
 }
 
 

@@ -80,7 +80,7 @@ def test_a_sandbox_gets_its_limits_and_its_guard_reads_the_counters(find, tmp_pa
     assert [(leaf / name).read_text() for name in names] == [str(32 << 20), "0", "22", "50000 100000"]
 
     files = {"memoryEvents": group.events, "processEvents": group.process_events}
-    meter = Meter({"limits": limits.to_map(), "processPeak": groups.process_peak("t1"), **files})
+    meter = Meter({"limits": limits.to_map(), "processPeak": groups.process_peak("t1"), **files}, [])
     for name, within, past, reason in (
         (
             "memory.events",
