@@ -61,7 +61,7 @@ from cluster.state import At, ClusterState
 from cluster.update import change
 from journal.limits import Limits
 from journal.offers import Offer
-from schedulers.job.demand import need_of_run
+from schedulers.job.pending import need_of_run
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from cluster.status.health import State, last_failed, service_health
 from cluster.status.lifecycle import awaited, left_to_run, progress_of
 from cluster.storage.volumes import as_service_runs
 from schedulers.dry_run import dry_run
-from schedulers.job.demand import need_of_run
+from schedulers.job.pending import need_of_run
 from schedulers.placement import Request
 from schedulers.service.placing import desired_count
 

@@ -16,8 +16,8 @@ import trio
 
 from api.aws.errors import ApiError
 from api.core.app import App
+from api.core.client_limiter import ClientLimiter
 from api.core.routes import Route, Visit
-from api.core.turns import Turns
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
 
@@ -100,14 +100,15 @@ def port(app: App, dialect: Dialect) -> Respond:
     probes = replace(app, services=(), routes=())
     by_key = replace(probes, routes=[guarded])
     to_anybody = replace(probes, routes=[replace(guarded, is_public=True)])
-    turns = Turns(app.api.settings.user_inflight_max, dialect.delay_max_s) if dialect.delay_max_s else None
+    limiter = ClientLimiter(app.api.settings.user_inflight_max, dialect.delay_max_s)
 
     async def respond(request: Request) -> Reply:
         if request.path in PROBES:
             return await probes.respond(Request(path=request.path))
         if not request.path.startswith(dialect.base):
             return dialect.refusal(404, dialect.not_found)
-        async with turns.of(request.headers.get("authorization", "")) if turns else nullcontext():
+        client = request.headers.get("authorization", "")
+        async with limiter.of(client) if dialect.delay_max_s else nullcontext():
             reply = await (to_anybody if request.path in dialect.public else by_key).respond(request)
         if dialect.unavailable_delay_s and reply.status in (500, 503):
             await trio.sleep(dialect.unavailable_delay_s)

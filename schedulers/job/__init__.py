@@ -6,12 +6,12 @@ number of copies may run, and no attempt starts or ends twice.
 
 What waits (all PURE):
 
-* ``demand``: tasks that could start now, whoever they belong to.
+* ``pending``: requests for tasks that could start now, whoever they belong to.
 * ``draft``: the next move of one job. ``progress``: its outcomes, stops and end. ``steps``: which tasks are
   ready. ``outcomes``: how an attempt ended, and what follows. ``avoid``: bad machines. ``collect``: expiry.
 * ``runs``: queued runs. ``services``: tasks that services lack, for which room is left or made.
 * ``frameworks``: Mesos frameworks. ``appetite``: what each seems to want.
-* ``backlog``: all demands of a cluster, kept up to date at the cost of what has changed.
+* ``backlog``: all requests of a cluster, kept up to date at the cost of what has changed.
 
 Who gets room (all PURE):
 

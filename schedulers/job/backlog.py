@@ -1,6 +1,6 @@
 """All that waits in one cluster, kept up to date at the cost of what has changed. PURE.
 
-It is a cache: a new one that is told of every source comes to the same demands.
+It is a cache: a new one that is told of every source comes to the same requests.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, JobView
 from schedulers.job.appetite import Appetites
 from schedulers.job.collect import collecting
-from schedulers.job.demand import Demand, Source, source_of
 from schedulers.job.draft import JOB, JobDraft, priority_of
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.peers import Peers, peers_of, peers_of_framework
+from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.runs import RUN, RunDraft
 from schedulers.job.services import ServiceDraft
-from schedulers.job.turns import Lane, LaneKey
+from schedulers.job.turns import SubQueue, SubQueueKey
 
 RECORDED_AGAIN_S = 60.0
 """How often an expired job is looked at while its schedule has not recorded its end."""
@@ -44,7 +44,7 @@ _Key = TypeVar("_Key")
 class _Entry:
     """What is remembered of a source."""
 
-    demands: list[tuple[LaneKey, Demand]] = field(default_factory=list)
+    requests: list[tuple[SubQueueKey, PendingRequest]] = field(default_factory=list)
     wake_at: float = inf
     team: str = ""
     preemptible: dict[str, int] = field(default_factory=dict)
@@ -75,7 +75,7 @@ class Backlog:
         self.has_deferred = False
         """Whether the last round left its turns to this one."""
         self._entries: dict[str, _Entry] = {}
-        self._lanes: dict[LaneKey, SortedKeyList] = {}
+        self._queues: dict[SubQueueKey, SortedKeyList] = {}
         self._timers = SortedList()
         self._ended: defaultdict[str, SortedList] = defaultdict(SortedList)
         """By team."""
@@ -116,7 +116,7 @@ class Backlog:
     def is_turn(self, owner: str, lender: str) -> bool:
         """Say whether a task counts as its owner's turn. One that borrows from the same owner does not:
         others would then come before the lender, and get its quota for good."""
-        return all(demand.owner != owner for demand in self.demands_of(lender))
+        return all(request.owner != owner for request in self.requests_of(lender))
 
     # -- what it knows --------------------------------------------------------------------
 
@@ -125,19 +125,19 @@ class Backlog:
         return self._timers[0][0] if self._timers else inf
 
     @property
-    def lane_count(self) -> int:
-        return len(self._lanes)
+    def queue_count(self) -> int:
+        return len(self._queues)
 
     def is_awaited(self, source: str) -> bool:
         """Say whether another job depends on it."""
         return source in self._dependents
 
-    def lanes(self) -> list[Lane]:
-        return [Lane(key, demands) for key, demands in self._lanes.items()]
+    def queues(self) -> list[SubQueue]:
+        return [SubQueue(key, requests) for key, requests in self._queues.items()]
 
-    def demands_of(self, claimant: str) -> list[Demand]:
+    def requests_of(self, claimant: str) -> list[PendingRequest]:
         entry = self._entries.get(source_of(claimant))
-        return [demand for _, demand in entry.demands if demand.claimant == claimant] if entry else []
+        return [request for _, request in entry.requests if request.claimant == claimant] if entry else []
 
     def peers(self, state: ClusterState, team: str, priority: int) -> Iterator[Peers]:
         """Yield the tasks of a team and priority that could be preempted."""
@@ -164,7 +164,7 @@ class Backlog:
         if source.startswith(RUN) and (run := state.queue(self.cluster).get(name)):
             return RunDraft(state, self.cluster, name, run, now)
         if source.startswith(SERVICE) and (service := state.service(self.cluster, name)):
-            before = self._entries.get(source, _Entry()).demands
+            before = self._entries.get(source, _Entry()).requests
             return ServiceDraft(state, service, now, before[0][1].waiting_since if before else now)
         if source.startswith(FRAMEWORK) and self._appetites and name in self._appetites.of:
             return FrameworkDraft(state, self.cluster, name, self._appetites.of[name], now)
@@ -246,8 +246,8 @@ class Backlog:
         self._count(source, old, -1)
         view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
         new = _Entry(
-            demands=[
-                (LaneKey(it.team, it.owner, it.priority, it.shape, it.rank), it) for it in draft.demands
+            requests=[
+                (SubQueueKey(it.team, it.owner, it.priority, it.shape, it.rank), it) for it in draft.requests
             ],
             wake_at=draft.wake_at,
             team=view.job.team if view else draft.team,
@@ -259,7 +259,7 @@ class Backlog:
         )
         (self._begun.add if draft.has_begun else self._begun.discard)(source)
         self._count(source, new, 1)
-        if view or new.demands or new.wake_at < inf or new.families or new.preemptible:
+        if view or new.requests or new.wake_at < inf or new.families or new.preemptible:
             self._entries[source] = new
         self.changed.discard(source)
         if new.ended_at is not None and old.ended_at is None:
@@ -272,15 +272,15 @@ class Backlog:
 
     def _count(self, source: str, entry: _Entry, by: int) -> None:
         change = SortedList.add if by > 0 else SortedList.remove
-        for key, demand in entry.demands:
+        for key, request in entry.requests:
             if by > 0:
-                if key not in self._lanes:
-                    self._lanes[key] = SortedKeyList(key=lambda it: (it.submitted_at, it.source))
-                self._lanes[key].add(demand)
+                if key not in self._queues:
+                    self._queues[key] = SortedKeyList(key=lambda it: (it.submitted_at, it.source))
+                self._queues[key].add(request)
             else:
-                self._lanes[key].remove(demand)
-                if not self._lanes[key]:
-                    del self._lanes[key]
+                self._queues[key].remove(request)
+                if not self._queues[key]:
+                    del self._queues[key]
         if entry.wake_at < inf:
             change(self._timers, (entry.wake_at, source))
         if entry.ended_at is not None:

@@ -16,13 +16,13 @@ from schedulers.job import appetite, offering
 from schedulers.job.appetite import Appetites
 from schedulers.job.backlog import Backlog
 from schedulers.job.draft import JOB
-from schedulers.job.round import TASKS_MAX, InVain, Round, SearchKey
+from schedulers.job.round import TASKS_MAX, FailedSearch, Round, SearchKey
 from schedulers.job.runs import RUN, owner_of
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 
 PAUSE_S_PER_ITEM = 10e-6
 PAUSE_S_MAX = 0.25
-"""A round that achieves nothing still looks at every instance and lane, so the next waits in proportion."""
+"""Even an idle round looks at every instance and sub-queue, so the next waits in proportion."""
 
 _OF_JOBS = (Kind.JOB, Kind.JOB_STATUS, Kind.STEP, Kind.OPEN_ATTEMPT)
 _OF_SERVICES = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
@@ -40,7 +40,7 @@ class _Memory:
     next_loss_at: float = -inf
     """Monotonic; -inf: an instance has changed."""
     total: Amounts | None = None
-    in_vain: dict[SearchKey, InVain] = field(default_factory=dict)
+    failed_searches: dict[SearchKey, FailedSearch] = field(default_factory=dict)
 
 
 class JobController(Controller):
@@ -60,7 +60,7 @@ class JobController(Controller):
         for cluster, memory in self._of.items():
             memory.appetites.reload(context.state, context.now)
             memory.backlog = Backlog(context.state, cluster, memory.appetites)
-            memory.next_loss_at, memory.in_vain = -inf, {}
+            memory.next_loss_at, memory.failed_searches = -inf, {}
         return [(cluster,) for cluster in clusters]
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
@@ -69,7 +69,7 @@ class JobController(Controller):
             return [(name,) for name, it in self._of.items() if it.backlog.touch_family(changed.family)]
         if kind in strategies.KINDS:
             return [
-                (name,) for name, it in self._of.items() if it.backlog.lane_count and cluster in ("", name)
+                (name,) for name, it in self._of.items() if it.backlog.queue_count and cluster in ("", name)
             ]
         memory = self._of.get(cluster)
         if memory is None:
@@ -98,7 +98,7 @@ class JobController(Controller):
         elif kind in _OF_INSTANCES:
             memory.next_loss_at = -inf
         elif not (
-            backlog.lane_count or backlog.changed or kind is Kind.HOLD or state.resource_offers(cluster)
+            backlog.queue_count or backlog.changed or kind is Kind.HOLD or state.resource_offers(cluster)
         ):
             return []
         return [(cluster,)]
@@ -142,20 +142,20 @@ class JobController(Controller):
             rng=context.rng,
             total=total,
             is_lost=lambda instance: memory.losses.lost(state, cluster, instance, monotonic),
-            in_vain=memory.in_vain,
+            failed_searches=memory.failed_searches,
             passed_over=context.held,
             tasks_max=context.batch(TASKS_MAX),
             resource_offers_max=context.batch(offering.OFFERS_MAX),
         ).run()
         wake_at = min(done.wake_at, context.now + (memory.next_loss_at - monotonic))
-        size = memory.backlog.lane_count and memory.backlog.lane_count + state.instance_count(cluster)
+        size = memory.backlog.queue_count and memory.backlog.queue_count + state.instance_count(cluster)
         is_cheap = size < 100 or done.has_only_offered
         pause_s = 0.0 if done.parts or is_cheap else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)
 
         def accepted(source: str) -> None:
-            for demand in done.served:
-                if demand.source == source:
-                    memory.backlog.serve(demand.team, demand.owner)
+            for request in done.served:
+                if request.source == source:
+                    memory.backlog.serve(request.team, request.owner)
 
         return Result(
             parts=done.parts,

@@ -1,4 +1,4 @@
-"""The next move of one job: what it demands, and the one offer that a round makes for it. PURE."""
+"""The next move of one job: its pending requests, and the one offer that a round makes for it. PURE."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from cluster.state import ClusterState, JobView
 from cluster.syntax.index_sets import members
 from journal.offers import Offer
 from schedulers.job import avoid, room
-from schedulers.job.demand import (
-    Demand,
+from schedulers.job.pending import (
+    PendingRequest,
     Source,
     Unplaceable,
     definition_of,
@@ -69,7 +69,7 @@ class JobDraft(Source):
             if may_start and step.ready and not step.has_ended:
                 self.families.add(step.step.run.task_definition.partition(":")[0])
                 try:
-                    self.demands += self._demands(step)
+                    self.requests += self._requests(step)
                 except (Unplaceable, QueryInvalid) as error:
                     self.problems[name] = str(error)
             if step.running and step.step.preemptible:
@@ -87,8 +87,8 @@ class JobDraft(Source):
                     found[each.step] = max(found[each.step], found[name])
         return found
 
-    def _demands(self, draft: StepDraft) -> Iterator[Demand]:
-        """Yield a demand for each set of instances that its ready tasks avoid; retries go first."""
+    def _requests(self, draft: StepDraft) -> Iterator[PendingRequest]:
+        """Yield a request for each set of instances that its ready tasks avoid; retries go first."""
         step, job, now = draft.step, self._view.job, self._now
         waiting = [it for index, it in sorted(draft.retrying.items()) if draft.ready >> index & 1]
         fresh = (draft.fresh & draft.ready).bit_count() if len(draft.retrying) < RETRYING_MAX else 0
@@ -126,7 +126,7 @@ class JobDraft(Source):
         for avoided, count in counts.items():
             if (count := min(count, left)) and (not step.gang or count == step.count):
                 left -= count
-                yield Demand(
+                yield PendingRequest(
                     source=JOB + self._view.id,
                     step=step.name,
                     team=job.team,
@@ -154,18 +154,18 @@ class JobDraft(Source):
                 return replace(need, avoid=frozenset(avoided))
         return need
 
-    def capacity(self, demand: Demand) -> int:
-        fit = self.room_for(_STARTING_OPERATIONS, self._template(demand.step)[2])
-        return max(fit, demand.unit) if not self.parts else fit
+    def capacity(self, request: PendingRequest) -> int:
+        fit = self.room_for(_STARTING_OPERATIONS, self._template(request.step)[2])
+        return max(fit, request.unit) if not self.parts else fit
 
-    def start(self, demand: Demand, plan: Plan, lender: str = "") -> None:
-        view, now, draft = self._view, self._now, self.progress.steps[demand.step]
-        retries = self._retries.get((demand.step, demand.need.avoid), deque())
+    def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
+        view, now, draft = self._view, self._now, self.progress.steps[request.step]
+        retries = self._retries.get((request.step, request.need.avoid), deque())
         attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
         for index in islice(members(draft.fresh & draft.ready), len(plan.placements) - len(attempts)):
             number = draft.first_attempt(index)
-            task_id = keys.attempt_task(view.id, demand.step, index, number)
-            attempts.append(Attempt(step=demand.step, index=index, number=number, task=task_id))
+            task_id = keys.attempt_task(view.id, request.step, index, number)
+            attempts.append(Attempt(step=request.step, index=index, number=number, task=task_id))
         # After a restore, an agent may have entered the attempt's task already.
         found = filter(None, (self._state.task(view.cluster, it.task) for it in attempts))
         known = {task.id: task.instance for task in found if task.task.started_by == TAKEN_IN}

@@ -5,24 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from cluster.containers.confinement import CONFINES
-from cluster.fit.demands import Demand as AttributeDemand
+from cluster.fit.demands import Demand
 from cluster.fit.feasible import Need
 from cluster.keys import Kind
 from cluster.records.frameworks import FRAMEWORK, Framework
 from cluster.records.shares import Amounts
 from cluster.state import ClusterState
 from schedulers.job.appetite import OUTSTANDING_MAX, PACED_OFFERS, Appetite, covers
-from schedulers.job.demand import Demand, Source
+from schedulers.job.pending import PendingRequest, Source
 
 UNACKNOWLEDGED_MAX = 1000
 """Ended tasks and executors that a framework has not acknowledged. With so many it gets no offers."""
 PATIENCE_S = 3.0
 """A framework that has no more work usually shows that within this time, and then nobody is preempted."""
 NEXT, IDLE = "next", "idle"
-"""The step of its demand: it wants more, or is only offered what is free."""
+"""The step of its request: it wants more, or is only offered what is free."""
 PRIORITY = 0
 
-_CONFINING = (AttributeDemand(CONFINES, None),)
+_CONFINING = (Demand(CONFINES, None),)
 
 
 class FrameworkDraft(Source):
@@ -55,13 +55,13 @@ class FrameworkDraft(Source):
         if appetite.is_eager:
             self.eager = max(0, appetite.window - len(self.offers))
         if self.eager or self.paced or appetite.wanting_since is not None:
-            self.demands.append(self._demand(now))
+            self.requests.append(self._request(now))
 
-    def _demand(self, now: float) -> Demand:
+    def _request(self, now: float) -> PendingRequest:
         appetite, framework = self.appetite, self.framework
         since = now if appetite.wanting_since is None else appetite.wanting_since
         demands = _CONFINING if framework.confined else ()
-        return Demand(
+        return PendingRequest(
             source=FRAMEWORK + self.id,
             step=IDLE if appetite.wanting_since is None else NEXT,
             team=framework.team,

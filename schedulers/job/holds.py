@@ -25,11 +25,11 @@ from cluster.records.shares import Amounts, Hold, Quota, charge_of
 from cluster.state import ClusterState, InstanceView
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog
-from schedulers.job.demand import Demand, Source
 from schedulers.job.ledger import Held, Ledger, NextRound
 from schedulers.job.loans import to_recall
 from schedulers.job.outcomes import STOPS
 from schedulers.job.peers import Peers, with_its_tasks
+from schedulers.job.pending import PendingRequest, Source
 from schedulers.job.room import (
     VICTIM_BYTES_MAX,
     VICTIMS_MAX,
@@ -124,55 +124,57 @@ class Holds(Source):
 
     # -- taking ---------------------------------------------------------------------------
 
-    def next_right_at(self, demand: Demand) -> float:
-        """Return when a demand that keeps waiting may next do more than it may now."""
-        times = (demand.waiting_since + it for it in (demand.patience_s, FAIRNESS_AFTER_S, HOLD_AFTER_S))
+    def next_right_at(self, request: PendingRequest) -> float:
+        """Return when a request that keeps waiting may next do more than it may now."""
+        times = (request.waiting_since + it for it in (request.patience_s, FAIRNESS_AFTER_S, HOLD_AFTER_S))
         return min((at for at in times if at > self._now), default=inf)
 
-    def is_overdue(self, demand: Demand) -> bool:
-        return self._now >= demand.waiting_since + HOLD_AFTER_S
+    def is_overdue(self, request: PendingRequest) -> bool:
+        return self._now >= request.waiting_since + HOLD_AFTER_S
 
-    def is_patient(self, demand: Demand) -> bool:
-        """Say whether no task may be stopped for a demand yet."""
-        return self._now < demand.waiting_since + demand.patience_s
+    def is_patient(self, request: PendingRequest) -> bool:
+        """Say whether no task may be stopped for a request yet."""
+        return self._now < request.waiting_since + request.patience_s
 
-    def may_preempt(self, demand: Demand) -> bool:
+    def may_preempt(self, request: PendingRequest) -> bool:
         """Say whether a search for victims, or for holds to take over, is worth making."""
-        if self.is_patient(demand):
+        if self.is_patient(request):
             return False
         exposed = self._exposed
-        if exposed.lowest_of_team.get(demand.team, inf) < demand.priority or any(self._outranked(demand)):
+        if exposed.lowest_of_team.get(request.team, inf) < request.priority or any(self._outranked(request)):
             return True
-        if not exposed.lowest_of_team.keys() - {demand.team}:
+        if not exposed.lowest_of_team.keys() - {request.team}:
             return False
-        mine = self._ledger.bare.standing(demand.team)
-        priority = mine.priority(demand.priority)
-        if exposed.largest_share and (mine.covers(demand.charge) or min(exposed.largest_share) < priority):
+        mine = self._ledger.bare.standing(request.team)
+        priority = mine.priority(request.priority)
+        if exposed.largest_share and (mine.covers(request.charge) or min(exposed.largest_share) < priority):
             return True
-        for_fairness = self._now >= demand.waiting_since + FAIRNESS_AFTER_S
-        return for_fairness and mine.plus(demand.charge).weighted <= exposed.largest_share.get(priority, -1.0)
+        for_fairness = self._now >= request.waiting_since + FAIRNESS_AFTER_S
+        return for_fairness and mine.plus(request.charge).weighted <= exposed.largest_share.get(
+            priority, -1.0
+        )
 
-    def preempt(self, demand: Demand, source: Source) -> bool:
-        """Make room for a demand's next task or gang, if that can be done."""
-        yielding = [*self._outranked(demand), *self.waiting_holds(demand.claimant)]
+    def preempt(self, request: PendingRequest, source: Source) -> bool:
+        """Make room for a request's next task or gang, if that can be done."""
+        yielding = [*self._outranked(request), *self.waiting_holds(request.claimant)]
         coming: dict[str, list[Amounts]] = {}
         for each in yielding:
             coming.setdefault(each.instance, []).append(each.hold.amounts)
         for task in self._ledger.leaving.values():
             coming.setdefault(task.instance, []).append(task.task.claim.numbers())
-        if demand.team and demand.team not in self._state.shares(self._cluster):
+        if request.team and request.team not in self._state.shares(self._cluster):
             return False
-        for_fairness = self._now >= demand.waiting_since + FAIRNESS_AFTER_S
-        quota = self._quota_soon(demand)
-        has_own = self._exposed.lowest_of_team.get(demand.team, inf) < demand.priority
-        if quota is not None and not quota.allows(demand.charge) and not has_own:
+        for_fairness = self._now >= request.waiting_since + FAIRNESS_AFTER_S
+        quota = self._quota_soon(request)
+        has_own = self._exposed.lowest_of_team.get(request.team, inf) < request.priority
+        if quota is not None and not quota.allows(request.charge) and not has_own:
             return False
         room = Preemption(
-            judge=Judge(self._ledger.bare.state, demand.need),
-            demand=demand,
+            judge=Judge(self._ledger.bare.state, request.need),
+            request=request,
             standing=self._ledger.bare.standing,
             victim=self._victim,
-            candidates=self._candidates(demand, for_fairness),
+            candidates=self._candidates(request, for_fairness),
             coming=coming,
             quota=quota,
             for_fairness=for_fairness,
@@ -180,70 +182,74 @@ class Holds(Source):
         if room is None:
             return False
         self._check_untouched(room)
-        given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {demand.claimant}
+        given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {request.claimant}
         self.drop([each for each in yielding if each.hold.claimant in given_up])
-        self._vacate(demand, source, room)
+        self._vacate(request, source, room)
         return True
 
-    def recall(self, demand: Demand, source: Source) -> bool:
-        """Stop the tasks that have borrowed a demand's quota, if that lets it start in room that is free."""
-        quota = self._quota_soon(demand)
+    def recall(self, request: PendingRequest, source: Source) -> bool:
+        """Stop the tasks that have borrowed a request's quota, if that lets it start in room that is free."""
+        quota = self._quota_soon(request)
         loans = [
             victim
             for team, priority in sorted(self._backlog.preemptible)
-            if team == demand.team and priority <= demand.priority
+            if team == request.team and priority <= request.priority
             for peers in self._backlog.peers(self._state, team, priority)
-            for task in peers.loans.get(demand.claimant, ())
+            for task in peers.loans.get(request.claimant, ())
             if (victim := self._victim(task, priority))
         ]
-        victims = to_recall(loans, quota, demand.charge) if quota else None
-        plan = self._ledger.bare.plan_beyond_quota(demand, self._rng) if victims is not None else None
+        victims = to_recall(loans, quota, request.charge) if quota else None
+        plan = self._ledger.bare.plan_beyond_quota(request, self._rng) if victims is not None else None
         if victims is None or plan is None:
             return False
         room = Room(Counter(plan.placements), victims)
         self._check_untouched(room)
-        self._vacate(demand, source, room)
+        self._vacate(request, source, room)
         return True
 
-    def _vacate(self, demand: Demand, source: Source, room: Room) -> None:
-        self._take(demand, source, room, preempts=True)
+    def _vacate(self, request: PendingRequest, source: Source, room: Room) -> None:
+        self._take(request, source, room, preempts=True)
         code, reason = STOPS[Outcome.PREEMPTED]
         for task in (task for victim in room.victims for task in victim.tasks):
-            is_own = task.task.team == demand.team  # other teams' jobs are not for it to know
+            is_own = task.task.team == request.team  # other teams' jobs are not for it to know
             whom = (
-                demand.claimant if is_own else f"team {demand.team}" if demand.team else "the operator's work"
+                request.claimant
+                if is_own
+                else f"team {request.team}"
+                if request.team
+                else "the operator's work"
             )
             if stop := stopping(task, code, f"{reason} to make room for {whom}", self._now):
                 self.add(stop)
                 self._ledger.leave(task)
 
-    def may_wait(self, demand: Demand) -> bool:
-        """Say whether a demand could be given a hold without preempting."""
-        if not self.is_overdue(demand) or self.of.get(demand.claimant):
+    def may_wait(self, request: PendingRequest) -> bool:
+        """Say whether a request could be given a hold without preempting."""
+        if not self.is_overdue(request) or self.of.get(request.claimant):
             return False
-        if any(it.hold.claimant == demand.claimant for it in self._new):
+        if any(it.hold.claimant == request.claimant for it in self._new):
             return False
-        has_turn = not self._are_all_taken(renewed=False) or any(self._outranked(demand))
-        return has_turn and self._can_be_overtaken(demand)
+        has_turn = not self._are_all_taken(renewed=False) or any(self._outranked(request))
+        return has_turn and self._can_be_overtaken(request)
 
-    def _can_be_overtaken(self, demand: Demand) -> bool:
+    def _can_be_overtaken(self, request: PendingRequest) -> bool:
         """While nothing is free of what it lacks, a hold would gain it nothing."""
-        state, names = self._ledger.bare.state, claimed_names(demand.need.claim)
+        state, names = self._ledger.bare.state, claimed_names(request.need.claim)
         if names not in self._with_some:
             self._with_some[names] = [it.id for it in state.instances(self._cluster) if has_some(it, names)]
         views = (state.instance(self._cluster, each) for each in self._with_some[names])
         try:
-            return can_be_overtaken(Judge(state, demand.need), filter(None, views))
+            return can_be_overtaken(Judge(state, request.need), filter(None, views))
         except QueryInvalid:  # ``why`` tells
             return False
 
-    def wait(self, demand: Demand, source: Source) -> bool:
-        """Hold room for a demand until enough tasks have finished, if any instance can get that far."""
-        yielding = list(self._outranked(demand))
+    def wait(self, request: PendingRequest, source: Source) -> bool:
+        """Hold room for a request until enough tasks have finished, if any instance can get that far."""
+        yielding = list(self._outranked(request))
         taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
         self.set_aside(yielding)
         views = [view for view in self._instances() if view.id not in taken]
-        room = awaiting(Judge(self._ledger.bare.state, demand.need), demand, views, self._now)
+        room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
         self.set_aside(yielding, -1)
         if room is None:
             return False
@@ -252,16 +258,16 @@ class Holds(Source):
         if not given_up and self._are_all_taken(renewed=False):
             given_up = {min(yielding, key=lambda it: it.hold.renewed).hold.claimant}
         self.drop([it for it in yielding if it.hold.claimant in given_up])
-        self._take(demand, source, room, preempts=False)
+        self._take(request, source, room, preempts=False)
         return True
 
-    def renew(self, expired: list[Held], demand: Demand, source: Source) -> None:
+    def renew(self, expired: list[Held], request: PendingRequest, source: Source) -> None:
         """Release holds; take the same room again if there is a turn, so that what is free stays so."""
         self.drop(expired)
         is_first = not any(it.hold.preempts or it.hold.renewed for it in expired)
-        if is_first and expired[0].hold.is_for(demand.need.claim) and not self._are_all_taken(renewed=True):
+        if is_first and expired[0].hold.is_for(request.need.claim) and not self._are_all_taken(renewed=True):
             room = Room({it.instance: it.hold.tasks for it in expired})
-            self._take(demand, source, room, preempts=False, renewed=True)
+            self._take(request, source, room, preempts=False, renewed=True)
 
     def _check_untouched(self, room: Room) -> None:
         """The offer that takes holds goes before the placements, and would take their room."""
@@ -282,15 +288,15 @@ class Holds(Source):
         )
 
     def _take(
-        self, demand: Demand, source: Source, room: Room, *, preempts: bool, renewed: bool = False
+        self, request: PendingRequest, source: Source, room: Room, *, preempts: bool, renewed: bool = False
     ) -> None:
-        lasts_s = max(HELD_FOR_S, self._now - demand.waiting_since) if renewed else HELD_FOR_S
-        claim = demand.need.claim
+        lasts_s = max(HELD_FOR_S, self._now - request.waiting_since) if renewed else HELD_FOR_S
+        claim = request.need.claim
         for instance, tasks in room.tasks.items():
             hold = Hold(
-                claimant=demand.claimant,
-                team=demand.team,
-                priority=demand.priority,
+                claimant=request.claimant,
+                team=request.team,
+                priority=request.priority,
                 tasks=tasks,
                 cpu=claim.cpu,
                 memory=claim.memory,
@@ -306,19 +312,19 @@ class Holds(Source):
             self._new.append(Held(instance, name, hold))
         self.add(Offer((), expect=source.condition))
 
-    def _outranked(self, demand: Demand) -> Iterator[Held]:
-        """Yield the holds that wait for tasks to finish, and must give way to a more important demand."""
+    def _outranked(self, request: PendingRequest) -> Iterator[Held]:
+        """Yield the holds that wait for tasks to finish, and must give way to a more important request."""
         for each in (each for held in self.of.values() for each in held if not each.hold.preempts):
-            if each.hold.team == demand.team:
-                is_behind = each.hold.priority < demand.priority
+            if each.hold.team == request.team:
+                is_behind = each.hold.priority < request.priority
             else:
                 mine, theirs = (
-                    self._ledger.bare.standing(demand.team),
+                    self._ledger.bare.standing(request.team),
                     self._ledger.bare.standing(each.hold.team),
                 )
                 their_rank = not theirs.covers(each.hold.amounts), -theirs.priority(each.hold.priority)
-                is_behind = (not mine.covers(demand.charge), -mine.priority(demand.priority)) < their_rank
-            if is_behind and each.hold.claimant != demand.claimant:
+                is_behind = (not mine.covers(request.charge), -mine.priority(request.priority)) < their_rank
+            if is_behind and each.hold.claimant != request.claimant:
                 yield each
 
     def _instances(self) -> list[InstanceView]:
@@ -327,22 +333,22 @@ class Holds(Source):
         first = self._rng.randrange(len(views) or 1)
         return views[first:] + views[:first]
 
-    def _quota_soon(self, demand: Demand) -> Quota | None:
-        at = self._ledger.bare.state.quota(self._cluster, demand.team)
+    def _quota_soon(self, request: PendingRequest) -> Quota | None:
+        at = self._ledger.bare.state.quota(self._cluster, request.team)
         if at is None:
             return None
         left = dict(at.record.extra)
         returning = [
-            charge_of(it.task.claim) for it in self._ledger.leaving.values() if it.task.team == demand.team
+            charge_of(it.task.claim) for it in self._ledger.leaving.values() if it.task.team == request.team
         ]
-        for charge in (*returning, *(demand.charge for _ in self.waiting_holds(demand.claimant)[:1])):
+        for charge in (*returning, *(request.charge for _ in self.waiting_holds(request.claimant)[:1])):
             left.update({name: left.get(name, 0) + value for name, value in charge.items()})
         return Quota(extra=left)
 
-    def _candidates(self, demand: Demand, for_fairness: bool) -> dict[str, list[Peers]]:
+    def _candidates(self, request: PendingRequest, for_fairness: bool) -> dict[str, list[Peers]]:
         """Return, by instance, the tasks that would have to give way if they were the only victim."""
         standing, found = self._ledger.bare.standing, dict[str, list[Peers]]()
-        waiting = Contender(standing(demand.team), demand.charge, demand.priority)
+        waiting = Contender(standing(request.team), request.charge, request.priority)
         for team, priority in sorted(self._backlog.preemptible):
             smallest = Contender(standing(team), {}, priority)
             if may_preempt(waiting, smallest, for_fairness=for_fairness):

@@ -18,7 +18,7 @@ from cluster.records import Claim, InstanceStatus
 from cluster.records.shares import Amounts, Hold, charge_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
-from schedulers.job.demand import Demand
+from schedulers.job.pending import PendingRequest
 from schedulers.placement import Plan, place
 
 
@@ -48,8 +48,8 @@ class Ledger:
         """Whether it has looked at every instance in vain."""
         self._offered: list[tuple[str, str, Claim, int]] = []
         self._bare: Ledger | None = None
-        self.started: dict[Demand, Counter[str]] = {}
-        """By capacity provider, the tasks that this round has given to demands with a strategy."""
+        self.started: dict[PendingRequest, Counter[str]] = {}
+        """By capacity provider, the tasks that this round has given to requests with a strategy."""
         for task in state.stopping_tasks(cluster):
             self.leave(task)
         for instance, holds in state.room_held(cluster).items():
@@ -128,48 +128,51 @@ class Ledger:
             if view and view.capacity:
                 self._largest_gaps.append((view.capacity.record.cpu, view.capacity.record.memory))
 
-    def plan(self, demand: Demand, count: int, rng: random.Random) -> Plan | None:
+    def plan(self, request: PendingRequest, count: int, rng: random.Random) -> Plan | None:
         """Return where up to ``count`` tasks fit, or the whole gang; None if none does."""
-        claim = demand.need.claim
+        claim = request.need.claim
         if self.has_failed and not any(claim.cpu <= c and claim.memory <= m for c, m in self._largest_gaps):
             return None
-        request = demand.request(self.cluster, count, self.started.get(demand), explains=False)
-        plan = place(self.state, request, rng)
+        placement = request.placement(self.cluster, count, self.started.get(request), explains=False)
+        plan = place(self.state, placement, rng)
         self.has_failed |= bool(plan.unplaced)
-        return plan if len(plan.placements) >= demand.unit else None
+        return plan if len(plan.placements) >= request.unit else None
 
-    def plan_beyond_quota(self, demand: Demand, rng: random.Random) -> Plan | None:
+    def plan_beyond_quota(self, request: PendingRequest, rng: random.Random) -> Plan | None:
         """Return where its next task or gang would go if its team had that much more quota."""
-        with self.refunded(demand):
-            return self.plan(demand, demand.unit, rng)
+        with self.refunded(request):
+            return self.plan(request, request.unit, rng)
 
     @contextmanager
-    def refunded(self, demand: Demand) -> Iterator[None]:
-        """Let a demand's team have the quota for one more turn of it."""
-        self.charge(demand.team, demand.need.claim, -demand.unit, is_used=False)
+    def refunded(self, request: PendingRequest) -> Iterator[None]:
+        """Let a request's team have the quota for one more turn of it."""
+        self.charge(request.team, request.need.claim, -request.unit, is_used=False)
         try:
             yield
         finally:
-            self.charge(demand.team, demand.need.claim, demand.unit, is_used=False)
+            self.charge(request.team, request.need.claim, request.unit, is_used=False)
 
-    def plan_on(self, demand: Demand, tasks: dict[str, int]) -> Plan | None:
+    def plan_on(self, request: PendingRequest, tasks: dict[str, int]) -> Plan | None:
         """Return the plan that puts so many tasks on each instance; None if they do not fit."""
-        judge, views = Judge(self.state, demand.need), [self.state.instance(self.cluster, it) for it in tasks]
-        if allowance(self.state, self.cluster, demand.need) < sum(tasks.values()):
+        judge, views = (
+            Judge(self.state, request.need),
+            [self.state.instance(self.cluster, it) for it in tasks],
+        )
+        if allowance(self.state, self.cluster, request.need) < sum(tasks.values()):
             return None
         if not all(view is not None and judge.room(view) >= tasks[view.id] for view in views):
             return None
         placements = tuple(instance for instance, count in tasks.items() for _ in range(count))
         plan = Plan(at=self.state.revision, placements=placements, unplaced=0, alone=judge.alone)
-        strategy = strategy_in(self.state, self.cluster, demand.need.pools, demand.need.launch_type)
-        there = {view.id: strategy.pool_of(view.attributes, demand.placed) for view in views if view}
+        strategy = strategy_in(self.state, self.cluster, request.need.pools, request.need.launch_type)
+        there = {view.id: strategy.pool_of(view.attributes, request.placed) for view in views if view}
         pools = tuple(there[instance] for instance in placements)
         return replace(plan, volumes=judge.volume_conditions(self.cluster, placements[0]), pools=pools)
 
-    def awaits_machines(self, demand: Demand) -> bool:
-        """Say whether one of a demand's own pools can grow for it. Raises ``QueryInvalid``."""
-        pools = (item.capacity_provider for item in demand.need.pools)
-        return any(not why_full(self.state, self.cluster, pool, demand.need, demand.unit) for pool in pools)
+    def awaits_machines(self, request: PendingRequest) -> bool:
+        """Say whether one of a request's own pools can grow for it. Raises ``QueryInvalid``."""
+        pools = (item.capacity_provider for item in request.need.pools)
+        return any(not why_full(self.state, self.cluster, pool, request.need, request.unit) for pool in pools)
 
     @cached_property
     def _largest_gaps(self) -> list[tuple[int, int]]:

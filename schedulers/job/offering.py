@@ -24,9 +24,9 @@ from cluster.records.shares import TASKS, Amounts, Hold
 from cluster.state import ClusterState, InstanceView
 from journal.offers import Offer
 from schedulers.job.appetite import GPU, PACE_S, SMALLEST, claim_of, covers, free_room
-from schedulers.job.demand import Source
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.ledger import Ledger
+from schedulers.job.pending import Source
 
 OFFERS_MAX = 32
 """Made in one round. They fail together if one instance has been filled meanwhile."""

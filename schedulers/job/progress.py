@@ -19,7 +19,7 @@ from cluster.state import ClusterState, JobView, TaskView
 from cluster.syntax.index_sets import unpacked
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
-from schedulers.job.demand import Source, Unplaceable, definition_of, need_of_run
+from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
 
 _SETTLING_OPERATIONS = 13

@@ -17,9 +17,9 @@ from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import TASKS, Hold, charge_of
 from cluster.state import ClusterState, InstanceView
 from schedulers.job.appetite import SMALLEST
-from schedulers.job.demand import Demand, Source
 from schedulers.job.frameworks import unacknowledged
 from schedulers.job.ledger import Held, Ledger, NextRound
+from schedulers.job.pending import PendingRequest, Source
 
 RESCINDS_MAX = 150
 """In one round. Each takes up to six of the operations of one offer to the journal."""
@@ -32,7 +32,7 @@ class Rescinding(Source):
         self._state, self._ledger, self._cluster, self._now = state, ledger, ledger.cluster, now
         self._gone: set[tuple[str, str]] = set()
         self._yielding: dict[tuple[str, int, bool, bool], list[Held]] = {}
-        """By what a demand's rank depends on. Ranks change within a round, so they are asked again."""
+        """By what a request's rank depends on. Ranks change within a round, so they are asked again."""
 
     def keep_maxima(self) -> None:
         """Rescind offers that a team's maximum no longer covers: it was lowered, or others have used it."""
@@ -49,35 +49,35 @@ class Rescinding(Source):
             return True
         return any(at.record.left(name) < 0 for name in (TASKS, *hold.amounts))
 
-    def for_tasks(self, demand: Demand) -> bool:
-        """Rescind offers if a demand's next task or gang then fits."""
+    def for_tasks(self, request: PendingRequest) -> bool:
+        """Rescind offers if a request's next task or gang then fits."""
         ledger, aside = self._ledger, list[Held]()
-        if allowance(ledger.bare.state, self._cluster, demand.need) < demand.unit:
+        if allowance(ledger.bare.state, self._cluster, request.need) < request.unit:
             return False
-        now, bare = Judge(ledger.state, demand.need), Judge(ledger.bare.state, demand.need)
+        now, bare = Judge(ledger.state, request.need), Judge(ledger.bare.state, request.need)
 
         def room(judge: Judge, instance: str) -> int:
             view = judge.state.instance(self._cluster, instance)
             return judge.room(view) if view else 0
 
         def lacks_quota() -> bool:
-            return allowance(ledger.state, self._cluster, demand.need) < demand.unit
+            return allowance(ledger.state, self._cluster, request.need) < request.unit
 
-        yielding = self._yielding_to(demand, by_rank=True)
-        for each in (it for it in yielding if it.hold.team == demand.team):
-            if lacks_quota() and self._gives_way(each, demand):
+        yielding = self._yielding_to(request, by_rank=True)
+        for each in (it for it in yielding if it.hold.team == request.team):
+            if lacks_quota() and self._gives_way(each, request):
                 self._set_aside(each, aside)
-        plan = ledger.plan(demand, demand.unit, self._rng) if aside and not lacks_quota() else None
+        plan = ledger.plan(request, request.unit, self._rng) if aside and not lacks_quota() else None
         for_quota = len(aside)
         for each in yielding if plan is None and not lacks_quota() else ():
             is_useful = room(now, each.instance) < room(bare, each.instance)
-            if is_useful and each not in aside and self._gives_way(each, demand):
+            if is_useful and each not in aside and self._gives_way(each, request):
                 self._set_aside(each, aside)
-                if not demand.gang and room(now, each.instance):
-                    plan = ledger.plan_on(demand, {each.instance: 1})
+                if not request.gang and room(now, each.instance):
+                    plan = ledger.plan_on(request, {each.instance: 1})
                     break
-        if demand.gang and len(aside) > for_quota:
-            plan = ledger.plan(demand, demand.unit, self._rng)
+        if request.gang and len(aside) > for_quota:
+            plan = ledger.plan(request, request.unit, self._rng)
         needed = [
             it for n, it in enumerate(aside) if plan and (n < for_quota or it.instance in plan.placements)
         ]
@@ -85,17 +85,19 @@ class Rescinding(Source):
         self._take_back(needed)
         return bool(needed)
 
-    def for_framework(self, demand: Demand, is_useful: Callable[[InstanceView | None, bool], bool]) -> str:
+    def for_framework(
+        self, request: PendingRequest, is_useful: Callable[[InstanceView | None, bool], bool]
+    ) -> str:
         """Rescind another framework's offer; return its instance, or "".
 
         ``is_useful``: of an instance as it would be, and whether the offer is stale.
         """
-        yielding = self._yielding_to(demand, by_rank=demand.wants_room)
+        yielding = self._yielding_to(request, by_rank=request.wants_room)
         for each in sorted(yielding, key=lambda it: -it.hold.cpu):
-            if each.hold.claimant != demand.source and self._gives_way(each, demand):
+            if each.hold.claimant != request.source and self._gives_way(each, request):
                 self._set_aside(each, [])
                 view = self._ledger.state.instance(self._cluster, each.instance)
-                if is_useful(view, self._is_stale(each.hold, demand)):
+                if is_useful(view, self._is_stale(each.hold, request)):
                     self._take_back([each])
                     return each.instance
                 self._restore([each])
@@ -111,42 +113,47 @@ class Rescinding(Source):
         for offers in self._state.resource_offers(self._cluster).values():
             yield from (Held(*where, at.record) for where, at in offers.items() if where not in self._gone)
 
-    def _yielding_to(self, demand: Demand, *, by_rank: bool) -> list[Held]:
+    def _yielding_to(self, request: PendingRequest, *, by_rank: bool) -> list[Held]:
         """Return the offers that may give way, the oldest first; wake when the next one does."""
-        key = demand.team, demand.priority, self._ledger.standing(demand.team).covers(demand.charge), by_rank
+        key = (
+            request.team,
+            request.priority,
+            self._ledger.standing(request.team).covers(request.charge),
+            by_rank,
+        )
         if key not in self._yielding:
             yielding = self._yielding[key] = []
             for each in sorted(self._offers(), key=lambda it: (it.hold.taken_at, it.instance, it.name)):
-                if is_stale(each.hold, self._now) or (by_rank and self._is_outranked(each.hold, demand)):
+                if is_stale(each.hold, self._now) or (by_rank and self._is_outranked(each.hold, request)):
                     yielding.append(each)
                 else:
                     self.wake(each.hold.taken_at + SAFE_FOR_S)
         return self._yielding[key]
 
-    def _gives_way(self, each: Held, demand: Demand) -> bool:
+    def _gives_way(self, each: Held, request: PendingRequest) -> bool:
         if (each.instance, each.name) in self._gone:
             return False
-        if self._is_stale(each.hold, demand) or self._is_outranked(each.hold, demand):
+        if self._is_stale(each.hold, request) or self._is_outranked(each.hold, request):
             return True
-        self.wake(each.hold.taken_at + self._safe_for_s(each.hold, demand))
+        self.wake(each.hold.taken_at + self._safe_for_s(each.hold, request))
         return False
 
-    def _is_stale(self, hold: Hold, demand: Demand) -> bool:
-        return is_stale(hold, self._now, self._safe_for_s(hold, demand))
+    def _is_stale(self, hold: Hold, request: PendingRequest) -> bool:
+        return is_stale(hold, self._now, self._safe_for_s(hold, request))
 
-    def _safe_for_s(self, hold: Hold, demand: Demand) -> float:
-        if not demand.source.startswith(FRAMEWORK):
+    def _safe_for_s(self, hold: Hold, request: PendingRequest) -> float:
+        if not request.source.startswith(FRAMEWORK):
             return SAFE_FOR_S
         whose = self._state, self._cluster, hold.offered_to
         at = subscription_of(*whose)
         is_behind = unacknowledged(*whose) > 0  # then the offer waits behind updates in its stream
         return SLOW_SAFE_FOR_S if is_behind or (at and at.record.is_slow) else SAFE_FOR_S
 
-    def _is_outranked(self, hold: Hold, demand: Demand) -> bool:
-        if hold.team == demand.team:
-            return demand.priority > hold.priority
+    def _is_outranked(self, hold: Hold, request: PendingRequest) -> bool:
+        if hold.team == request.team:
+            return request.priority > hold.priority
         theirs = self._ledger.standing(hold.team).plus(charge_of(hold.each), -1)
-        mine = self._ledger.standing(demand.team).rank(demand.charge, demand.priority, inf)
+        mine = self._ledger.standing(request.team).rank(request.charge, request.priority, inf)
         return mine < theirs.rank(charge_of(SMALLEST), hold.priority, 0.0)
 
     def _set_aside(self, each: Held, aside: list[Held]) -> None:

@@ -17,8 +17,8 @@ from cluster.query import QueryInvalid
 from cluster.records import Capacity, Claim
 from cluster.records.shares import UNLIMITED, Amounts, Quota, charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
-from schedulers.job.demand import Demand
 from schedulers.job.peers import Peers
+from schedulers.job.pending import PendingRequest
 
 CHOICES_MAX = 16
 """Instances that would do, of which the best is taken."""
@@ -54,7 +54,7 @@ class Victim:
 
 @dataclass(slots=True)
 class Room:
-    """Where a demand's next task or gang is to go, and who must stop for it."""
+    """Where a request's next task or gang is to go, and who must stop for it."""
 
     tasks: dict[str, int] = field(default_factory=dict)
     """By instance."""
@@ -87,29 +87,29 @@ def has_other(state: ClusterState, cluster: str, need: Need, avoided: Iterable[s
     return False
 
 
-def may_block_team(state: ClusterState, cluster: str, demand: Demand) -> bool:
-    """Say whether a demand could start if its team ran nothing but its services. Only then may the team's
+def may_block_team(state: ClusterState, cluster: str, request: PendingRequest) -> bool:
+    """Say whether a request could start if its team ran nothing but its services. Only then may the team's
     other work be made to wait for it."""
-    share, wanted = state.shares(cluster).get(demand.team), Counter(demand.charge)
+    share, wanted = state.shares(cluster).get(request.team), Counter(request.charge)
     for view in state.services(cluster):
-        if view.service.team == demand.team:
+        if view.service.team == request.team:
             for task in state.service_tasks(cluster, view.name):
                 wanted.update(charge_of(task.task.claim))
     if share is None or any(it > share.record.maximum.get(name, UNLIMITED) for name, it in wanted.items()):
         return False
     try:
-        return has_other(state, cluster, demand.need, demand.need.avoid, demand.unit)
+        return has_other(state, cluster, request.need, request.need.avoid, request.unit)
     except QueryInvalid:
         return False
 
 
-def awaiting(judge: Judge, demand: Demand, views: Sequence[InstanceView], now: float) -> Room | None:
+def awaiting(judge: Judge, request: PendingRequest, views: Sequence[InstanceView], now: float) -> Room | None:
     """Return where to hold room until tasks have finished by themselves.
 
     The instance is the one whose tasks are youngest, because what has run for long tends to run on.
     """
     room = Room()
-    for _ in range(demand.unit):
+    for _ in range(request.unit):
         choices = (
             (_wait_s(judge, view, room.tasks.get(view.id, 0) + 1, now), view.id, view)
             for view in views
@@ -152,17 +152,17 @@ def _wait_s(judge: Judge, view: InstanceView, tasks: int, now: float) -> float:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preemption:
-    """The search for as few victims as make room for a demand's next task, or its gang."""
+    """The search for as few victims as make room for a request's next task, or its gang."""
 
     judge: Judge
-    demand: Demand
+    request: PendingRequest
     standing: Callable[[str], Standing]
     candidates: Mapping[str, Sequence[Peers]]
     """By instance."""
     victim: Callable[[str, int], Victim | None]
     """Of a task's id and priority: the same object for the tasks of one gang, None if it is leaving."""
     coming: Mapping[str, Sequence[Amounts]]
-    """By instance, the room of tasks that are leaving, and of holds that the demand may take over."""
+    """By instance, the room of tasks that are leaving, and of holds that the request may take over."""
     quota: Quota | None
     """Its team's, once the tasks that are leaving have stopped."""
     for_fairness: bool
@@ -170,10 +170,12 @@ class Preemption:
     def search(self, views: Sequence[InstanceView]) -> Room | None:
         """None: no victims would make enough room, so nobody is stopped."""
         room = Room()
-        if self.quota is not None and self.demand.unit == 1 and not self.quota.allows(self.demand.charge):
-            own = {at for at, there in self.candidates.items() for it in there if it.team == self.demand.team}
+        if self.quota is not None and self.request.unit == 1 and not self.quota.allows(self.request.charge):
+            own = {
+                at for at, there in self.candidates.items() for it in there if it.team == self.request.team
+            }
             views = [view for view in views if view.id in own]  # only its own tasks give quota back
-        for _ in range(self.demand.unit):
+        for _ in range(self.request.unit):
             found = ((view.id, self._victims(view, room)) for view in views)
             choices = islice(((it, victims) for it, victims in found if victims is not None), CHOICES_MAX)
             best = min(choices, default=None, key=lambda choice: _cost(choice[1]))
@@ -220,7 +222,7 @@ class Preemption:
 
     def _could_suffice(self, instance: str, left: Capacity, taken: int) -> bool:
         """Rule out, without a look at any task, an instance where all candidates together are too little."""
-        claim, cpu, memory = self.demand.need.claim, left.cpu, left.memory
+        claim, cpu, memory = self.request.need.claim, left.cpu, left.memory
         for amounts in self.coming.get(instance, ()):
             cpu, memory = cpu + amounts.get("cpu", 0), memory + amounts.get("memory", 0)
         for peers in self.candidates.get(instance, ()):
@@ -233,13 +235,13 @@ class Preemption:
         self, instance: str, left: Amounts, room: Room, chosen: Sequence[Victim]
     ) -> dict[tuple[bool, str], int]:
         """Return what is missing, by whether it is missing from the quota, and name."""
-        victims, claim = [*room.victims, *chosen], self.demand.need.claim
+        victims, claim = [*room.victims, *chosen], self.request.need.claim
         wanted = _scaled(claim.numbers(), room.tasks.get(instance, 0) + 1)
         short = _lacking(_sum([left, *(each.frees(instance) for each in victims)]), wanted)
         lacking = {(False, name): value for name, value in short.items()}
         if self.quota is not None:
             charge = _scaled(charge_of(claim), sum(room.tasks.values()) + 1)
-            own = (each.charge for each in victims if each.team == self.demand.team)
+            own = (each.charge for each in victims if each.team == self.request.team)
             short = _lacking(_sum([{name: self.quota.left(name) for name in charge}, *own]), charge)
             lacking.update(((True, name), value) for name, value in short.items())
         return lacking
@@ -248,7 +250,7 @@ class Preemption:
         """Return how much of what is lacking a victim gives."""
         gives = {
             False: victim.frees(instance),
-            True: victim.charge if victim.team == self.demand.team else {},
+            True: victim.charge if victim.team == self.request.team else {},
         }
         return sum(min(1.0, gives[of].get(name, 0) / value) for (of, name), value in lacking.items())
 
@@ -256,7 +258,7 @@ class Preemption:
         theirs = self.standing(victim.team).plus(
             _sum(it.charge for it in before if it.team == victim.team), -1
         )
-        waiting = Contender(self.standing(self.demand.team), self.demand.charge, self.demand.priority)
+        waiting = Contender(self.standing(self.request.team), self.request.charge, self.request.priority)
         running = Contender(theirs, victim.charge, victim.priority)
         return may_preempt(waiting, running, for_fairness=self.for_fairness)
 

@@ -16,8 +16,8 @@ from cluster.records import QueuedRun
 from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState
 from journal.offers import Offer
-from schedulers.job.demand import (
-    Demand,
+from schedulers.job.pending import (
+    PendingRequest,
     Source,
     Unplaceable,
     definition_of,
@@ -79,7 +79,7 @@ class RunDraft(Source):
             self.problems[""] = str(error)
             return
         need = need_of_run(run, self._definition, run.team)
-        demand = Demand(
+        request = PendingRequest(
             source=RUN + name,
             team=run.team,
             owner=owner_of(run),
@@ -91,13 +91,13 @@ class RunDraft(Source):
             placed=placed_by_pool(state, cluster, need, run.placed),
             count=run.count,
         )
-        self.demands.append(demand)
+        self.requests.append(request)
 
-    def capacity(self, demand: Demand) -> int:
+    def capacity(self, request: PendingRequest) -> int:
         overrides = self._at.record.overrides
         return self.room_for(PLACING_OPERATIONS, 1_000 + len(overrides.pack() if overrides else b""))
 
-    def start(self, demand: Demand, plan: Plan, lender: str = "") -> None:
+    def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
         run = self._at.record
         task = run.task or task_of_run(run, self._definition, self._cluster, run.team, self._now)
         first = len(run.placed) + len(self._placed)

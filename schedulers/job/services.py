@@ -13,7 +13,7 @@ from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
-from schedulers.job.demand import Demand, Source, placed_by_pool
+from schedulers.job.pending import PendingRequest, Source, placed_by_pool
 
 PATIENCE_S = 3.0
 """A missing task is usually placed within this time, and then nobody need be preempted."""
@@ -47,7 +47,7 @@ class ServiceDraft(Source):
         assert view.desired is not None
         self.condition = ((keys.service(view.cluster, view.name), view.desired.revision),)
         need = need_of_service(service, as_service_runs(state, view.cluster, service, definition.record))
-        demand = Demand(
+        request = PendingRequest(
             source=SERVICE + view.name,
             team=service.team,
             owner="",
@@ -59,4 +59,4 @@ class ServiceDraft(Source):
             count=missing,
             patience_s=PATIENCE_S,
         )
-        self.demands.append(demand)
+        self.requests.append(request)

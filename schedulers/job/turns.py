@@ -11,10 +11,10 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from cluster.batch.sharing import Standing
-from schedulers.job.demand import Demand
+from schedulers.job.pending import PendingRequest
 
 
-class LaneKey(NamedTuple):
+class SubQueueKey(NamedTuple):
     team: str
     owner: str
     priority: int
@@ -22,28 +22,28 @@ class LaneKey(NamedTuple):
     rank: int = 0
 
 
-class Lane:
-    """Demands that differ only in age. If the first finds no room, the others need not be asked."""
+class SubQueue:
+    """Requests that differ only in age. If the first finds no room, the others need not be asked."""
 
     __slots__ = ("_rest", "head", "key")
 
-    def __init__(self, key: LaneKey, demands: Iterable[Demand]) -> None:
-        self.key, self._rest = key, iter(demands)
+    def __init__(self, key: SubQueueKey, requests: Iterable[PendingRequest]) -> None:
+        self.key, self._rest = key, iter(requests)
         self.head = next(self._rest)
 
     def advance(self) -> bool:
-        """Go on to its next demand; False if there is none."""
+        """Go on to its next request; False if there is none."""
         following = next(self._rest, None)
         self.head = following or self.head
         return following is not None
 
 
-class Turns:
-    """Yields lanes in order, while standings change. A lane has another turn only if it is put ``back``."""
+class TurnOrder:
+    """Yields sub-queues in order, while standings change. One has another turn only if put ``back``."""
 
     def __init__(
         self,
-        lanes: Iterable[Lane],
+        queues: Iterable[SubQueue],
         standing: Callable[[str], Standing],
         served: Mapping[tuple[str, str], int],
     ) -> None:
@@ -54,12 +54,12 @@ class Turns:
         self._count = 0
         self._of_team: dict[str, list[tuple[Any, ...]]] = {}
         self._teams: list[tuple[Any, ...]] = []
-        for lane in lanes:
-            self.back(lane)
+        for queue in queues:
+            self.back(queue)
 
-    def back(self, lane: Lane) -> None:
+    def back(self, queue: SubQueue) -> None:
         self._count += 1
-        key, head = lane.key, lane.head
+        key, head = queue.key, queue.head
         entry = (
             -key.priority,
             self._turn_of(key),
@@ -67,25 +67,25 @@ class Turns:
             head.submitted_at,
             head.source,
             self._count,
-            lane,
+            queue,
         )
         heapq.heappush(self._of_team.setdefault(key.team, []), entry)
 
-    def serve(self, lane: Lane) -> None:
+    def serve(self, queue: SubQueue) -> None:
         """Note that its owner has had a turn."""
-        self._turns[lane.key[:2]] = self._next_turn
+        self._turns[queue.key[:2]] = self._next_turn
         self._next_turn += 1
 
-    def keep(self, team: str, is_kept: Callable[[Demand], bool]) -> None:
-        """Take their turns from the team's other lanes."""
+    def keep(self, team: str, is_kept: Callable[[PendingRequest], bool]) -> None:
+        """Take their turns from the team's other sub-queues."""
         self._of_team[team] = sorted(it for it in self._of_team[team] if is_kept(it[-1].head))
 
-    def is_unopposed(self, lane: Lane) -> bool:
-        """Say whether the lane that was just yielded would have all further turns, too."""
-        key, rest = lane.key, self._of_team[lane.key.team]
+    def is_unopposed(self, queue: SubQueue) -> bool:
+        """Say whether the sub-queue that was just yielded would have all further turns, too."""
+        key, rest = queue.key, self._of_team[queue.key.team]
         return not self._teams and all(it[-1].key.owner == key.owner or -it[0] < key.priority for it in rest)
 
-    def __iter__(self) -> Iterator[Lane]:
+    def __iter__(self) -> Iterator[SubQueue]:
         for team in self._of_team:
             self._enter(team)
         while self._teams:
@@ -93,16 +93,16 @@ class Turns:
             yield heapq.heappop(self._of_team[team])[-1]
             self._enter(team)
 
-    def _turn_of(self, key: LaneKey) -> int:
+    def _turn_of(self, key: SubQueueKey) -> int:
         return self._turns.get(key[:2]) or self._served.get(key[:2], 0)
 
     def _enter(self, team: str) -> None:
-        """Rank a team by its first lane."""
-        lanes = self._of_team[team]
-        while lanes and lanes[0][1] != self._turn_of(lanes[0][-1].key):  # its owner has had a turn since
-            self.back(heapq.heappop(lanes)[-1])
-        if lanes:
-            head, is_alone = lanes[0][-1].head, len(self._of_team) == 1
+        """Rank a team by its first sub-queue."""
+        queues = self._of_team[team]
+        while queues and queues[0][1] != self._turn_of(queues[0][-1].key):  # its owner has had a turn since
+            self.back(heapq.heappop(queues)[-1])
+        if queues:
+            head, is_alone = queues[0][-1].head, len(self._of_team) == 1
             rank = (
                 () if is_alone else self._standing(team).rank(head.charge, head.priority, head.submitted_at)
             )

@@ -19,13 +19,13 @@ from cluster.state import ClusterState, JobView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import named
 from schedulers.job.backlog import Backlog
-from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import RETRYING_MAX, JobDraft
 from schedulers.job.holds import HOLD_AFTER_S
+from schedulers.job.pending import PendingRequest, Source
 from schedulers.job.room import may_block_team
 from schedulers.job.runs import RunDraft, owner_of
 from schedulers.job.steps import StepDraft
-from schedulers.job.turns import Turns
+from schedulers.job.turns import TurnOrder
 from schedulers.placement import StrategyInvalid, place
 from schedulers.service.events import shortened
 
@@ -64,38 +64,38 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
         backlog.remember(state, source, draft)
         unready += _unready(state, cluster, source, draft, now)
     standing = cache(partial(standing_of, state, cluster, total=total_of(state, cluster)))
-    turns, reasons, ready = Turns(backlog.lanes(), standing, {}), _Reasons(state, cluster), []
+    turns, reasons, ready = TurnOrder(backlog.queues(), standing, {}), _Reasons(state, cluster), []
     blocked: dict[str, str] = {}
     planned = PlannedState(state, cluster)
-    for lane in turns:
-        demand = lane.head
-        is_behind = demand.team in blocked and allowance(planned, cluster, demand.need) < demand.unit
-        reason = reasons.of(demand) or (blocked[demand.team] if is_behind else ITS_TURN)
-        if demand.team not in blocked and _blocks_team(state, cluster, demand, now):
-            blocked[demand.team] = f"behind {demand.claimant}, which waits for team {demand.team}'s quota"
-            planned.charge(demand.team, demand.need.claim, demand.unit)
+    for queue in turns:
+        request = queue.head
+        is_behind = request.team in blocked and allowance(planned, cluster, request.need) < request.unit
+        reason = reasons.of(request) or (blocked[request.team] if is_behind else ITS_TURN)
+        if request.team not in blocked and _blocks_team(state, cluster, request, now):
+            blocked[request.team] = f"behind {request.claimant}, which waits for team {request.team}'s quota"
+            planned.charge(request.team, request.need.claim, request.unit)
         ready.append(
             _row(
-                demand.source,
-                step=demand.step,
-                team=demand.team,
-                owner=demand.owner,
-                priority=demand.priority,
-                count=demand.count,
+                request.source,
+                step=request.step,
+                team=request.team,
+                owner=request.owner,
+                priority=request.priority,
+                count=request.count,
                 reason=reason,
                 is_ready=True,
             )
         )
-        turns.serve(lane)
-        if lane.advance():
-            turns.back(lane)
+        turns.serve(queue)
+        if queue.advance():
+            turns.back(queue)
     return ready + unready
 
 
-def _blocks_team(state: ClusterState, cluster: str, demand: Demand, now: float) -> bool:
-    is_overdue = now >= demand.waiting_since + HOLD_AFTER_S
-    lacks_quota = is_overdue and allowance(state, cluster, demand.need) < demand.unit
-    return lacks_quota and may_block_team(state, cluster, demand)
+def _blocks_team(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> bool:
+    is_overdue = now >= request.waiting_since + HOLD_AFTER_S
+    lacks_quota = is_overdue and allowance(state, cluster, request.need) < request.unit
+    return lacks_quota and may_block_team(state, cluster, request)
 
 
 def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict[str, str]:
@@ -104,7 +104,7 @@ def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict
     for name in filter(queue.__contains__, names):
         try:
             draft = RunDraft(state, cluster, name, queue[name], 0.0)
-            found[name] = reasons.of(draft.demands[0]) if draft.demands else draft.problems.get("", "")
+            found[name] = reasons.of(draft.requests[0]) if draft.requests else draft.problems.get("", "")
         except Exception as error:
             found[name] = _cannot(error)
     return found
@@ -114,7 +114,7 @@ def why_job_waits(state: ClusterState, view: JobView, now: float) -> str:
     """Return why a job's ready tasks find no place; "" if they do. It looks at no other job."""
     try:
         draft, reasons = JobDraft(state, view, now, lambda _instance: False), _Reasons(state, view.cluster)
-        return next(filter(None, chain(draft.problems.values(), map(reasons.of, draft.demands))), "")
+        return next(filter(None, chain(draft.problems.values(), map(reasons.of, draft.requests))), "")
     except Exception as error:
         return _cannot(error)
 
@@ -128,26 +128,26 @@ class _Reasons:
             for at in holds.values():
                 self._held.setdefault(at.record.claimant, {})[instance] = at.record.preempts
 
-    def of(self, demand: Demand) -> str:
-        if held := self._held.get(demand.claimant):
+    def of(self, request: PendingRequest) -> str:
+        if held := self._held.get(request.claimant):
             until = "preempted tasks have stopped" if any(held.values()) else "tasks there have finished"
             return f"room is held for it on instance {named(sorted(held))} until {until}"
-        turns = (demand.count, *demand.placed.items()) if len(demand.need.pools) > 1 else ()
-        key = demand.team, demand.shape, demand.strategy, turns
+        turns = (request.count, *request.placed.items()) if len(request.need.pools) > 1 else ()
+        key = request.team, request.shape, request.strategy, turns
         if key not in self._by_shape:
-            self._by_shape[key] = shortened(self._no_place(demand))
+            self._by_shape[key] = shortened(self._no_place(request))
         return self._by_shape[key]
 
-    def _no_place(self, demand: Demand) -> str:
-        request = demand.request(self._cluster, demand.unit)
+    def _no_place(self, request: PendingRequest) -> str:
+        placement = request.placement(self._cluster, request.unit)
         try:
-            plan = place(self._state, request, random.Random(0))
+            plan = place(self._state, placement, random.Random(0))
         except (QueryInvalid, StrategyInvalid) as error:
             return str(error)
         except Exception as error:
             return _cannot(error)
         if plan.unplaced and plan.placements:
-            return f"only {len(plan.placements)} of the gang's {demand.unit} tasks fit: {plan.why}"
+            return f"only {len(plan.placements)} of the gang's {request.unit} tasks fit: {plan.why}"
         return plan.why if plan.unplaced else ""
 
 
@@ -159,11 +159,11 @@ def _unready(state: ClusterState, cluster: str, source: str, draft: Source, now:
         yield _row(source, **whose, count=run.count, reason=draft.problems[""])
     if not isinstance(draft, JobDraft) or (job := state.jobs(cluster)[name].record).cancellation:
         return
-    demanded: dict[str, int] = {}
-    for demand in draft.demands:
-        demanded[demand.step] = demanded.get(demand.step, 0) + demand.count
+    requested: dict[str, int] = {}
+    for request in draft.requests:
+        requested[request.step] = requested.get(request.step, 0) + request.count
     for name, step in draft.progress.steps.items():
-        if (count := step.fresh.bit_count() + len(step.retrying) - demanded.get(name, 0)) > 0:
+        if (count := step.fresh.bit_count() + len(step.retrying) - requested.get(name, 0)) > 0:
             reason = draft.problems.get(name) or _why_not_ready(step, draft, now)
             whose = {"team": job.team, "owner": job.owner, "priority": draft.priorities[name]}
             yield _row(source, **whose, step=name, count=count, reason=reason)

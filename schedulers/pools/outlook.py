@@ -11,7 +11,7 @@ from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.storage.volumes import as_service_runs
-from schedulers.job.demand import Unplaceable, definition_of, need_of_run
+from schedulers.job.pending import Unplaceable, definition_of, need_of_run
 from schedulers.pools.members import Census, Member, Pool, counted
 from schedulers.pools.packing import Packing, Tally
 from schedulers.pools.waiting import waiting
@@ -40,8 +40,8 @@ class Forecast:
 
     def __init__(self, census: Census) -> None:
         self.census = census
-        demands, self.changes_at = waiting(census.state, census.cluster, census.now)
-        self.packing = Packing(census, demands)
+        requests, self.changes_at = waiting(census.state, census.cluster, census.now)
+        self.packing = Packing(census, requests)
         self._receivers = set(self.packing.given)
         """Machines that are to take tasks which they do not have yet."""
         self._leaving: set[str] = set()

@@ -1,6 +1,6 @@
 """How many machines each pool needs: what waits is packed onto its own, and then onto new ones. PURE.
 
-The work grows with the number of machines and of different demands, never with the length of an array: a
+The work grows with the number of machines and of different requests, never with the length of an array: a
 machine takes all the tasks that it has room for at once, and those beyond the maximum are divided out.
 """
 
@@ -18,7 +18,7 @@ from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
-from schedulers.job.demand import Demand
+from schedulers.job.pending import PendingRequest
 from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch
 
@@ -44,9 +44,9 @@ class Tally:
 
 @dataclass(slots=True)
 class _Deal:
-    """Where the tasks of one demand go, until it is known whether all of a gang have a place."""
+    """Where the tasks of one request go, until it is known whether all of a gang have a place."""
 
-    demand: Demand
+    request: PendingRequest
     left: int
     judge: Judge
     placed: Counter[str]
@@ -56,7 +56,7 @@ class _Deal:
 
 
 class Packing:
-    def __init__(self, census: Census, demands: Iterable[Demand]) -> None:
+    def __init__(self, census: Census, requests: Iterable[PendingRequest]) -> None:
         self._census, self._cluster = census, census.cluster
         self.sketch = Sketch(census.state, census.cluster)
         self.given: Counter[str] = Counter()
@@ -66,7 +66,7 @@ class Packing:
         self._coming: dict[str, Pool] = {}
         """The machines that are not there yet."""
         self._passed: Counter[Hashable] = Counter()
-        """By list of machines and shape of demand: how many at its head have no room left."""
+        """By list of machines and shape of request: how many at its head have no room left."""
         members = (member for pool in census.pools.values() for member in pool.members)
         unready = {it.instance.id for it in members if it.instance and not it.is_active}
         views = (
@@ -83,9 +83,9 @@ class Packing:
         for pool in census.pools.values():
             for member in pool.requested if pool.new else ():
                 self._add(pool, member.name)
-        for demand in demands:
+        for request in requests:
             try:
-                self._pack(demand)
+                self._pack(request)
             except QueryInvalid:  # whoever places it says so
                 continue
 
@@ -96,21 +96,23 @@ class Packing:
         self.tallies[pool.name].ids.append(name)
         return name
 
-    # -- one demand ---------------------------------------------------------------------
+    # -- one request ---------------------------------------------------------------------
 
-    def _pack(self, demand: Demand) -> None:
-        need = demand.need
+    def _pack(self, request: PendingRequest) -> None:
+        need = request.need
         strategy = strategy_in(self._census.state, self._cluster, need.pools, need.launch_type)
         names = {name: pool_to_grow(self._census.state, self._cluster, name) for name in strategy.pools}
         pools = [
             self._census.pools[name] for name in dict.fromkeys(names.values()) if name in self._census.pools
         ]
-        count = min(demand.count, allowance(self.sketch, self._cluster, need))
-        count = 0 if count < demand.unit else count
-        if count < demand.count:
-            self.stranded.add(demand.source)
-            self._say(pools, demand, demand.count - count, f"the quota of team {demand.team} allows no more")
-        deal = _Deal(demand, count, Judge(self.sketch, need), Counter(demand.placed))
+        count = min(request.count, allowance(self.sketch, self._cluster, need))
+        count = 0 if count < request.unit else count
+        if count < request.count:
+            self.stranded.add(request.source)
+            self._say(
+                pools, request, request.count - count, f"the quota of team {request.team} allows no more"
+            )
+        deal = _Deal(request, count, Judge(self.sketch, need), Counter(request.placed))
         before = {pool.name: len(self.tallies[pool.name].ids) for pool in pools}
         if strategy.origin is not Origin.OWN or not ANY_MACHINE.isdisjoint(names):
             self._fill(deal, self._untried(deal, "(present)", self.present), deal.left)
@@ -124,7 +126,7 @@ class Packing:
                     full.add(name)
         if strategy.origin is not Origin.OWN:
             self._fill(deal, self._untried(deal, "(coming)", list(self._coming)), deal.left)
-        if deal.left and self._is_too_large(demand):
+        if deal.left and self._is_too_large(request):
             for name, length in before.items():
                 self._remove_after(self.tallies[name], length)
             deal.given, deal.left = Counter(), count
@@ -132,26 +134,26 @@ class Packing:
         if deal.left:
             self._overflow(deal, pools)
 
-    def _is_too_large(self, demand: Demand) -> bool:
+    def _is_too_large(self, request: PendingRequest) -> bool:
         """Say whether a gang that lacks room would lack it even if other work made way."""
-        return demand.gang and (
-            bool(demand.need.volumes)
-            or demand.count > room_at_maximum(self._census.state, self._cluster, demand.need)
+        return request.gang and (
+            bool(request.need.volumes)
+            or request.count > room_at_maximum(self._census.state, self._cluster, request.need)
         )
 
     def _untried(self, deal: _Deal, name: str, machines: list[str]) -> Iterator[str]:
-        """Yield those that no demand of this shape has used up. The next is asked for only when one is."""
-        key = name, deal.demand.shape, deal.demand.need.networks
+        """Yield those that no request of this shape has used up. The next is asked for only when one is."""
+        key = name, deal.request.shape, deal.request.need.networks
         for index in range(self._passed[key], len(machines)):
             yield machines[index]
-            if not (deal.demand.gang and deal.given):  # which it may give back
+            if not (deal.request.gang and deal.given):  # which it may give back
                 self._passed[key] = index + 1
 
     def _machines_of(self, pool: Pool, deal: _Deal) -> Iterator[str]:
         """Yield those that it has, and then new ones for as long as they are asked for."""
         tally = self.tallies[pool.name]
         yield from self._untried(deal, pool.name, tally.ids)
-        if pool.record.follows_demand and self._room_on_new(pool, deal.demand.need):
+        if pool.record.follows_demand and self._room_on_new(pool, deal.request.need):
             while tally.new < pool.may_add + len(pool.draining):
                 tally.new += 1
                 yield self._add(pool, f"{pool.name}/{tally.new}")
@@ -163,7 +165,7 @@ class Packing:
 
     def _fill(self, deal: _Deal, machines: Iterable[str], most: int) -> int:
         """Give so many tasks to the first machines that have room; return how many had a place."""
-        need, left, each = deal.demand.need, most, iter(machines)
+        need, left, each = deal.request.need, most, iter(machines)
         judges: dict[str, Judge] = {}
         # The first task decides where a volume is, and all others follow it.
         while left and not (need.volumes and deal.given) and (machine := next(each, None)):
@@ -182,7 +184,7 @@ class Packing:
         return Judge(self.sketch, pool.new.asked(need)).room(pool.new.view) if pool.new else 0
 
     def _commit(self, deal: _Deal) -> None:
-        need = deal.demand.need
+        need = deal.request.need
         for machine, tasks in deal.given.items():
             self.sketch.take(machine, need.claim, tasks, need.group)
             self.given[machine] += tasks
@@ -192,30 +194,32 @@ class Packing:
 
     def _overflow(self, deal: _Deal, pools: list[Pool]) -> None:
         """Count tasks without a place for the first pool whose machines could take them."""
-        demand = deal.demand
-        self.stranded.add(demand.source)
+        request = deal.request
+        self.stranded.add(request.source)
         for pool in pools:
             tally = self.tallies[pool.name]
             if pool.new is None:
-                self._say([pool], demand, deal.left, "no provider has described its machines")
-            elif not (room := self._room_on_new(pool, demand.need)):
-                refusal = Judge(self.sketch, pool.new.asked(demand.need)).refusal(pool.new.view)
+                self._say([pool], request, deal.left, "no provider has described its machines")
+            elif not (room := self._room_on_new(pool, request.need)):
+                refusal = Judge(self.sketch, pool.new.asked(request.need)).refusal(pool.new.view)
                 self._say(
-                    [pool], demand, deal.left, f"a new machine {refusal.reason if refusal else 'is unfit'}"
+                    [pool], request, deal.left, f"a new machine {refusal.reason if refusal else 'is unfit'}"
                 )
-            elif demand.need.volumes and (deal.given or demand.gang):
-                self._say([pool], demand, deal.left, "they share a volume, and so one machine")
+            elif request.need.volumes and (deal.given or request.gang):
+                self._say([pool], request, deal.left, "they share a volume, and so one machine")
             else:
                 tally.beyond += -(-deal.left // room)
                 tally.waiting += deal.left
-                if self._is_too_large(demand):
-                    self._say([pool], demand, deal.left, "the whole gang needs more machines than it can add")
+                if self._is_too_large(request):
+                    self._say(
+                        [pool], request, deal.left, "the whole gang needs more machines than it can add"
+                    )
                 return
 
-    def _say(self, pools: Iterable[Pool], demand: Demand, tasks: int, why: str) -> None:
+    def _say(self, pools: Iterable[Pool], request: PendingRequest, tasks: int, why: str) -> None:
         for tally in (self.tallies[pool.name] for pool in pools):
             if len(tally.not_counted) < NOT_COUNTED_MAX:
-                tally.not_counted.append(f"{counted(tasks, 'task')} of {demand.claimant}: {why}")
+                tally.not_counted.append(f"{counted(tasks, 'task')} of {request.claimant}: {why}")
 
 
 def _free(view: InstanceView) -> tuple[int, int, str]:

@@ -12,8 +12,8 @@ from cluster.fit.strategies import placed_of, strategy_in
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import wanted_count
-from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import JobDraft
+from schedulers.job.pending import PendingRequest, Source
 from schedulers.job.runs import RunDraft
 from schedulers.job.services import ServiceDraft
 from schedulers.service import rolling
@@ -21,7 +21,7 @@ from schedulers.service.view import goal_of, tasks_of, with_room_to_scale
 
 
 class Waiting(NamedTuple):
-    demands: list[Demand]
+    requests: list[PendingRequest]
     """The most urgent first, and of those the largest."""
     changes_at: float
     """When more may wait though nothing is written."""
@@ -29,7 +29,7 @@ class Waiting(NamedTuple):
 
 def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
     """Return what the job scheduler sees waiting, and the replacements that services start first."""
-    merged: dict[Hashable, Demand] = {}
+    merged: dict[Hashable, PendingRequest] = {}
     changes_at = inf
     for draft in _drafts(state, cluster, now):
         try:
@@ -37,20 +37,20 @@ def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
         except Exception:  # the job scheduler reports it; it must not keep machines from the others
             continue
         changes_at = min(changes_at, source.wake_at if source.wake_at > now else inf)
-        for demand in source.demands:
-            need = demand.need
+        for request in source.requests:
+            need = request.need
             is_divided = len(strategy_in(state, cluster, need.pools, need.launch_type).items) > 1
-            alike = demand.shape, need.networks, demand.team, demand.priority
-            key = len(merged) if demand.gang or demand.is_service or is_divided else alike
+            alike = request.shape, need.networks, request.team, request.priority
+            key = len(merged) if request.gang or request.is_service or is_divided else alike
             if key in merged:
-                merged[key].count += demand.count
+                merged[key].count += request.count
             else:
-                merged[key] = demand
+                merged[key] = request
     return Waiting(sorted(merged.values(), key=_order), changes_at)
 
 
-def _order(demand: Demand) -> tuple[float, ...]:
-    return -demand.priority, -demand.need.claim.cpu, -demand.need.claim.memory, demand.submitted_at
+def _order(request: PendingRequest) -> tuple[float, ...]:
+    return -request.priority, -request.need.claim.cpu, -request.need.claim.memory, request.submitted_at
 
 
 def _drafts(state: ClusterState, cluster: str, now: float) -> Iterator[Callable[[], Source]]:
@@ -85,5 +85,5 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:
         count = max(goal.desired - sum(not it.leaving for it in active), starts.count * starts_first)
     draft = ServiceDraft(state, view, now, now, missing=count)
     placed = placed_of(tasks.views[it.id].task for it in active if rolling.keeps(it, goal))
-    draft.demands = [replace(demand, placed=placed) for demand in draft.demands]
+    draft.requests = [replace(request, placed=placed) for request in draft.requests]
     return draft

@@ -22,7 +22,7 @@ from cluster.records.marathon import AppVersion, Verb
 from cluster.records.memberships import Membership
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet
 from journal.offers import Delete, Offer, Put
-from schedulers.job.demand import need_of_run
+from schedulers.job.pending import need_of_run
 from schedulers.marathon.steps import with_version
 from schedulers.placement import Request
 from tests.agent.world import CLUSTER, memory_runtime

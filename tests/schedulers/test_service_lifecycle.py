@@ -40,7 +40,7 @@ def after(service, condition, **fields):
 
 def lacks_room(world, name="web"):
     """Whether the job scheduler would hold room, or preempt others, for it."""
-    return bool(ServiceDraft(world.truth, world.truth.service(CLUSTER, name), world.now, 0.0).demands)
+    return bool(ServiceDraft(world.truth, world.truth.service(CLUSTER, name), world.now, 0.0).requests)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -29,7 +29,7 @@ def test_short_tasks_do_not_starve_a_large_one(monkeypatch):
 
 
 def test_a_job_of_many_running_steps_lets_the_scheduler_sleep(monkeypatch):
-    monkeypatch.setattr("schedulers.job.demand.OPERATIONS_MAX", 60)  # to scale: 900, and 890 steps
+    monkeypatch.setattr("schedulers.job.pending.OPERATIONS_MAX", 60)  # to scale: 900, and 890 steps
     world = World(100)
     world.submit("wide", *(world.step(f"s{n}") for n in range(55)))
     world.run(until=lambda: len(world.started) >= 55)

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 import trio
 
 
-class Turns:
+class ClientLimiter:
     """Lets ``at_once`` requests of each client through. One that has waited for ``wait_max_s`` goes on too:
     the gate then decides about it."""
 

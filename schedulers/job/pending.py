@@ -28,7 +28,7 @@ class Unplaceable(ValueError):
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Demand:
+class PendingRequest:
     """``count`` tasks that need the same."""
 
     source: str
@@ -52,7 +52,7 @@ class Demand:
     wants_room: bool = True
     """False: a framework that seems to have no work. It is offered what is free, and no room is made."""
     may_borrow: bool = False
-    """Whether its tasks can be stopped one by one, and so may use quota that another demand waits for."""
+    """Whether its tasks can be stopped one by one, and so may use quota that another request waits for."""
     charge: Amounts = field(init=False)
     """For one turn: of a task, or of the whole gang."""
 
@@ -74,10 +74,10 @@ class Demand:
         """Say whether it gets resource offers instead of tasks."""
         return self.source.startswith(FRAMEWORK)
 
-    def request(
+    def placement(
         self, cluster: str, count: int, started: Counter[str] | None = None, *, explains: bool = True
     ) -> Request:
-        """Return the request for its next tasks. ``started``: what is to be added to ``placed``."""
+        """Return the placement request for its next tasks. ``started`` is added to ``placed``."""
         return Request(
             cluster=cluster,
             need=self.need,
@@ -100,7 +100,7 @@ class Demand:
 
     @property
     def shape(self) -> Hashable:
-        """Return what demands have in common of which one finds no place if another finds none."""
+        """Return what requests have in common of which one finds no place if another finds none."""
         need = self.need
         group = need.group if need.constraints else ""
         named = tuple(sorted(need.claim.resources.items()))
@@ -113,10 +113,10 @@ def source_of(claimant: str) -> str:
 
 
 class Source:
-    """Something that has demands, with the offer that one round is making for it."""
+    """Something that has requests, with the offer that one round is making for it."""
 
     def __init__(self) -> None:
-        self.demands: list[Demand] = []
+        self.requests: list[PendingRequest] = []
         self.wake_at = inf
         """When it must be looked at again, though nothing has changed."""
         self.team = ""
@@ -126,18 +126,18 @@ class Source:
         self.problems: dict[str, str] = {}
         """By step, why its tasks cannot be planned."""
         self.families: set[str] = set()
-        """Of the task definitions that its demands and problems come from."""
+        """Of the task definitions that its requests and problems come from."""
         self.attempts: list[str] = []
         """The tasks of its attempts that are running."""
         self.has_begun = False
         """Whether what becomes of instances concerns it."""
         self.condition: tuple[tuple[bytes, int], ...] = ()
-        """Holds as long as its demands are what they were."""
+        """Holds as long as its requests are what they were."""
         self.parts: list[Offer] = []
         self._operations = self._bytes = 0
 
-    def start(self, demand: Demand, plan: Plan, lender: str = "") -> None:
-        """Place the next tasks of one of its demands. ``lender``: see ``JobTask``."""
+    def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
+        """Place the next tasks of one of its requests. ``lender``: see ``JobTask``."""
 
     def offer(self) -> Offer | None:
         return offers.together(*self.parts) if self.parts else None
@@ -157,9 +157,9 @@ class Source:
         by_bytes = (OFFER_BYTES_MAX - self._bytes) // bytes_each
         return max(0, min((OPERATIONS_MAX - self._operations) // operations_each, by_bytes))
 
-    def capacity(self, demand: Demand) -> int:
-        """Return how many more tasks of a demand fit into its offer."""
-        return demand.count
+    def capacity(self, request: PendingRequest) -> int:
+        """Return how many more tasks of a request fit into its offer."""
+        return request.count
 
     def wake(self, at: float) -> None:
         self.wake_at = min(self.wake_at, at)
@@ -189,7 +189,7 @@ def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
 
 
 def placed_by_pool(state: ClusterState, cluster: str, need: Need, tasks: Iterable[str]) -> Placed:
-    """Return ``Demand.placed`` of these tasks. It looks at none unless they are divided among pools."""
+    """Return ``PendingRequest.placed`` of these tasks, if they are divided among pools."""
     if len(strategy_in(state, cluster, need.pools, need.launch_type).items) < 2:
         return {}
     return placed_of(view.task for task in tasks if (view := state.task(cluster, task)))
