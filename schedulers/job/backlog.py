@@ -40,6 +40,17 @@ OWNERS_REMEMBERED_MAX = 10_000
 _Key = TypeVar("_Key")
 
 
+@dataclass(frozen=True, slots=True)
+class FailedSearch:
+    """A search for room that found none."""
+
+    revision: int
+    again_at: float
+    wait_s: float
+    valid_until: float
+    """When the request has waited long enough to gain another right."""
+
+
 @dataclass(slots=True)
 class _Entry:
     """What is remembered of a source."""
@@ -74,6 +85,8 @@ class Backlog:
         """By team and priority, the jobs and frameworks that have tasks which could be preempted."""
         self.has_deferred = False
         """Whether the last round left its turns to this one."""
+        self.failed_searches: defaultdict[SubQueueKey, dict[str, FailedSearch]] = defaultdict(dict)
+        """By sub-queue and kind of search."""
         self._entries: dict[str, _Entry] = {}
         self._queues: dict[SubQueueKey, SortedKeyList] = {}
         self._timers = SortedList()

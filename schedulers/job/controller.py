@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import inf
 
 from cluster.batch.sharing import total_of
@@ -12,11 +12,11 @@ from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts
-from schedulers.job import appetite, offering
+from schedulers.job import appetite
 from schedulers.job.appetite import Appetites
 from schedulers.job.backlog import Backlog
 from schedulers.job.draft import JOB
-from schedulers.job.round import TASKS_MAX, FailedSearch, Round, SearchKey
+from schedulers.job.round import Round
 from schedulers.job.runs import RUN, owner_of
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 
@@ -40,7 +40,6 @@ class _Memory:
     next_loss_at: float = -inf
     """Monotonic; -inf: an instance has changed."""
     total: Amounts | None = None
-    failed_searches: dict[SearchKey, FailedSearch] = field(default_factory=dict)
 
 
 class JobController(Controller):
@@ -60,7 +59,7 @@ class JobController(Controller):
         for cluster, memory in self._of.items():
             memory.appetites.reload(context.state, context.now)
             memory.backlog = Backlog(context.state, cluster, memory.appetites)
-            memory.next_loss_at, memory.failed_searches = -inf, {}
+            memory.next_loss_at = -inf
         return [(cluster,) for cluster in clusters]
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
@@ -135,22 +134,15 @@ class JobController(Controller):
                 memory.total = total_of(state, cluster)
             return memory.total
 
-        done = Round(
-            state=state,
-            backlog=memory.backlog,
-            now=context.now,
-            rng=context.rng,
-            total=total,
-            is_lost=lambda instance: memory.losses.lost(state, cluster, instance, monotonic),
-            failed_searches=memory.failed_searches,
-            passed_over=context.held,
-            tasks_max=context.batch(TASKS_MAX),
-            resource_offers_max=context.batch(offering.OFFERS_MAX),
-        ).run()
+        def is_lost(instance: str) -> bool:
+            return memory.losses.lost(state, cluster, instance, monotonic)
+
+        done = Round(context, memory.backlog, is_lost)
+        parts = done.run(total)
         wake_at = min(done.wake_at, context.now + (memory.next_loss_at - monotonic))
         size = memory.backlog.queue_count and memory.backlog.queue_count + state.instance_count(cluster)
         is_cheap = size < 100 or done.has_only_offered
-        pause_s = 0.0 if done.parts or is_cheap else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)
+        pause_s = 0.0 if parts or is_cheap else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)
 
         def accepted(source: str) -> None:
             for request in done.served:
@@ -158,8 +150,5 @@ class JobController(Controller):
                     memory.backlog.serve(request.team, request.owner)
 
         return Result(
-            parts=done.parts,
-            wake_at=wake_at if wake_at < inf else None,
-            pause_s=pause_s,
-            on_accepted=accepted,
+            parts=parts, wake_at=wake_at if wake_at < inf else None, pause_s=pause_s, on_accepted=accepted
         )

@@ -6,7 +6,6 @@ two copies of the scheduler never both make room for the same task.
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -25,7 +24,7 @@ from cluster.records.shares import Amounts, Hold, Quota, charge_of
 from cluster.state import ClusterState, InstanceView
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog
-from schedulers.job.ledger import Held, Ledger, NextRound
+from schedulers.job.ledger import Held, Ledger, NextRound, Tentative
 from schedulers.job.loans import to_recall
 from schedulers.job.outcomes import STOPS
 from schedulers.job.peers import Peers, with_its_tasks
@@ -64,18 +63,12 @@ class _Exposed:
 
 class Holds(Source):
     def __init__(
-        self,
-        state: ClusterState,
-        ledger: Ledger,
-        backlog: Backlog,
-        now: float,
-        rng: random.Random,
-        clear: Callable[[str], None],
+        self, state: ClusterState, ledger: Ledger, backlog: Backlog, now: float, clear: Callable[[str], None]
     ) -> None:
         """``clear`` rescinds the resource offers of an instance."""
         super().__init__()
         self._clear = clear
-        self._state, self._ledger, self._backlog, self._now, self._rng = state, ledger, backlog, now, rng
+        self._state, self._ledger, self._backlog, self._now = state, ledger, backlog, now
         self._cluster = backlog.cluster
         self.of: dict[str, list[Held]] = {}
         """The stored holds that this round has not released, by claimant; no resource offers."""
@@ -102,22 +95,18 @@ class Holds(Source):
 
     # -- releasing ------------------------------------------------------------------------
 
-    def set_aside(self, held: list[Held], by: int = 1) -> None:
-        """Plan as if these holds were released; ``by`` -1 undoes that."""
-        for each in held:
-            self._ledger.hold(each.instance, each.hold, -by)
-
-    def release(self, held: list[Held], into: Source | None = None) -> None:
-        """Release holds that are ``set_aside``."""
-        for each in held:
-            (into or self).add(offers.release_hold(self._state, self._cluster, each.instance, each.name))
-            self.of[each.hold.claimant].remove(each)
+    def release(self, holds: list[Held], into: Source | None = None) -> None:
+        """Add their release to an offer. The ledger is left to the caller."""
+        for held in holds:
+            (into or self).add(offers.release_hold(self._state, self._cluster, held.instance, held.name))
+            self.of[held.hold.claimant].remove(held)
             if into is not None:
-                self.placed_on.add(each.instance)
+                self.placed_on.add(held.instance)
 
-    def drop(self, held: list[Held]) -> None:
-        self.set_aside(held)
-        self.release(held)
+    def drop(self, holds: list[Held]) -> None:
+        for held in holds:
+            self._ledger.hold(held, -1)
+        self.release(holds)
 
     def waiting_holds(self, claimant: str) -> list[Held]:
         return [each for each in self.of.get(claimant, ()) if not each.hold.preempts]
@@ -199,7 +188,7 @@ class Holds(Source):
             if (victim := self._victim(task, priority))
         ]
         victims = to_recall(loans, quota, request.charge) if quota else None
-        plan = self._ledger.bare.plan_beyond_quota(request, self._rng) if victims is not None else None
+        plan = self._ledger.bare.plan_beyond_quota(request) if victims is not None else None
         if victims is None or plan is None:
             return False
         room = Room(Counter(plan.placements), victims)
@@ -212,13 +201,8 @@ class Holds(Source):
         code, reason = STOPS[Outcome.PREEMPTED]
         for task in (task for victim in room.victims for task in victim.tasks):
             is_own = task.task.team == request.team  # other teams' jobs are not for it to know
-            whom = (
-                request.claimant
-                if is_own
-                else f"team {request.team}"
-                if request.team
-                else "the operator's work"
-            )
+            team = f"team {request.team}" if request.team else "the operator's work"
+            whom = request.claimant if is_own else team
             if stop := stopping(task, code, f"{reason} to make room for {whom}", self._now):
                 self.add(stop)
                 self._ledger.leave(task)
@@ -247,10 +231,9 @@ class Holds(Source):
         """Hold room for a request until enough tasks have finished, if any instance can get that far."""
         yielding = list(self._outranked(request))
         taken = {it.instance for it in self._all() if it not in yielding}  # two would wait for each other
-        self.set_aside(yielding)
-        views = [view for view in self._instances() if view.id not in taken]
-        room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
-        self.set_aside(yielding, -1)
+        with Tentative(self._ledger, yielding):
+            views = [view for view in self._instances() if view.id not in taken]
+            room = awaiting(Judge(self._ledger.bare.state, request.need), request, views, self._now)
         if room is None:
             return False
         self._check_untouched(room)
@@ -306,10 +289,10 @@ class Holds(Source):
                 taken_at=self._now,
                 held_until=self._now + lasts_s,
             )
-            name = f"{self._rng.getrandbits(64):016x}"
+            name = f"{self._ledger.rng.getrandbits(64):016x}"
             self.add(offers.take_hold(self._cluster, instance, name, hold, at=self._state.revision))
-            self._ledger.hold(instance, hold)
-            self._new.append(Held(instance, name, hold))
+            self._ledger.hold(held := Held(instance, name, hold))
+            self._new.append(held)
         self.add(Offer((), expect=source.condition))
 
     def _outranked(self, request: PendingRequest) -> Iterator[Held]:
@@ -318,10 +301,8 @@ class Holds(Source):
             if each.hold.team == request.team:
                 is_behind = each.hold.priority < request.priority
             else:
-                mine, theirs = (
-                    self._ledger.bare.standing(request.team),
-                    self._ledger.bare.standing(each.hold.team),
-                )
+                mine = self._ledger.bare.standing(request.team)
+                theirs = self._ledger.bare.standing(each.hold.team)
                 their_rank = not theirs.covers(each.hold.amounts), -theirs.priority(each.hold.priority)
                 is_behind = (not mine.covers(request.charge), -mine.priority(request.priority)) < their_rank
             if is_behind and each.hold.claimant != request.claimant:
@@ -330,7 +311,7 @@ class Holds(Source):
     def _instances(self) -> list[InstanceView]:
         """Return them all, from a random one on: a search takes the best of the first few."""
         views = self._ledger.bare.state.instances(self._cluster)
-        first = self._rng.randrange(len(views) or 1)
+        first = self._ledger.rng.randrange(len(views) or 1)
         return views[first:] + views[:first]
 
     def _quota_soon(self, request: PendingRequest) -> Quota | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -33,13 +33,39 @@ class Held:
     hold: Hold
 
 
+class Tentative:
+    """Plans as if holds or resource offers were released. Leaving the block undoes what is not committed."""
+
+    def __init__(self, ledger: Ledger, holds: Iterable[Held] = ()) -> None:
+        self._ledger = ledger
+        self.freed: list[Held] = []
+        for held in holds:
+            self.free(held)
+
+    def free(self, held: Held) -> None:
+        self._ledger.hold(held, -1)
+        self.freed.append(held)
+
+    def commit(self, holds: list[Held]) -> None:
+        self.freed = [held for held in self.freed if held not in holds]
+
+    def __enter__(self) -> Tentative:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        for held in self.freed:
+            self._ledger.hold(held)
+
+
 class Ledger:
     """Room that a team has preempted for counts as used, and tasks that are stopping count as gone: so a team
     does not preempt twice for the same share, and is not preempted twice for it. Resource offers count as
     used, except in ``bare``."""
 
-    def __init__(self, state: ClusterState, cluster: str, total: Callable[[], Amounts]) -> None:
-        self.cluster, self.state, self._total = cluster, PlannedState(state, cluster), total
+    def __init__(
+        self, state: ClusterState, cluster: str, total: Callable[[], Amounts], rng: random.Random
+    ) -> None:
+        self.cluster, self.state, self._total, self.rng = cluster, PlannedState(state, cluster), total, rng
         self.leaving: dict[str, TaskView] = {}
         self._standings: dict[str, Standing] = {}
         self._changes: dict[str, list[tuple[Amounts, int]]] = {}
@@ -48,6 +74,10 @@ class Ledger:
         """Whether it has looked at every instance in vain."""
         self._offered: list[tuple[str, str, Claim, int]] = []
         self._bare: Ledger | None = None
+        self.given: Counter[PendingRequest] = Counter()
+        """Tasks that are placed, or whose victims are stopping."""
+        self.lenders: dict[str, PendingRequest] = {}
+        """By team, the request whose quota may be borrowed."""
         self.started: dict[PendingRequest, Counter[str]] = {}
         """By capacity provider, the tasks that this round has given to requests with a strategy."""
         for task in state.stopping_tasks(cluster):
@@ -89,17 +119,32 @@ class Ledger:
         return standing
 
     def charge(self, team: str, claim: Claim, tasks: int, *, is_used: bool = True) -> None:
-        for each in self._both():
-            each._count("", team, claim, tasks, is_used=is_used)
+        for ledger in self._both():
+            ledger._count("", team, claim, tasks, is_used=is_used)
 
-    def take(self, instance: str, team: str, claim: Claim, tasks: int, group: str) -> None:
-        for each in self._both():
-            each._count(instance, team, claim, tasks, group)
+    def take(self, request: PendingRequest, plan: Plan) -> None:
+        for instance, tasks in Counter(plan.placements).items():
+            for ledger in self._both():
+                ledger._count(instance, request.team, request.need.claim, tasks, request.need.group)
+        self.given[request] += len(plan.placements)
+        if plan.pools:
+            self.started.setdefault(request, Counter()).update(plan.pools)
 
-    def hold(self, instance: str, hold: Hold, by: int = 1) -> None:
-        """Count held room; ``by`` -1 gives it back."""
-        for each in self._both():
-            each._count(instance, hold.team, hold.each, by * hold.tasks, is_used=hold.preempts)
+    def lacking(self, request: PendingRequest) -> int:
+        return request.count - self.given[request]
+
+    def has_quota(self, request: PendingRequest) -> bool:
+        """Say whether its team's quota allows a request's next task or gang."""
+        return allowance(self.state, self.cluster, request.need) >= request.unit
+
+    def hold(self, held: Held, by: int = 1) -> None:
+        """Count a hold or a stored resource offer; ``by`` -1 gives its room back."""
+        instance, hold = held.instance, held.hold
+        if hold.offered_to:
+            self.offer(instance, hold.team, hold.each, by)
+        else:
+            for ledger in self._both():
+                ledger._count(instance, hold.team, hold.each, by * hold.tasks, is_used=hold.preempts)
 
     def offer(self, instance: str, team: str, claim: Claim, by: int = 1) -> None:
         """Count a resource offer; ``by`` -1 gives it back."""
@@ -109,8 +154,8 @@ class Ledger:
     def leave(self, task: TaskView) -> None:
         if not task.task.abandoned:
             self.leaving[task.id] = task
-            for each in self._both():
-                each._changes.setdefault(task.task.team, []).append((charge_of(task.task.claim), -1))
+            for ledger in self._both():
+                ledger._changes.setdefault(task.task.team, []).append((charge_of(task.task.claim), -1))
 
     def _both(self) -> tuple[Ledger, ...]:
         return (self,) if self._bare is None else (self, self._bare)
@@ -128,20 +173,20 @@ class Ledger:
             if view and view.capacity:
                 self._largest_gaps.append((view.capacity.record.cpu, view.capacity.record.memory))
 
-    def plan(self, request: PendingRequest, count: int, rng: random.Random) -> Plan | None:
-        """Return where up to ``count`` tasks fit, or the whole gang; None if none does."""
-        claim = request.need.claim
+    def plan(self, request: PendingRequest, count: int | None = None) -> Plan | None:
+        """Return where its next task or gang fits, or up to ``count`` tasks; None if none does."""
+        claim, count = request.need.claim, count or request.unit
         if self.has_failed and not any(claim.cpu <= c and claim.memory <= m for c, m in self._largest_gaps):
             return None
         placement = request.placement(self.cluster, count, self.started.get(request), explains=False)
-        plan = place(self.state, placement, rng)
+        plan = place(self.state, placement, self.rng)
         self.has_failed |= bool(plan.unplaced)
         return plan if len(plan.placements) >= request.unit else None
 
-    def plan_beyond_quota(self, request: PendingRequest, rng: random.Random) -> Plan | None:
+    def plan_beyond_quota(self, request: PendingRequest) -> Plan | None:
         """Return where its next task or gang would go if its team had that much more quota."""
         with self.refunded(request):
-            return self.plan(request, request.unit, rng)
+            return self.plan(request)
 
     @contextmanager
     def refunded(self, request: PendingRequest) -> Iterator[None]:

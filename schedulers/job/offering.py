@@ -9,7 +9,6 @@ scheduler never offer the same ports, or more than the limits allow.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, groupby, islice
@@ -48,13 +47,8 @@ class _Planned:
 class Offering(Source):
     def __init__(self, state: ClusterState, ledger: Ledger, now: float, most: int) -> None:
         super().__init__()
-        self._state, self._ledger, self._cluster, self._now, self._most = (
-            state,
-            ledger,
-            ledger.cluster,
-            now,
-            most,
-        )
+        self._state, self._ledger, self._cluster, self._now = state, ledger, ledger.cluster, now
+        self._most = most
         self._planned: dict[str, dict[str, _Planned]] = {}
         """By framework and instance."""
         self._choices: dict[str, Iterator[str]] = {}
@@ -72,7 +66,7 @@ class Offering(Source):
         return len(self._planned.get(draft.id, ())) < max(draft.paced, draft.eager if fits else 0)
 
     def convert(self, draft: FrameworkDraft, instance: str, hold: Hold) -> None:
-        """Offer the room of a hold, which is set aside and released into this offer."""
+        """Offer the room of a hold, which is released into this offer."""
         self._give(draft, instance, hold.amounts).preempts = hold.preempts
 
     def take_turn(self, draft: FrameworkDraft, *, is_unopposed: bool) -> bool:
@@ -196,7 +190,7 @@ class Offering(Source):
 
     # -- offering -------------------------------------------------------------------------
 
-    def finish(self, rng: random.Random) -> Offer | None:
+    def finish(self) -> Offer | None:
         if not self._planned:
             return None
         taken: dict[str, set[int]] = {}
@@ -215,7 +209,7 @@ class Offering(Source):
                 held_until=self._now + LIFETIME_S,
                 port_ranges=self._ports(planned, taken[instance]),
             )
-            name = f"{rng.getrandbits(64):016x}"
+            name = f"{self._ledger.rng.getrandbits(64):016x}"
             self.add(make_offer(self._cluster, instance, name, hold, at=self._state.revision))
             self.add(Offer((), expect=draft.condition))
         label = "offer room to " + ", ".join(FRAMEWORK + it for it in self._planned)
@@ -223,20 +217,16 @@ class Offering(Source):
         return offers.together(*self.parts, alone, label=label)
 
     def _taken_ports(self, instance: str) -> set[int]:
-        view, holds = (
-            self._ledger.state.instance(self._cluster, instance),
-            self._state.holds_on(self._cluster, instance),
-        )
+        view = self._ledger.state.instance(self._cluster, instance)
+        holds = self._state.holds_on(self._cluster, instance)
         assert view is not None and view.capacity is not None
         offered = (range(first, last + 1) for at in holds.values() for first, last in at.record.port_ranges)
         return {*view.capacity.record.ports, *view.capacity.record.ports_udp, *chain(*offered)}
 
     def _ports(self, planned: _Planned, taken: set[int]) -> tuple[tuple[int, ...], ...]:
         """Return ranges of free ports, and add them to ``taken``."""
-        view, free = (
-            self._state.instance(self._cluster, planned.instance),
-            [it for it in PORTS if it not in taken],
-        )
+        view = self._state.instance(self._cluster, planned.instance)
+        free = [port for port in PORTS if port not in taken]
         assert view is not None
         if planned.room["cpu"] < view.record.cpu:
             del free[max(1, int(len(free) * PORTS_PART)) :]

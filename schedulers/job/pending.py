@@ -134,6 +134,7 @@ class Source:
         self.condition: tuple[tuple[bytes, int], ...] = ()
         """Holds as long as its requests are what they were."""
         self.parts: list[Offer] = []
+        self.places_volumes = False
         self._operations = self._bytes = 0
 
     def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
@@ -160,6 +161,10 @@ class Source:
     def capacity(self, request: PendingRequest) -> int:
         """Return how many more tasks of a request fit into its offer."""
         return request.count
+
+    def can_start(self, request: PendingRequest) -> bool:
+        """Two plans in one offer could give a pinned volume two homes, or two writers."""
+        return not (request.need.volumes and self.places_volumes) and self.capacity(request) >= request.unit
 
     def wake(self, at: float) -> None:
         self.wake_at = min(self.wake_at, at)

@@ -6,11 +6,10 @@ framework is ranked as it was when it got the offer, without it: so it keeps wha
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterator
 from math import inf
 
-from cluster.fit.feasible import Judge, allowance
+from cluster.fit.feasible import Judge
 from cluster.offers.frameworks import subscription_of
 from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S, is_stale, rescind
 from cluster.records.frameworks import FRAMEWORK
@@ -18,7 +17,7 @@ from cluster.records.shares import TASKS, Hold, charge_of
 from cluster.state import ClusterState, InstanceView
 from schedulers.job.appetite import SMALLEST
 from schedulers.job.frameworks import unacknowledged
-from schedulers.job.ledger import Held, Ledger, NextRound
+from schedulers.job.ledger import Held, Ledger, NextRound, Tentative
 from schedulers.job.pending import PendingRequest, Source
 
 RESCINDS_MAX = 150
@@ -26,9 +25,8 @@ RESCINDS_MAX = 150
 
 
 class Rescinding(Source):
-    def __init__(self, state: ClusterState, ledger: Ledger, now: float, rng: random.Random) -> None:
+    def __init__(self, state: ClusterState, ledger: Ledger, now: float) -> None:
         super().__init__()
-        self._rng = rng
         self._state, self._ledger, self._cluster, self._now = state, ledger, ledger.cluster, now
         self._gone: set[tuple[str, str]] = set()
         self._yielding: dict[tuple[str, int, bool, bool], list[Held]] = {}
@@ -41,7 +39,7 @@ class Rescinding(Source):
             for (instance, name), at in offers.items() if team else ():
                 if not self._is_over_maximum(at.record):
                     break
-                self._take_back([Held(instance, name, at.record)], is_set_aside=False)
+                self._take_back([Held(instance, name, at.record)])
 
     def _is_over_maximum(self, hold: Hold) -> bool:
         at = self._ledger.state.quota(self._cluster, hold.team)
@@ -51,8 +49,8 @@ class Rescinding(Source):
 
     def for_tasks(self, request: PendingRequest) -> bool:
         """Rescind offers if a request's next task or gang then fits."""
-        ledger, aside = self._ledger, list[Held]()
-        if allowance(ledger.bare.state, self._cluster, request.need) < request.unit:
+        ledger = self._ledger
+        if not ledger.bare.has_quota(request):
             return False
         now, bare = Judge(ledger.state, request.need), Judge(ledger.bare.state, request.need)
 
@@ -60,28 +58,24 @@ class Rescinding(Source):
             view = judge.state.instance(self._cluster, instance)
             return judge.room(view) if view else 0
 
-        def lacks_quota() -> bool:
-            return allowance(ledger.state, self._cluster, request.need) < request.unit
-
         yielding = self._yielding_to(request, by_rank=True)
-        for each in (it for it in yielding if it.hold.team == request.team):
-            if lacks_quota() and self._gives_way(each, request):
-                self._set_aside(each, aside)
-        plan = ledger.plan(request, request.unit, self._rng) if aside and not lacks_quota() else None
-        for_quota = len(aside)
-        for each in yielding if plan is None and not lacks_quota() else ():
-            is_useful = room(now, each.instance) < room(bare, each.instance)
-            if is_useful and each not in aside and self._gives_way(each, request):
-                self._set_aside(each, aside)
-                if not request.gang and room(now, each.instance):
-                    plan = ledger.plan_on(request, {each.instance: 1})
-                    break
-        if request.gang and len(aside) > for_quota:
-            plan = ledger.plan(request, request.unit, self._rng)
-        needed = [
-            it for n, it in enumerate(aside) if plan and (n < for_quota or it.instance in plan.placements)
-        ]
-        self._restore([it for it in aside if it not in needed])
+        with Tentative(ledger) as tentative:
+            for held in (held for held in yielding if held.hold.team == request.team):
+                if not ledger.has_quota(request) and self._gives_way(held, request):
+                    tentative.free(held)
+            for_quota = list(tentative.freed)
+            plan = ledger.plan(request) if for_quota and ledger.has_quota(request) else None
+            for held in yielding if plan is None and ledger.has_quota(request) else ():
+                is_useful = room(now, held.instance) < room(bare, held.instance)
+                if is_useful and held not in for_quota and self._gives_way(held, request):
+                    tentative.free(held)
+                    if not request.gang and room(now, held.instance):
+                        plan = ledger.plan_on(request, {held.instance: 1})
+                        break
+            for_room = tentative.freed[len(for_quota) :]
+            if request.gang and for_room:
+                plan = ledger.plan(request)
+        needed = for_quota + [held for held in for_room if held.instance in plan.placements] if plan else []
         self._take_back(needed)
         return bool(needed)
 
@@ -93,21 +87,21 @@ class Rescinding(Source):
         ``is_useful``: of an instance as it would be, and whether the offer is stale.
         """
         yielding = self._yielding_to(request, by_rank=request.wants_room)
-        for each in sorted(yielding, key=lambda it: -it.hold.cpu):
-            if each.hold.claimant != request.source and self._gives_way(each, request):
-                self._set_aside(each, [])
-                view = self._ledger.state.instance(self._cluster, each.instance)
-                if is_useful(view, self._is_stale(each.hold, request)):
-                    self._take_back([each])
-                    return each.instance
-                self._restore([each])
+        for held in sorted(yielding, key=lambda it: -it.hold.cpu):
+            if held.hold.claimant != request.source and self._gives_way(held, request):
+                with Tentative(self._ledger, [held]):
+                    view = self._ledger.state.instance(self._cluster, held.instance)
+                    is_wanted = is_useful(view, self._is_stale(held.hold, request))
+                if is_wanted:
+                    self._take_back([held])
+                    return held.instance
         return ""
 
     def clear(self, instance: str) -> None:
         """Rescind an instance's offers: room is about to be held there, so they could not be accepted."""
         holds = self._state.holds_on(self._cluster, instance).items()
         offers = [Held(instance, name, at.record) for name, at in holds if at.record.offered_to]
-        self._take_back([it for it in offers if (instance, it.name) not in self._gone], is_set_aside=False)
+        self._take_back([it for it in offers if (instance, it.name) not in self._gone])
 
     def _offers(self) -> Iterator[Held]:
         for offers in self._state.resource_offers(self._cluster).values():
@@ -123,19 +117,19 @@ class Rescinding(Source):
         )
         if key not in self._yielding:
             yielding = self._yielding[key] = []
-            for each in sorted(self._offers(), key=lambda it: (it.hold.taken_at, it.instance, it.name)):
-                if is_stale(each.hold, self._now) or (by_rank and self._is_outranked(each.hold, request)):
-                    yielding.append(each)
+            for held in sorted(self._offers(), key=lambda it: (it.hold.taken_at, it.instance, it.name)):
+                if is_stale(held.hold, self._now) or (by_rank and self._is_outranked(held.hold, request)):
+                    yielding.append(held)
                 else:
-                    self.wake(each.hold.taken_at + SAFE_FOR_S)
+                    self.wake(held.hold.taken_at + SAFE_FOR_S)
         return self._yielding[key]
 
-    def _gives_way(self, each: Held, request: PendingRequest) -> bool:
-        if (each.instance, each.name) in self._gone:
+    def _gives_way(self, held: Held, request: PendingRequest) -> bool:
+        if (held.instance, held.name) in self._gone:
             return False
-        if self._is_stale(each.hold, request) or self._is_outranked(each.hold, request):
+        if self._is_stale(held.hold, request) or self._is_outranked(held.hold, request):
             return True
-        self.wake(each.hold.taken_at + self._safe_for_s(each.hold, request))
+        self.wake(held.hold.taken_at + self._safe_for_s(held.hold, request))
         return False
 
     def _is_stale(self, hold: Hold, request: PendingRequest) -> bool:
@@ -156,19 +150,10 @@ class Rescinding(Source):
         mine = self._ledger.standing(request.team).rank(request.charge, request.priority, inf)
         return mine < theirs.rank(charge_of(SMALLEST), hold.priority, 0.0)
 
-    def _set_aside(self, each: Held, aside: list[Held]) -> None:
-        self._ledger.offer(each.instance, each.hold.team, each.hold.each, -1)
-        aside.append(each)
-
-    def _restore(self, aside: list[Held]) -> None:
-        for each in aside:
-            self._ledger.offer(each.instance, each.hold.team, each.hold.each)
-
-    def _take_back(self, offers: list[Held], *, is_set_aside: bool = True) -> None:
-        for each in offers:
+    def _take_back(self, offers: list[Held]) -> None:
+        for held in offers:
             if len(self.parts) >= RESCINDS_MAX:
                 raise NextRound
-            if not is_set_aside:
-                self._set_aside(each, [])
-            self._gone.add((each.instance, each.name))
-            self.add(rescind(self._state, self._cluster, each.instance, each.name, self._now))
+            self._ledger.hold(held, -1)
+            self._gone.add((held.instance, held.name))
+            self.add(rescind(self._state, self._cluster, held.instance, held.name, self._now))

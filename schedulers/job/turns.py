@@ -60,16 +60,12 @@ class TurnOrder:
     def back(self, queue: SubQueue) -> None:
         self._count += 1
         key, head = queue.key, queue.head
-        entry = (
-            -key.priority,
-            self._turn_of(key),
-            -key.rank,
-            head.submitted_at,
-            head.source,
-            self._count,
-            queue,
-        )
-        heapq.heappush(self._of_team.setdefault(key.team, []), entry)
+        rank = -key.priority, self._turn_of(key), -key.rank, head.submitted_at, head.source
+        heapq.heappush(self._of_team.setdefault(key.team, []), (*rank, self._count, queue))
+
+    def skip(self, queue: SubQueue) -> None:
+        if queue.advance():
+            self.back(queue)
 
     def serve(self, queue: SubQueue) -> None:
         """Note that its owner has had a turn."""

@@ -87,8 +87,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
             )
         )
         turns.serve(queue)
-        if queue.advance():
-            turns.back(queue)
+        turns.skip(queue)
     return ready + unready
 
 
