@@ -18,14 +18,7 @@ from itertools import takewhile
 from cluster import keys, offers
 from cluster.kinds import digest
 from cluster.offers.schedules import decide_runs, delete_schedule
-from cluster.records import (
-    Overlap,
-    RunState,
-    Schedule,
-    ScheduledRun,
-    ScheduleProgress,
-    TaskOverride,
-)
+from cluster.records import Overlap, RunState, Schedule, ScheduledRun, ScheduleProgress, TaskOverride
 from cluster.records.jobs import Cancellation, Job, JobState
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, ScheduleView

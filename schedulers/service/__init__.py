@@ -38,7 +38,7 @@ longer count. The others may well run, and are wanted if they do. While no agent
 Modules, all PURE: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
 ``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
 ``registrations`` (events of targets), ``images`` (one digest for each deployment),
-``zones`` and ``moves`` (rebalancing), ``view`` (records to members), ``making``, ``reconcile``, ``offer``;
-``controller`` runs them, and wakes services by their ``references``.
+``zones`` and ``moves`` (rebalancing), ``view`` (records to members), ``making``, ``daemon``, ``reconcile``,
+``offer``; ``controller`` runs them, and wakes services by their ``references``.
 ``absences`` and ``secrets`` are controllers of their own.
 """

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cluster.records import (
-    TaskDefinition,
-)
+from cluster.records import TaskDefinition
 from cluster.storage.volumes import volumes_of_service
 from schedulers.service import events, placing, zones
 from schedulers.service.making import Making, definition_of, new_task
-from schedulers.service.rolling import (
-    Goal,
-)
+from schedulers.service.rolling import Goal
 
 
 def follow_moves(making: Making) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from cluster.deployments.service_warnings import warnings_of
@@ -24,37 +23,35 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.state import ClusterState, ServiceView, TaskView
-from cluster.status.lifecycle import WAITS, awaited, is_unstartable, ran_last
+from cluster.status.lifecycle import WAITS, awaited, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.service import alarms, events, images, placing
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
-from schedulers.service.making import Making, Stop, definition_of, new_task, placed_by_pool, service_for
+from schedulers.service.daemon import reconcile_daemon
+from schedulers.service.making import (
+    Making,
+    Stop,
+    awaits_first_task,
+    backs_off,
+    by_illness,
+    definition_of,
+    goal_for,
+    is_held,
+    new_task,
+    placed_by_pool,
+    report_unable,
+    service_for,
+    settle,
+    stop_members,
+    waits_for_volumes,
+)
 from schedulers.service.moves import begin_moves, follow_moves
 from schedulers.service.registrations import announce
-from schedulers.service.rolling import (
-    STOPS_MAX,
-    Goal,
-    Member,
-    Phase,
-    daemon_starts,
-    daemon_stops,
-    keeps,
-    lacking,
-    starts,
-    stops,
-)
+from schedulers.service.rolling import STOPS_MAX, Goal, keeps, lacking, starts, stops
 from schedulers.service.rollout import Progress
-from schedulers.service.view import (
-    Lost,
-    ends_of,
-    goal_of,
-    healthy_after,
-    running_since,
-    tasks_of,
-    with_room_to_scale,
-)
+from schedulers.service.view import Lost, ends_of, healthy_after, running_since, tasks_of
 
 UNREADABLE_AGAIN_S = 30.0
 """How often a service with an invalid task record is reconciled: deleting that record names no service."""
@@ -148,7 +145,9 @@ def reconcile(
     if view.service.status is ServiceStatus.DRAINING:
         _drain(making, is_incomplete)
     elif is_incomplete and _has_volumes(making):
-        _unable(making, "the record of one of its tasks is invalid, and that task may still use its volumes")
+        report_unable(
+            making, "the record of one of its tasks is invalid, and that task may still use its volumes"
+        )
     else:
         progress.observe(tasks.members)
         _look_at_health(making)
@@ -161,7 +160,7 @@ def reconcile(
         if view.service.is_replica:
             _replicas(making)
         else:
-            _daemon(making)
+            reconcile_daemon(making)
     _abandon(making)
     _pin_found_volumes(making)
     return _step(making)
@@ -209,17 +208,6 @@ def _pin_found_volumes(making: Making) -> None:
         making.volumes += Whereabouts(making.state, making.cluster, volumes.values()).found()
 
 
-def _waits_for_volumes(making: Making, is_short: bool) -> bool:
-    """Say whether pinned volumes keep the primary's tasks from starting: then none is stopped for room."""
-    definition = definition_of(making, making.progress.primary)
-    if definition is None or not definition.volumes:
-        return False
-    why = placing.blocked_by_volumes(making.state, making.cluster, making.service, definition)
-    if why and is_short:
-        _unable(making, why)
-    return bool(why)
-
-
 def _abandon(making: Making) -> None:
     """Give the tasks of lost instances up: they are to stop whenever their agent is back.
 
@@ -260,7 +248,7 @@ def _missing(making: Making) -> int:
         return 0
     if not service.is_replica:
         return len(making.tasks.lost)
-    goal = _goal(making, making.progress.wanted)
+    goal = goal_for(making, making.progress.wanted)
     stopping = {stop.view.id for stop in making.stops}
     kept = sum(keeps(member, goal) and member.id not in stopping for member in members)
     started = Counter(start.task.started_by for start in making.starts)
@@ -299,16 +287,8 @@ def _look_at_health(making: Making) -> None:
         if member.healthy:
             since = running_since(making.tasks.views[member.id])
             making.wake(making.progress.runs(member.deployment, since))
-    for how, ill in _by_illness(making.tasks.members).items():
+    for how, ill in by_illness(making.tasks.members).items():
         making.wake(making.progress.tell_unhealthy([member.id for member in ill], how))
-
-
-def _by_illness(members: Sequence[Member]) -> dict[str, list[Member]]:
-    found: dict[str, list[Member]] = {}
-    for member in members:
-        if member.phase is Phase.UNHEALTHY:
-            found.setdefault(events.illness(member.ill_in), []).append(member)
-    return found
 
 
 def _await_others(making: Making) -> None:
@@ -322,77 +302,32 @@ def _await_others(making: Making) -> None:
         making.progress.release()
 
 
-def _held(making: Making) -> bool:
-    """Say whether no task may be started now: the rollout waits, was given up, or failures hold it back."""
-    return _backs_off(making, making.progress.primary) or making.progress.stalled or making.awaits
-
-
-def _backs_off(making: Making, deployment: Deployment) -> bool:
-    """Say whether failures hold a deployment's tasks back. Those of the fallback may fail, too."""
-    known = making.progress.of(deployment.id)
-    if known is None or making.now >= known.next_attempt_at:
-        return False
-    making.wake(known.next_attempt_at)
-    return True
-
-
-def _goal(making: Making, desired: int) -> Goal:
-    fallback = making.progress.fallback
-    is_there = fallback is not None and definition_of(making, fallback) is not None
-    may_run = fallback is not None and making.progress.may_run_again(
-        fallback.id, making.tasks.members, is_unstartable=is_unstartable(making.state, making.before)
-    )
-    goal = goal_of(making.service, desired, fallback.id if fallback and is_there and may_run else "")
-    goal = with_room_to_scale(making.state, making.before, goal, making.tasks.members)
-    if any(volume.writes for volume in volumes_of_service(making.state, making.before)):
-        # A task stops before its successor starts: two databases must not have one directory.
-        goal = replace(
-            goal, maximum=min(goal.maximum, desired), minimum=min(goal.minimum, max(0, desired - 1))
-        )
-    progress = making.progress
-    is_waiting = progress.keeps_failing and making.now < progress.current.next_attempt_at
-    strategy = placing.pools_of(making.state, making.cluster, making.service)
-    return replace(goal, is_failing=progress.stalled or is_waiting, strategy=strategy)
-
-
 def _replicas(making: Making) -> None:
     follow_moves(making)
     members, progress = making.tasks.members, making.progress
-    goal = _goal(making, making.progress.wanted)
+    goal = goal_for(making, making.progress.wanted)
     wanted = starts(members, goal)
-    if wanted.again and progress.fallback is not None and not _backs_off(making, progress.fallback):
+    if wanted.again and progress.fallback is not None and not backs_off(making, progress.fallback):
         _start(making, progress.fallback, wanted.again)
     short = wanted.short
-    held = _waits_for_volumes(making, bool(wanted.count or wanted.short)) or _held(making)
+    held = waits_for_volumes(making, bool(wanted.count or wanted.short)) or is_held(making)
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
-    _stop(making, chosen)
+    stop_members(making, chosen)
     for member in chosen:
         progress.moves.pop(member.id, None)  # no longer needed, which says nothing about its zone
     if short and not held and not chosen and not making.starts:
         _stuck(making, goal)
-    if _settle(making, goal) and progress.steady:
+    if settle(making, goal) and progress.steady:
         begin_moves(making, goal)
-
-
-def _stop(making: Making, chosen: Sequence[Member]) -> None:
-    """Stop these, unless they are set aside; an unhealthy one counts as a failure of its deployment."""
-    chosen = [member for member in chosen if not making.state.is_set_aside(making.cluster, member.id)]
-    for how, ill in _by_illness(chosen).items():
-        making.progress.tell_stopped_ill([member.id for member in ill], how)
-        for deployment, count in Counter(member.deployment for member in ill).items():
-            making.progress.failed_tasks(deployment, count, f"Task {how}")
-        making.stop(ill, f"Task {how}")
-    others = [member for member in chosen if member.phase is not Phase.UNHEALTHY]
-    making.stop(others, _why_stop(making, others))
 
 
 def _start(making: Making, deployment: Deployment, count: int) -> int:
     """Start up to ``count`` tasks; return how many have no place (those beyond the batch not counted)."""
     definition = definition_of(making, deployment)
     if definition is None:
-        _unable(making, f"task definition {deployment.task_definition} does not exist")
+        report_unable(making, f"task definition {deployment.task_definition} does not exist")
         return 0
     if making.volumes:
         return 0  # another deployment's tasks may be deciding where its volumes live: wait for that step
@@ -405,7 +340,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     turns = placed_by_pool(making, deployment), waiting
     chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
     for instance in chosen.instances:
-        if _awaits_first_task(making, deployment, definition, instance):
+        if awaits_first_task(making, deployment, definition, instance):
             break
         making.starts.append(new_task(making, deployment, definition, instance, chosen.alone))
         making.volumes = list(chosen.volumes)
@@ -414,13 +349,13 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
             making.releases.append(release_hold(making.state, making.cluster, instance, held[instance].pop()))
     unplaced = count - len(chosen.instances)
     if unplaced:
-        _unable(making, chosen.why + _way_out(making, definition))
+        report_unable(making, chosen.why + _way_out(making, definition))
     return unplaced
 
 
 def _way_out(making: Making, definition: TaskDefinition) -> str:
     """Return what would let an update go on that can neither start a task, for quota, nor stop one."""
-    goal, members = _goal(making, making.progress.wanted), making.tasks.members
+    goal, members = goal_for(making, making.progress.wanted), making.tasks.members
     is_updating = any(not keeps(member, goal) for member in members)
     if not is_updating or making.starts or goal.minimum < len(members):
         return ""
@@ -428,127 +363,15 @@ def _way_out(making: Making, definition: TaskDefinition) -> str:
     return "; raise it, or lower minimumHealthyPercent so that old tasks stop first" if is_over else ""
 
 
-def _awaits_first_task(
-    making: Making, deployment: Deployment, definition: TaskDefinition, instance: str
-) -> bool:
-    """Say whether a task must not start there before another has reported the deployment's digests."""
-    is_starting = any(start.task.started_by == deployment.id for start in making.starts)
-    until = images.resolving_until(
-        deployment, definition, making.progress, making.tasks.members, making.now, is_starting=is_starting
-    )
-    if until is None or not images.pulls_images(making.state.instance(making.cluster, instance)):
-        return False
-    making.wake(until)
-    return True
-
-
 def _leaving(making: Making) -> Counter[str]:
     """Count by instance the tasks that should run as far as their records say, and are about to go."""
-    goal = _goal(making, making.progress.wanted)
+    goal = goal_for(making, making.progress.wanted)
     going = [member.instance for member in making.tasks.members if member.active and not keeps(member, goal)]
     lost = [v.instance for v in making.tasks.lost if v.task.desired_status is DesiredStatus.RUNNING]
     return Counter(going + lost)
-
-
-def _unable(making: Making, why: str) -> None:
-    making.why = why
-    making.wake(making.progress.tell_again(events.unable(making.name, why), events.UNABLE))
 
 
 def _stuck(making: Making, goal: Goal) -> None:
     """Nothing may be started for the maximum, nor stopped for the minimum, and nothing will change that."""
     if goal.maximum <= goal.minimum and all(member.healthy for member in making.tasks.members):
         making.wake(making.progress.tell_again(events.stuck(making.name), events.STUCK))
-
-
-def _why_stop(making: Making, chosen: Sequence[Member]) -> str:
-    primary = making.progress.primary.id
-    if any(member.deployment != primary for member in chosen):
-        return f"Scaling activity initiated by (deployment {primary})"
-    if chosen and {member.id for member in chosen} <= set(making.progress.moves.values()):
-        return f"Availability-zone rebalancing initiated by (deployment {primary})"
-    return f"Scaling activity initiated by (service {making.name})"
-
-
-def _settle(making: Making, goal: Goal) -> bool:
-    """Say so where everything is as it should be. Not in the step of a rollback: that one is to be seen."""
-    members = making.tasks.members
-    if making.starts or making.stops or making.abandoned or making.progress.broke:
-        return False
-    is_settled = len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members)
-    if is_settled:
-        making.wake(making.progress.complete())
-    return is_settled
-
-
-def _daemon(making: Making) -> None:
-    progress = making.progress
-    definition = definition_of(making, progress.primary)
-    if definition is None:
-        _unable(making, f"task definition {progress.primary.task_definition} does not exist")
-        return
-    state, cluster = making.state, making.cluster
-    eligibility = placing.eligibility(state, cluster, making.service, definition)
-    unchecked = eligibility.unchecked
-    wanted = {*eligibility.eligible, *(m.instance for m in making.tasks.members if m.instance in unchecked)}
-    connected = [i for i in sorted(wanted) if (view := state.instance(cluster, i)) and view.connected]
-    members = [
-        replace(member, leaving=_daemon_leaves(making, member, wanted)) for member in making.tasks.members
-    ]
-    away = {m.instance for m in members if m.phase is Phase.AWAY and m.instance in wanted}
-    desired = len(set(connected) | away)
-    if making.service.desired_count != desired:
-        progress.service = replace(making.service, desired_count=desired)
-    goal = _goal(making, desired)
-    waits = _waits_for_volumes(making, not any(keeps(member, goal) for member in members))
-    held = waits or _held(making)
-    new, again = daemon_starts(members, goal, connected, tries=0 if progress.stalled else 1)
-    if progress.fallback is not None and again and not _backs_off(making, progress.fallback):
-        _start_on(making, progress.fallback, again)
-    if not held:
-        _start_on(making, progress.primary, new)
-    stopping = daemon_stops(members, goal, held=held, starting=bool(making.starts))
-    _stop(making, [member for member in stopping if member.instance not in unchecked])  # none would follow
-    making.tasks = replace(making.tasks, members=tuple(members))
-    if unchecked:
-        _unable(making, f"instance {min(unchecked)} {unchecked[min(unchecked)]}")
-    elif not making.why or not waits:
-        _settle(making, goal)
-
-
-def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) -> None:
-    """Start a daemon's tasks on these instances, as far as they have room."""
-    definition = definition_of(making, deployment)
-    if making.starts and making.service.team:
-        return  # they are not in the team's quota yet
-    refused = []
-    for instance in instances[: making.batch - len(making.starts)] if definition else ():
-        assert definition is not None
-        if making.volumes:
-            break  # a task with pinned volumes is placed, and they are on one instance only
-        asked = making.state, making.cluster, service_for(making, deployment), definition
-        why = placing.refusal(*asked, instance)
-        freeing = placing.offers_in_the_way(*asked, instance, making.now) if why else ()
-        why = placing.over_maximum(*asked, len(making.starts)) or ("" if freeing else why)
-        if why:
-            refused.append(why)
-        elif not _awaits_first_task(making, deployment, definition, instance):
-            making.starts.append(new_task(making, deployment, definition, instance, alone=False))
-            making.rescinds += freeing
-            making.volumes += placing.volume_conditions(*asked, instance)
-    if refused:
-        _unable(making, refused[0])
-
-
-def _daemon_leaves(making: Making, member: Member, wanted: set[str]) -> bool:
-    """Say whether a daemon's task should go: of a draining instance the last one of all."""
-    view = making.state.instance(making.cluster, member.instance)
-    if view is None or view.status is not InstanceStatus.DRAINING:
-        return member.instance not in wanted or (view is not None and member.leaving)
-    others = making.state.tasks(making.cluster, instance=member.instance, desired=DesiredStatus.RUNNING)
-    return all(other.stopped or _is_daemons(making, other) for other in others)
-
-
-def _is_daemons(making: Making, view: TaskView) -> bool:
-    service = making.state.service(making.cluster, view.task.service) if view.task.service else None
-    return service is not None and not service.service.is_replica

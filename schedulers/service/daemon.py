@@ -1,0 +1,100 @@
+"""The step of a daemon service: one task on each eligible instance. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from cluster.records import Deployment, DesiredStatus, InstanceStatus
+from cluster.state import TaskView
+from schedulers.service import placing
+from schedulers.service.making import (
+    Making,
+    awaits_first_task,
+    backs_off,
+    definition_of,
+    goal_for,
+    is_held,
+    new_task,
+    report_unable,
+    service_for,
+    settle,
+    stop_members,
+    waits_for_volumes,
+)
+from schedulers.service.rolling import Member, Phase, daemon_starts, daemon_stops, keeps
+
+
+def reconcile_daemon(making: Making) -> None:
+    progress = making.progress
+    definition = definition_of(making, progress.primary)
+    if definition is None:
+        report_unable(making, f"task definition {progress.primary.task_definition} does not exist")
+        return
+    state, cluster = making.state, making.cluster
+    eligibility = placing.eligibility(state, cluster, making.service, definition)
+    unchecked = eligibility.unchecked
+    wanted = {*eligibility.eligible, *(m.instance for m in making.tasks.members if m.instance in unchecked)}
+    connected = [i for i in sorted(wanted) if (view := state.instance(cluster, i)) and view.connected]
+    members = [
+        replace(member, leaving=_daemon_leaves(making, member, wanted)) for member in making.tasks.members
+    ]
+    away = {m.instance for m in members if m.phase is Phase.AWAY and m.instance in wanted}
+    desired = len(set(connected) | away)
+    if making.service.desired_count != desired:
+        progress.service = replace(making.service, desired_count=desired)
+    goal = goal_for(making, desired)
+    waits = waits_for_volumes(making, not any(keeps(member, goal) for member in members))
+    held = waits or is_held(making)
+    new, again = daemon_starts(members, goal, connected, tries=0 if progress.stalled else 1)
+    if progress.fallback is not None and again and not backs_off(making, progress.fallback):
+        _start_on(making, progress.fallback, again)
+    if not held:
+        _start_on(making, progress.primary, new)
+    stopping = daemon_stops(members, goal, held=held, starting=bool(making.starts))
+    stop_members(
+        making, [member for member in stopping if member.instance not in unchecked]
+    )  # none would follow
+    making.tasks = replace(making.tasks, members=tuple(members))
+    if unchecked:
+        report_unable(making, f"instance {min(unchecked)} {unchecked[min(unchecked)]}")
+    elif not making.why or not waits:
+        settle(making, goal)
+
+
+def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) -> None:
+    """Start a daemon's tasks on these instances, as far as they have room."""
+    definition = definition_of(making, deployment)
+    if making.starts and making.service.team:
+        return  # they are not in the team's quota yet
+    refused = []
+    for instance in instances[: making.batch - len(making.starts)] if definition else ():
+        assert definition is not None
+        if making.volumes:
+            break  # a task with pinned volumes is placed, and they are on one instance only
+        asked = making.state, making.cluster, service_for(making, deployment), definition
+        why = placing.refusal(*asked, instance)
+        freeing = placing.offers_in_the_way(*asked, instance, making.now) if why else ()
+        why = placing.over_maximum(*asked, len(making.starts)) or ("" if freeing else why)
+        if why:
+            refused.append(why)
+        elif not awaits_first_task(making, deployment, definition, instance):
+            making.starts.append(new_task(making, deployment, definition, instance, alone=False))
+            making.rescinds += freeing
+            making.volumes += placing.volume_conditions(*asked, instance)
+    if refused:
+        report_unable(making, refused[0])
+
+
+def _daemon_leaves(making: Making, member: Member, wanted: set[str]) -> bool:
+    """Say whether a daemon's task should go: of a draining instance the last one of all."""
+    view = making.state.instance(making.cluster, member.instance)
+    if view is None or view.status is not InstanceStatus.DRAINING:
+        return member.instance not in wanted or (view is not None and member.leaving)
+    others = making.state.tasks(making.cluster, instance=member.instance, desired=DesiredStatus.RUNNING)
+    return all(other.stopped or _is_daemons(making, other) for other in others)
+
+
+def _is_daemons(making: Making, view: TaskView) -> bool:
+    service = making.state.service(making.cluster, view.task.service) if view.task.service else None
+    return service is not None and not service.service.is_replica
