@@ -121,6 +121,7 @@ def reconcile(
         return None
     progress = Progress(view.service, view.rollout, now, rng)
     healthy_after_s = healthy_after(view.service, healthy_after_s)
+    # Ends and digests come first: they decide which tasks count as healthy, and which run the wrong image.
     if view.service.status is ServiceStatus.ACTIVE:
         _count_ends(state, cluster, progress, healthy_after_s)
         progress.ran_last = ran_last(state, view)
@@ -149,11 +150,14 @@ def reconcile(
             making, "the record of one of its tasks is invalid, and that task may still use its volumes"
         )
     else:
+        # Evidence before verdicts: a healthy task can reset the failures, or make its deployment a fallback.
         progress.observe(tasks.members)
         _look_at_health(making)
+        # The breaker is the last verdict, because it also rolls back what exits and alarms have failed.
         progress.fail_on_exit(tasks.members)
         alarms.watch(state, progress)
         progress.break_circuit(state, cluster)
+        # A rollback changes the primary, so all that depends on the primary follows it.
         making.wake(progress.warn(warnings_of(state, cluster, progress.service)))
         _await_others(making)
         progress.drop_superseded({member.deployment for member in tasks.members})
@@ -161,6 +165,7 @@ def reconcile(
             _replicas(making)
         else:
             reconcile_daemon(making)
+    # Both need this step's starts: a lost task is given up once it is replaced, and a start pins volumes.
     _abandon(making)
     _pin_found_volumes(making)
     return _step(making)
