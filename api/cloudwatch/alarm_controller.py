@@ -9,17 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 import trio
-from structlog.typing import FilteringBoundLogger
 
 from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, is_whole, proves_alarm, window
 from cluster.autoscaling import alarms
 from cluster.autoscaling.alarms import AlarmView
 from cluster.controller import Context, Key, Result
-from cluster.controller.runtime import Shelled, Surroundings
+from cluster.controller.runner import Runner
+from cluster.controller.runtime import Calling, Surroundings
 from cluster.keys import Kind, Parsed
 from cluster.measure.depths import SAMPLE_S
 from cluster.measure.namespaces import SQS
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 READS_AT_ONCE = 8
 READ_TIMEOUT_S = 20.0
+BACKOFF_S = (5.0, 10.0)
+INTERNAL_ERROR = "an internal error; see the API's log"
 INCOMPLETE = "a machine that has part of the metric did not answer"
 
 
@@ -42,16 +45,14 @@ class _Read(NamedTuple):
     reading: Reading
 
 
-class AlarmController(Shelled):
+class AlarmController(Calling):
     name = "alarms"
     kinds = (Kind.ALARM,)
 
     def __init__(self, reader: Callable[[], AbstractAsyncContextManager[Reader]]) -> None:
         self._reader = reader
         self._read: dict[str, _Read] = {}
-        self._due: dict[str, dict[str, tuple[AlarmView, float]]] = {}
-        """By team and name, what the shell is to read, and up to when. Both in the order of their turns."""
-        self._news = trio.Event()
+        self.runner = Runner(calls_max=READS_AT_ONCE, backoff_s=BACKOFF_S)
         self._started_at = inf
         self._awaited: dict[str, list[float]] = {}
         self._awaited_at = -inf
@@ -71,9 +72,8 @@ class AlarmController(Shelled):
             return Result()
         end, interval_s = end_at(view.alarm, now), view.alarm.interval_s
         reading = read.reading if read and read.revision == view.revision else None
-        if reading is None or reading.end != end:
-            self._due.setdefault(view.alarm.team, {})[name] = view, end
-            self._news.set()
+        if (reading is None or reading.end != end) and key not in self.runner.keys:  # each read wakes it
+            self.runner.add(key, view.alarm.team)
         # A slow reading still counts, or under load none would. One from before a pause does not.
         is_recent = reading is not None and 0 <= end - reading.end <= interval_s + READ_TIMEOUT_S
         new = decide(view.alarm, view.state, reading, now) if reading and is_recent else None
@@ -90,59 +90,41 @@ class AlarmController(Shelled):
         return is_due and is_whole(view.alarm, reading)
 
     async def shell(self, surroundings: Surroundings) -> None:
-        reading: set[str] = set()
+        def report(key: Key, error: Exception) -> None:
+            surroundings.log.error("api.bug", alarm=key[0], exc_info=error)
+
         self._started_at = surroundings.wall()
+        await self.runner.needed.wait()  # a process without alarms opens no reader
+        async with self._reader() as reader:
+            await self.runner.run(partial(self._read_due, reader, surroundings), report)
 
-        async def read(view: AlarmView, end: float) -> None:
-            name = view.alarm.name
-            self._read[name] = _Read(view.revision, await self._reading(reader, view, end, surroundings.log))
-            reading.remove(name)
-            self._due.get(view.alarm.team, {}).pop(name, None)  # it asks again if it still needs to
-            surroundings.wake((name,))
-            self._news.set()
+    async def _read_due(self, reader: Reader, around: Surroundings, key: Key) -> None:
+        if view := alarms.find(around.feed.state, *key):
+            alarm, end = view.alarm, end_at(view.alarm, around.wall())
+            try:
+                self._read[alarm.name] = _Read(view.revision, await self._reading(reader, alarm, end))
+            except Exception:
+                self._read[alarm.name] = _Read(view.revision, self._failed(alarm, end, INTERNAL_ERROR))
+                raise
+            finally:
+                around.wake(key)
 
-        if not self._due:  # a process without alarms opens no reader
-            self._news = trio.Event()
-            await self._news.wait()
-        async with self._reader() as reader, trio.open_nursery() as nursery:
-            while True:
-                self._news = trio.Event()
-                while len(reading) < READS_AT_ONCE and (due := self._take(reading)):
-                    reading.add(due[0].alarm.name)
-                    nursery.start_soon(read, *due)
-                await self._news.wait()
-
-    def _take(self, reading: set[str]) -> tuple[AlarmView, float] | None:
-        """Return what to read next. Teams take turns, so that one's many alarms do not delay another's."""
-        for team, due in list(self._due.items()):
-            if not due:
-                del self._due[team]
-            elif name := next((name for name in due if name not in reading), None):
-                self._due[team] = self._due.pop(team)
-                return due.pop(name)
-        return None
-
-    async def _reading(
-        self, reader: Reader, view: AlarmView, end: float, log: FilteringBoundLogger
-    ) -> Reading:
-        alarm, failure = view.alarm, f"the metric was not read within {READ_TIMEOUT_S:g} s"
-        last = self._read.get(alarm.name)
+    async def _reading(self, reader: Reader, alarm: Alarm, end: float) -> Reading:
+        """A metric that is unavailable shows in its alarm's state, and is no error of this process."""
         with trio.move_on_after(READ_TIMEOUT_S):
             try:
-                found = await answer(reader, alarm.queries, *window(alarm, end), alarm.period_s)
+                series = await answer(reader, alarm.queries, *window(alarm, end), alarm.period_s)
             except (QueryInvalid, JournalError) as error:
-                failure = str(error)[:500]
-            except Exception as error:  # it must not end the other alarms' reads
-                failure = "an internal error; see the API's log"
-                if last is None or last.reading.failure != failure:
-                    log.error("api.bug", alarm=alarm.name, exc_info=error)
-            else:
-                points = found[alarm.result.id][-alarm.evaluation_periods :]
-                if not found.incomplete:
-                    return Reading(end, points, known_since=self._known_since(alarm))
-                if proves_alarm(alarm, partial := Reading(end, points, INCOMPLETE, failing_since=inf)):
-                    return partial
-                failure = INCOMPLETE
+                return self._failed(alarm, end, str(error)[:500])
+            points = series[alarm.result.id][-alarm.evaluation_periods :]
+            if not series.incomplete:
+                return Reading(end, points, known_since=self._known_since(alarm))
+            incomplete = Reading(end, points, INCOMPLETE, failing_since=inf)
+            return incomplete if proves_alarm(alarm, incomplete) else self._failed(alarm, end, INCOMPLETE)
+        return self._failed(alarm, end, f"the metric was not read within {READ_TIMEOUT_S:g} s")
+
+    def _failed(self, alarm: Alarm, end: float, failure: str) -> Reading:
+        last = self._read.get(alarm.name)
         since = min(last.reading.failing_since, end) if last and last.reading.failure else end
         return Reading(end, failure=failure, failing_since=since)
 

@@ -96,7 +96,7 @@ SERVICE = Service(
     },
     errors=NAMES,
     background=lambda api: Background(
-        [groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s)],
-        [counter.Counter(api).run, mover.Mover(api).run],
+        [groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s), mover.Mover(api)],
+        [counter.Counter(api).run],
     ),
 )

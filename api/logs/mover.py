@@ -23,6 +23,9 @@ from api.core.calls import Api
 from api.ecs.log_groups import is_foreign
 from api.logs.agents import AgentTooOld, LogAgents, NotKept
 from api.logs.counter import Counter
+from cluster.controller import Context, Key, Result
+from cluster.controller.runner import Runner
+from cluster.controller.runtime import Calling, Surroundings
 from cluster.kinds import Kind
 from cluster.offers.pools import logs_moved
 from cluster.pools import pool_names
@@ -59,35 +62,36 @@ def receivers(state: ClusterState, teams: Collection[str], cluster: str, task: s
     return [it for it in homes_of(state, teams, cluster, task) if it.status is InstanceStatus.ACTIVE]
 
 
-class Mover:
+class Mover(Calling):
+    name = "log-mover"
+    kinds = (Kind.MACHINE, Kind.POOL_STATUS, Kind.INSTANCE)
+
     def __init__(self, api: Api) -> None:
         self._api = api
-        self._busy: set[Host] = set()
-        self._machines = trio.CapacityLimiter(MACHINES_AT_ONCE)
+        self.runner = Runner(calls_max=MACHINES_AT_ONCE, backoff_s=(PAUSE_S, 2 * PAUSE_S))
 
-    async def run(self) -> None:
-        """Move logs until cancelled."""
-        async with trio.open_nursery() as nursery:
-            while True:
-                for host in set(waiting(self._api.live.state)) - self._busy:
-                    self._busy.add(host)
-                    nursery.start_soon(self._persist, host)
-                await trio.sleep(PAUSE_S)
+    def keys(self, context: Context) -> Iterator[Key]:
+        return waiting(context.state)
 
-    async def _persist(self, host: Host) -> None:
-        logged, name = None, Kind.LOG_MOVER.key("/".join(host)).removesuffix(b"/line/")
-        while (at := host.record(self._api.live.state)) and at.record.awaits_handover:
-            try:
-                async with self._machines, AsyncExitStack() as held:
-                    with suppress(NotInTime):
-                        await held.enter_async_context(lock(self._api.journal, name, timeout_s=LOCK_WAIT_S))
-                    with trio.move_on_after(HANDOVER_S_MAX):
-                        await self.move(host)
-            except Exception as error:  # no answer of an agent may end the API
-                if str(error) != logged:
-                    self._api.log.warning("logs.not_moved", machine=host.name, reason=(logged := str(error)))
-            await trio.sleep(PAUSE_S)
-        self._busy.discard(host)
+    def reconcile(self, context: Context, key: Key) -> Result:
+        self.runner.add(key)
+        return Result()
+
+    async def shell(self, surroundings: Surroundings) -> None:
+        warn = partial(surroundings.log.warning, "logs.not_moved")
+        call = partial(self._lock_and_move, surroundings)
+        await self.runner.run(call, lambda key, error: warn(machine=key[2], reason=str(error)))
+
+    async def _lock_and_move(self, around: Surroundings, key: Key) -> float | None:
+        host, name = Host(*key), Kind.LOG_MOVER.key("/".join(key)).removesuffix(b"/line/")
+        if not (at := host.record(around.feed.state)) or not at.record.awaits_handover:
+            return None
+        async with AsyncExitStack() as held:
+            with suppress(NotInTime):
+                await held.enter_async_context(lock(self._api.journal, name, timeout_s=LOCK_WAIT_S))
+            with trio.move_on_after(HANDOVER_S_MAX):
+                await self.move(host)
+        return PAUSE_S
 
     async def move(self, host: Host) -> None:
         """Try once to move a machine's logs, and report that. Raises ``LogsAway`` and ``JournalError``."""

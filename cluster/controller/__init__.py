@@ -7,6 +7,7 @@ are conditional, so any number of copies may run.
 
 * ``work`` PURE: the work queue of one controller: timers, backoff, and yielding to other copies.
 * ``runtime`` runs controllers on one feed. ``program`` makes a process of them; ``metrics``.
+* ``runner``: the I/O of a controller, key by key, with limits and backoff.
 * ``scan``: a base class for deleting expired records that nobody follows.
 
 See ``docs/write-a-scheduler.md``.

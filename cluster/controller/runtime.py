@@ -19,6 +19,7 @@ from structlog.typing import FilteringBoundLogger
 from cluster import keys
 from cluster.access.upgrades import with_advice
 from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.controller.runner import Runner
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
 from cluster.reports.invalid import logging_invalid
@@ -72,6 +73,12 @@ class Shelled(Controller):
         """
 
 
+class Calling(Shelled):
+    """``reconcile`` adds keys to ``runner``, and ``shell`` runs it. Keys whose calls fail are listed."""
+
+    runner: Runner
+
+
 class _Attempt(NamedTuple):
     key: Key
     began: float
@@ -111,7 +118,7 @@ class Runtime:
         failing = [
             f"{worker.controller.name} {shown(key)}: {reason}"
             for worker in self.workers
-            for key, reason in sorted(worker.queue.failing())
+            for key, reason in worker.failing()
         ]
         failing += filter(None, (worker.shell_error() for worker in self.workers))
         invalid = sorted(self.feed.state.invalid_so_far.items())
@@ -205,6 +212,10 @@ class Worker:
                     runtime.log.error("controller.shell", controller=controller.name, exc_info=error)
                 self._shell_failed = reason, trio.current_time()
             await trio.sleep(SHELL_AGAIN_S)
+
+    def failing(self) -> list[tuple[Key, str]]:
+        calls = self.controller.runner.failing if isinstance(self.controller, Calling) else {}
+        return sorted([*self.queue.failing(), *calls.items()])
 
     def shell_error(self) -> str:
         """Return what its shell has raised lately, if anything."""

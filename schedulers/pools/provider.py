@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-
-import trio
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from cluster.controller import Context, Key, Result
-from cluster.controller.runtime import Shelled, Surroundings
-from cluster.keys import Kind, Parsed
-from schedulers.pools.provider_plan import Timing, served_pools
+from cluster.controller.runner import Runner
+from cluster.controller.runtime import Calling, Surroundings
+from cluster.keys import Kind
+from schedulers.pools.provider_plan import PROVIDER_CALLS_MAX, Timing, served_pools
 
 
-class ProviderController(Shelled):
+class ProviderController(Calling):
     """Decides nothing: its shell makes the world match the records of the pools' controller."""
 
     name = "provider"
@@ -20,29 +19,25 @@ class ProviderController(Shelled):
 
     def __init__(self, commands: Mapping[str, Sequence[str]], timing: Timing | None = None) -> None:
         self.commands, self.timing = commands, timing or Timing()
-        self._news = trio.Event()
+        backoff_s = self.timing.retry_s, self.timing.retry_s_max
+        self.runner = Runner(team_calls_max=PROVIDER_CALLS_MAX, backoff_s=backoff_s)
+        """Its keys are (pool,) and ``Host``. Each pool counts as a team."""
+        self._dispatch: Callable[[set[str]], None] = lambda _served: None
 
     def keys(self, context: Context) -> Iterable[Key]:
         return [("all",)]
 
-    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
-        return self.keys(context)
-
     def reconcile(self, context: Context, key: Key) -> Result:
-        self.notify()
+        served = served_pools(context.state, self.commands)
+        for pool in sorted(served):
+            self.runner.add((pool,))
+        self._dispatch(served)
         return Result()
 
-    def notify(self) -> None:
-        self._news.set()
-
-    async def news(self) -> None:
-        """Wait until something has changed since the previous call returned."""
-        await self._news.wait()
-        self._news = trio.Event()
-
     async def shell(self, surroundings: Surroundings) -> None:
-        while not served_pools(surroundings.feed.state, self.commands):
-            await self.news()
+        await self.runner.needed.wait()
         from schedulers.pools.provider_shell import ProviderShell
 
-        await ProviderShell(self.commands, self.timing, surroundings, self.notify).run(self.news)
+        shell = ProviderShell(self.commands, self.timing, surroundings, self.runner)
+        self._dispatch = shell.dispatch
+        await shell.run()

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import random
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 import trio
 
 from cluster.access.admission import instance_for
+from cluster.controller import Key
+from cluster.controller.runner import Runner
 from cluster.controller.runtime import Surroundings
 from cluster.kinds import Kind
 from cluster.offers.common import label_of
@@ -33,7 +36,6 @@ from schedulers.pools.changes import MACHINES_PER_OFFER_MAX
 from schedulers.pools.provider_list import differences
 from schedulers.pools.provider_plan import (
     ANY_POOL,
-    PROVIDER_CALLS_MAX,
     START,
     START_ATTEMPTS_MAX,
     STOP,
@@ -47,6 +49,8 @@ from schedulers.pools.provider_plan import (
 )
 from schedulers.pools.provider_program import ProviderFailed, call, read_description, read_machines
 
+_REFUSALS = (ProviderFailed, PermissionDenied, InvalidRequest)
+
 
 @dataclass(slots=True)
 class _Pool:
@@ -54,68 +58,60 @@ class _Pool:
 
     record: Provider = field(default_factory=lambda: Provider(host=socket.gethostname()))
     listed: set[Host] = field(default_factory=set)
-    calls: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(PROVIDER_CALLS_MAX))
     revoking: trio.Lock = field(default_factory=trio.Lock)
     """So that one of its revocations waits ahead of other pools' tokens, and not thousands."""
-    look_again: trio.Event = field(default_factory=trio.Event)
     is_served: bool = True
 
 
 class ProviderShell:
-    """``notify`` makes the ``news`` that ``run`` is given return."""
-
     def __init__(
-        self,
-        commands: Mapping[str, Sequence[str]],
-        timing: Timing,
-        surroundings: Surroundings,
-        notify: Callable[[], None],
+        self, commands: Mapping[str, Sequence[str]], timing: Timing, around: Surroundings, runner: Runner
     ) -> None:
-        self._commands, self._timing, self._notify = commands, timing, notify
-        self._journal, self._feed = surroundings.journal, surroundings.feed
-        self._wall, self._log = surroundings.wall, surroundings.log
-        self._rng = random.Random()
+        self._commands, self._timing, self._runner = commands, timing, runner
+        self._journal, self._feed = around.journal, around.feed
+        self._wall, self._log = around.wall, around.log
         self._pools: dict[str, _Pool] = {}
-        self._busy: set[Host] = set()
+        self._failed_starts: Counter[Host] = Counter()
         self._name = ""
         """Of its records. The names of older copies sort first."""
         self._to_publish = trio.Event()
         self._of_tokens = trio.Lock()
         """A revocation is conditional on all tokens, so those of one process take turns."""
 
-    async def run(self, news: Callable[[], Awaitable[None]]) -> None:
+    async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stay_published)
-            while True:
-                self._dispatch(nursery)
-                await news()
+            await self._runner.run(self._serve, self._log_failure)
 
-    def _dispatch(self, nursery: trio.Nursery) -> None:
-        state = self._feed.state
-        served = served_pools(state, self._commands)
-        for name in sorted(served - self._pools.keys()):
-            self._pools[name] = _Pool()
-            self._to_publish.set()
-            nursery.start_soon(self._watch, name)
+    def dispatch(self, served: set[str]) -> None:
         for name, pool in self._pools.items():
             if pool.is_served and name not in served:
-                pool.look_again.set()
+                self._runner.hurry((name,))
             pool.is_served = name in served
-            for host, machine in hosts_of(state, name):
-                if due(machine) and host not in self._busy and self._has_turn(host):
-                    self._busy.add(host)
-                    nursery.start_soon(self._settle, host)
+            for host, machine in hosts_of(self._feed.state, name):
+                if due(machine) and host not in self._runner.keys and self._has_turn(host):
+                    self._runner.add(host)  # without its pool's limit, for which no revocation must wait
+
+    async def _serve(self, key: Key) -> float | None:
+        return await (self._settle(key) if isinstance(key, Host) else self._watch(*key))
+
+    def _log_failure(self, key: Key, error: Exception) -> None:
+        where = {"pool": key.pool, "machine": key.name} if isinstance(key, Host) else {"pool": key[0]}
+        if isinstance(error, JournalError) and not isinstance(error, _REFUSALS):
+            self._log.warning("provider.delayed", **where, reason=str(error))
+        else:
+            self._log.error("provider.failed", **where, reason=str(error))
+
+    def _is_busy(self, pool: str, besides: Host | None = None) -> bool:
+        return any(isinstance(key, Host) and key.pool == pool and key != besides for key in self._runner.keys)
 
     def _has_turn(self, host: Host) -> bool:
         return has_turn(self._feed.state, host.cluster, host.pool, self._name)
 
-    def _backoff(self) -> Backoff:
-        return Backoff(self._timing.retry_s, self._timing.retry_s_max, self._rng)
-
     # -- the records of this provider -------------------------------------------------
 
     async def _stay_published(self) -> None:
-        backoff = self._backoff()
+        backoff = Backoff(self._timing.retry_s, self._timing.retry_s_max, random.Random())
         while True:
             try:
                 # Not revoked: during a restart, waiting tasks should not take the pool for full.
@@ -143,32 +139,33 @@ class ProviderShell:
 
     # -- describe and list ----------------------------------------------------------------
 
-    async def _watch(self, name: str) -> None:
+    async def _watch(self, name: str) -> float | None:
         """Look at a pool now and then, until it is deleted and has no machines left."""
-        pool, backoff = self._pools[name], self._backoff()
-        while True:
-            pool.look_again = trio.Event()
-            record, pause_s = pool.record, self._timing.list_every_s
-            try:
-                pool.record = replace(pool.record, clusters=await tokens.own_clusters(self._journal))
-                described = read_description(await self._call("describe", name))
-                await tokens.require_grant(self._journal)
-                record = described
-                await self._list(name)
-                backoff.reset()
-            except (ProviderFailed, PermissionDenied) as error:
-                record, pause_s = replace(record, error=str(error)), backoff.next_s()
-                if pool.record.error != record.error:
-                    self._log.error("provider.failed", pool=name, reason=record.error)
-            except JournalError:
-                pause_s = backoff.next_s()
-            pool.record = replace(record, host=pool.record.host, clusters=pool.record.clusters)
+        if name not in self._pools:
+            if name not in served_pools(self._feed.state, self._commands):
+                return None
+            self._pools[name] = _Pool()
             self._to_publish.set()
-            if not (pool.is_served or pool.listed or any(host.pool == name for host in self._busy)):
-                del self._pools[name]
-                return
-            with trio.move_on_after(pause_s):
-                await pool.look_again.wait()
+        pool, failure = self._pools[name], None
+        record = pool.record
+        try:
+            pool.record = replace(pool.record, clusters=await tokens.own_clusters(self._journal))
+            described = read_description(await self._call("describe", name))
+            await tokens.require_grant(self._journal)
+            record = described
+            await self._list(name)
+        except (ProviderFailed, JournalError) as error:
+            failure = error
+        if isinstance(failure, (ProviderFailed, PermissionDenied)):
+            record = replace(record, error=str(failure))
+        pool.record = replace(record, host=pool.record.host, clusters=pool.record.clusters)
+        self._to_publish.set()
+        if not (pool.is_served or pool.listed or self._is_busy(name)):
+            del self._pools[name]
+            return None
+        if failure:
+            raise failure
+        return self._timing.list_every_s
 
     async def _list(self, name: str) -> None:
         pool = self._pools[name]
@@ -214,45 +211,36 @@ class ProviderShell:
 
     def _describe_again(self, names: Iterable[str]) -> None:
         """Pools may share their provider's limit, so ``machinesMax`` changes with the others' machines."""
-        for pool in (self._pools[name] for name in names):
-            if pool.record.machines_max is not None:
-                pool.look_again.set()
+        self._runner.hurry(*((name,) for name in names if self._pools[name].record.machines_max is not None))
 
     # -- start and stop ---------------------------------------------------------------------
 
-    async def _settle(self, host: Host) -> None:
-        """Do what a machine's record asks for, one call at a time."""
-        backoff, failed_starts = self._backoff(), 0
-        while True:
-            try:
-                await self._newest()
-                if not (verb := self._due(host)):
-                    break
-                try:
-                    if verb == START:
-                        async with self._pools[host.pool].calls:
-                            if self._due(host) != START:  # it may have waited for long
-                                continue
-                            await self._start(host, await self._admit(host))
-                        await self._report(host, partial(machine_started, now=self._wall()), _is_unstarted)
-                    else:
-                        await self._stop(host)
-                        await self._report(host, partial(machine_stopped, now=self._wall()), _is_stopping)
-                    continue
-                except (ProviderFailed, PermissionDenied, InvalidRequest) as error:
-                    reason = str(error)[:ERROR_CHARACTERS_MAX]
-                self._log.error("provider.failed", pool=host.pool, machine=host.name, reason=reason)
-                failed_starts += verb == START
-                if verb == STOP or failed_starts >= START_ATTEMPTS_MAX:
-                    is_news = partial(_is_news, verb, reason)
-                    await self._report(host, partial(machine_failed, error=reason), is_news)
-            except JournalError as error:
-                self._log.warning("provider.delayed", pool=host.pool, machine=host.name, reason=str(error))
-            await trio.sleep(backoff.next_s())
-        self._busy.discard(host)
-        if not any(it.pool == host.pool for it in self._busy):
-            self._describe_again(self._pools.keys() - {host.pool})
-        self._notify()
+    async def _settle(self, host: Host) -> float | None:
+        """Make the call that a machine's record asks for, if any; then look at the record again."""
+        await self._newest()
+        if not (verb := self._due(host)):
+            del self._failed_starts[host]
+            if not self._is_busy(host.pool, besides=host):
+                self._describe_again(self._pools.keys() - {host.pool})
+            return None
+        try:
+            if verb == START:
+                async with self._runner.slot(host.pool):
+                    if self._due(host) != START:  # it may have waited for long
+                        return 0.0
+                    await self._start(host, await self._admit(host))
+                await self._report(host, partial(machine_started, now=self._wall()), _is_unstarted)
+            else:
+                await self._stop(host)
+                await self._report(host, partial(machine_stopped, now=self._wall()), _is_stopping)
+        except _REFUSALS as error:
+            reason = str(error)[:ERROR_CHARACTERS_MAX]
+            self._failed_starts[host] += verb == START
+            if verb == STOP or self._failed_starts[host] >= START_ATTEMPTS_MAX:
+                is_news = partial(_is_news, verb, reason)
+                await self._report(host, partial(machine_failed, error=reason), is_news)
+            raise
+        return 0.0
 
     def _due(self, host: Host) -> str:
         at = host.record(self._feed.state)
@@ -283,7 +271,7 @@ class ProviderShell:
                     await tokens.revoke(self._journal, *host)
             except PermissionDenied as error:
                 refusal = error
-        async with self._pools[host.pool].calls:
+        async with self._runner.slot(host.pool):
             await self._call(STOP, host.pool, host)
         if refusal is not None:
             await tokens.require_grant(self._journal)
@@ -291,10 +279,7 @@ class ProviderShell:
         self._log.info("provider.stopped", pool=host.pool, machine=host.name)
 
     async def _report(
-        self,
-        host: Host,
-        make: Callable[[str, str, At[Machine]], Offer],
-        applies: Callable[[Machine], bool],
+        self, host: Host, make: Callable[[str, str, At[Machine]], Offer], applies: Callable[[Machine], bool]
     ) -> None:
         def decide(state: ClusterState) -> tuple[Offer | None, None]:
             at = host.record(state)

@@ -6,20 +6,18 @@ decision is one offer that is conditional on all that it was made from, so any n
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
-
-import trio
 
 from cluster import keys, offers
 from cluster.autoscaling import alarms
 from cluster.autoscaling.scaling import Scaled, delete_scaling, expecting, policy_in, put_scaling, scaled
 from cluster.controller import Context, Key, Result
-from cluster.controller.runtime import Shelled, Surroundings
+from cluster.controller.runner import Runner
+from cluster.controller.runtime import Calling, Surroundings
 from cluster.keys import Kind, Parsed
 from cluster.measure.history import INTERVAL_S
 from cluster.offers.common import put_if
@@ -48,23 +46,7 @@ READ_AGAIN_S = 1.0
 _OWN = (Kind.SCALING, Kind.SCALING_STATUS)
 
 
-class Turns:
-    """Limits the services that are read at once."""
-
-    def __init__(self) -> None:
-        self._all = trio.CapacityLimiter(READS_AT_ONCE)
-        self._teams: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
-
-    @asynccontextmanager
-    async def of(self, team: str) -> AsyncIterator[None]:
-        own = self._teams.setdefault(
-            team, trio.CapacityLimiter(TEAM_READS_AT_ONCE if team else READS_AT_ONCE)
-        )
-        async with own, self._all:
-            yield
-
-
-class ScalingController(Shelled):
+class ScalingController(Calling):
     name = "scaling"
     kinds = (*_OWN, Kind.SERVICE, Kind.ALARM_STATE)
 
@@ -73,11 +55,15 @@ class ScalingController(Shelled):
         self._reader = reader
         self._memories: dict[Key, Memory] = {}
         self._observed: dict[Key, Observed] = {}
-        self._watched: dict[Key, trio.Event] = {}
-        """The services that have policies. Setting its event has one read at once."""
         self._consumers: dict[str, set[Key]] = {}
         """By queue."""
-        self._news = trio.Event()
+        self._queues: dict[Key, set[str]] = {}
+        self.runner = Runner(
+            calls_max=READS_AT_ONCE,
+            team_calls_max=TEAM_READS_AT_ONCE,
+            backoff_s=(INTERVAL_S, INTERVAL_S),
+            gap_s=READ_AGAIN_S,
+        )
 
     def keys(self, context: Context) -> Iterable[Key]:
         state = context.state
@@ -89,11 +75,12 @@ class ScalingController(Shelled):
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         if changed.kind is Kind.ALARM_STATE:
             view = alarms.by_digest(context.state, changed.name)
-            self._read_now(policy[:2] for policy in map(policy_in, view.acting if view else ()) if policy)
+            policies = map(policy_in, view.acting if view else ())
+            self.runner.hurry(*(policy[:2] for policy in policies if policy))
             return []
         key = changed.cluster, changed.service
         if changed.kind is Kind.SCALING:
-            self._read_now([key])
+            self.runner.hurry(key)
         is_scaled = changed.service in context.state.records(Kind.SCALING, changed.cluster)
         return [key] if changed.kind in _OWN or is_scaled else []
 
@@ -101,11 +88,9 @@ class ScalingController(Shelled):
         state, now = context.state, context.now
         of = scaled(state, *key)
         if of is None or not of.scaling.policies:
-            self._watched.pop(key, None)
             self._observed.pop(key, None)
-        elif key not in self._watched:
-            self._watched[key] = trio.Event()
-            self._news.set()
+        else:
+            self.runner.add(key, of.view.service.team)
         if of is None:
             self._memories.pop(key, None)
             return Result([delete_scaling(state, *key)] if _is_left_behind(state, *key) else ())
@@ -120,69 +105,38 @@ class ScalingController(Shelled):
         return Result(wake_at=None if due == inf else due)
 
     async def shell(self, surroundings: Surroundings) -> None:
-        if not self._watched:
-            await self._news.wait()
-        from schedulers.scaling.observe import (
-            open_observer,
-        )  # not loaded while nothing scales
+        await self.runner.needed.wait()
+        from schedulers.scaling.observe import open_observer  # not loaded while nothing scales
 
         def on_message(queue: str) -> None:
-            self._read_now(self._consumers.pop(queue, ()))
+            self.runner.hurry(*self._consumers.pop(queue, ()))
 
-        running: set[Key] = set()
-        turns = Turns()
+        def report(key: Key, error: Exception) -> None:
+            surroundings.log.error("scaling.unreadable", key="/".join(key), exc_info=error)
 
-        async def watch(key: Key) -> None:
-            await self._watch(key, observer, surroundings, turns)
-            self._observed.pop(key, None)
-            running.remove(key)
+        async with open_observer(surroundings, on_message, self._reader) as observer:
+            await self.runner.run(partial(self._read, observer, surroundings), report)
 
-        async with (
-            open_observer(surroundings, on_message, self._reader) as observer,
-            trio.open_nursery() as nursery,
-        ):
-            while True:
-                self._news = trio.Event()
-                for key in self._watched.keys() - running:
-                    running.add(key)
-                    nursery.start_soon(watch, key)
-                await self._news.wait()
+    async def _read(self, observer: Observer, around: Surroundings, key: Key) -> float | None:
+        self._unsubscribe(key)
+        of = scaled(around.feed.state, *key)
+        if of is None or not of.scaling.policies:
+            return None
+        self._queues[key] = {policy.tracking.queue for policy in of.scaling.policies if policy.tracking}
+        for queue in self._queues[key] - {""}:
+            self._consumers.setdefault(queue, set()).add(key)
+        try:
+            self._observed[key] = await observer.observe(of, self._observed.get(key, Observed()))
+        finally:
+            around.wake(key)  # after an error too: its data goes stale
+        due_s = INTERVAL_S - (around.wall() - LATE_S) % INTERVAL_S
+        return due_s + 0.01  # rounding must not end the wait just before it is due
 
-    async def _watch(self, key: Key, observer: Observer, around: Surroundings, turns: Turns) -> None:
-        has_failed = False
-        queues: set[str] = set()
-        while key in self._watched:
-            urgent = self._watched[key] = trio.Event()
-            if of := scaled(around.feed.state, *key):
-                self._unsubscribe(key, queues)
-                queues = {it.tracking.queue for it in of.scaling.policies if it.tracking} - {""}
-                for queue in queues:
-                    self._consumers.setdefault(queue, set()).add(key)
-                try:
-                    async with turns.of(of.view.service.team):
-                        self._observed[key] = await observer.observe(of, self._observed.get(key, Observed()))
-                    has_failed = False
-                except Exception as error:  # its data goes stale; other services must not suffer
-                    if not has_failed:
-                        around.log.error("scaling.unreadable", key="/".join(key), exc_info=error)
-                    has_failed = True
-                around.wake(key)
-            due_s = INTERVAL_S - (around.wall() - LATE_S) % INTERVAL_S
-            with trio.move_on_after(due_s + 0.01):  # rounding must not end the wait just before it is due
-                await trio.sleep(READ_AGAIN_S)
-                await urgent.wait()
-        self._unsubscribe(key, queues)
-
-    def _unsubscribe(self, key: Key, queues: set[str]) -> None:
-        for queue in queues & self._consumers.keys():
+    def _unsubscribe(self, key: Key) -> None:
+        for queue in self._queues.pop(key, set()) & self._consumers.keys():
             self._consumers[queue].discard(key)
             if not self._consumers[queue]:
                 del self._consumers[queue]
-
-    def _read_now(self, concerned: Iterable[Key]) -> None:
-        for key in concerned:
-            if key in self._watched:
-                self._watched[key].set()
 
 
 def offer_of(state: ClusterState, of: Scaled, decision: Decision) -> Offer:

@@ -23,7 +23,7 @@ from api.logs.agents import LogAgents
 from cluster import keys, offers
 from cluster.kinds import Kind
 from cluster.ops import set_instance_status
-from cluster.records import Alive, Cluster, InstanceStatus
+from cluster.records import Alive, Cluster, ContainerInstance, InstanceStatus, resources
 from cluster.records.jobs import Attempt
 from cluster.records.pools import Machine, MachineState, PoolStatus
 from cluster.state import TaskView
@@ -35,12 +35,13 @@ from schedulers.pools.provider_plan import Host
 from synod.cli.merged_logs import log_reader
 from tests.agent.test_log_moved import KEPT, LIMITS, packed
 from tests.agent.test_log_pushed import PART
-from tests.agent.world import CLUSTER
+from tests.agent.world import CLUSTER, world
 from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
 from tests.api.test_job_triggers import job as job_file
-from tests.api.virtual import Failed
+from tests.api.virtual import Failed, api_process
 from tests.support.api.tenants import shared_cluster
+from tests.support.controllers import run_controllers
 
 API = Caller(Identity("c", Role.API, "api"), is_secret=True)
 MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
@@ -358,12 +359,32 @@ async def test_api_processes_take_turns_until_one_has_moved_the_logs(tmp_path):
         await api.live.latest()
         with trio.fail_after(30), capture_logs() as logged:
             for _ in range(4):
-                nursery.start_soon(mover.Mover(api).run)
+                nursery.start_soon(run_controllers, api.journal, [mover.Mover(api)])
             while list(mover.waiting(await api.live.latest())):
                 await trio.lowlevel.checkpoint()
         assert asked == ["list", "list", "t"]
         reasons = [it["reason"] for it in logged if it["event"] == "logs.not_moved"]
         assert reasons == ["the agent of container instance a: busy"]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_machine_is_listed_as_failing_while_its_logs_cannot_be_moved(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app, trio.open_nursery() as nursery:
+        controller, runtimes, host = mover.Mover(app.api), [], Host(CLUSTER, "p", "a")
+        controller.move = AsyncMock(side_effect=LogsAway("busy"))
+        nursery.start_soon(partial(run_controllers, here.journal, [controller], started=runtimes.append))
+        instance = ContainerInstance(registered_resources=resources(1, 1), status=InstanceStatus.DRAINING)
+        await here.journal.put(keys.cluster(CLUSTER), Cluster(cluster_name=CLUSTER).pack())
+        await here.journal.put(keys.instance(CLUSTER, "a"), instance.pack())
+        await here.journal.put(Kind.POOL_STATUS.key(CLUSTER, "p"), PoolStatus().pack())
+        await trio.sleep(1)
+        record = Machine(name="a", instance="a", state=MachineState.DRAINING, emptied_at=1.0)
+        await here.journal.put(Kind.MACHINE.key(*host), record.pack())
+        await trio.sleep(3)
+        assert runtimes[0].errors() == [f"log-mover {CLUSTER}/p/a: LogsAway: busy"]
+        await here.journal.put(Kind.MACHINE.key(*host), replace(record, log_loss="").pack())
+        await trio.sleep(3)
+        assert runtimes[0].errors() == [] and not controller.runner.keys
         nursery.cancel_scope.cancel()
 
 
@@ -405,9 +426,9 @@ async def test_a_process_that_is_stuck_with_the_lock_loses_no_logs(tmp_path, mon
         await empty(logs, leaving)
         await api.live.latest()
         with trio.fail_after(20):
-            nursery.start_soon(mover.Mover(api).run)
+            nursery.start_soon(run_controllers, api.journal, [mover.Mover(api)])
             await is_stuck.wait()
-            nursery.start_soon(mover.Mover(api).run)
+            nursery.start_soon(run_controllers, api.journal, [mover.Mover(api)])
             while list(mover.waiting(await api.live.latest())):
                 await trio.lowlevel.checkpoint()
         assert leaving.host.record(api.live.state).record.log_loss == ""

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from cluster.controller.runtime import Runtime
 from cluster.kinds import Kind
 from cluster.pools import pool_view
 from cluster.pools.providers import provider_of, providers_of
@@ -38,6 +39,7 @@ class Cloud:
         self.machines: set[str] = set()
         self.calls: list[tuple[str, str, str]] = []
         self.broken: set[str] = set()
+        self.runtimes: list[Runtime] = []
         self.running = self.most_running = 0
 
     async def call(self, command: Sequence[str], verb: str, told: Mapping[str, str], _s: float) -> bytes:
@@ -69,7 +71,8 @@ class Cloud:
         async def run() -> None:
             async with self.here.client() as journal:
                 with scope:
-                    await run_controllers(journal, [ProviderController({pool: [name]}, TIMING)])
+                    controller = ProviderController({pool: [name]}, TIMING)
+                    await run_controllers(journal, [controller], started=self.runtimes.append)
 
         self.here.nursery.start_soon(run)
         return scope
@@ -144,6 +147,7 @@ async def test_a_start_fails_a_few_times_and_a_stop_is_retried_until_it_works(
         revision = await cloud.here.journal.revision()
         await trio.sleep(30)
         assert 4 < cloud.count("stop") < 12 and await cloud.here.journal.revision() == revision
+        assert cloud.runtimes[0].errors() == ["provider c/p/m: ProviderFailed: stop is broken"]
         cloud.broken = set()
         await cloud.until(lambda it: it.has_ended and not it.error)
 

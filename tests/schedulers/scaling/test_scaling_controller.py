@@ -23,7 +23,7 @@ from cluster.records.services import SCALED
 from cluster.state import At
 from cluster.status.health import service_health
 from journal.offers import Offer, Put, Rejected
-from schedulers.scaling.controller import READS_AT_ONCE, ScalingController, Turns
+from schedulers.scaling.controller import READS_AT_ONCE, ScalingController
 from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked
 from tests.agent.world import CLUSTER
 from tests.api.cloudwatch.test_alarms import SIMPLE, Gauges
@@ -369,15 +369,15 @@ async def test_nothing_is_kept_of_a_service_that_no_longer_scales(tmp_path, auto
         await trio.sleep(6)
         await it.shared.command("data", "DeleteAutoscaling", name=NAME)
         await trio.sleep(6)
-        assert NAME not in repr(vars(controller))
+        assert NAME not in repr([vars(controller), vars(controller.runner)])
         nursery.cancel_scope.cancel()
 
 
 async def test_slow_reads_of_one_team_leave_turns_for_others(autojump_clock):
-    turns = Turns()
+    runner = ScalingController().runner
 
     async def read(team, seconds):
-        async with turns.of(team):
+        async with runner.slot(team):
             await trio.sleep(seconds)
 
     async with trio.open_nursery() as nursery:
