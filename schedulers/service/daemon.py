@@ -8,20 +8,7 @@ from dataclasses import replace
 from cluster.records import Deployment, DesiredStatus, InstanceStatus
 from cluster.state import TaskView
 from schedulers.service import placing
-from schedulers.service.making import (
-    Making,
-    awaits_first_task,
-    backs_off,
-    definition_of,
-    goal_for,
-    is_held,
-    new_task,
-    report_unable,
-    service_for,
-    settle,
-    stop_members,
-    waits_for_volumes,
-)
+from schedulers.service.making import Making, definition_of, new_task, service_for
 from schedulers.service.rolling import Member, Phase, daemon_starts, daemon_stops, keeps
 
 
@@ -29,7 +16,7 @@ def reconcile_daemon(making: Making) -> None:
     progress = making.progress
     definition = definition_of(making, progress.primary)
     if definition is None:
-        report_unable(making, f"task definition {progress.primary.task_definition} does not exist")
+        making.report_unable(f"task definition {progress.primary.task_definition} does not exist")
         return
     state, cluster = making.state, making.cluster
     eligibility = placing.eligibility(state, cluster, making.service, definition)
@@ -43,23 +30,22 @@ def reconcile_daemon(making: Making) -> None:
     desired = len(set(connected) | away)
     if making.service.desired_count != desired:
         progress.service = replace(making.service, desired_count=desired)
-    goal = goal_for(making, desired)
-    waits = waits_for_volumes(making, not any(keeps(member, goal) for member in members))
-    held = waits or is_held(making)
+    goal = making.goal_for(desired)
+    waits = making.waits_for_volumes(not any(keeps(member, goal) for member in members))
+    held = waits or making.is_held()
     new, again = daemon_starts(members, goal, connected, tries=0 if progress.stalled else 1)
-    if progress.fallback is not None and again and not backs_off(making, progress.fallback):
+    if progress.fallback is not None and again and not making.backs_off(progress.fallback):
         _start_on(making, progress.fallback, again)
     if not held:
         _start_on(making, progress.primary, new)
     stopping = daemon_stops(members, goal, held=held, starting=bool(making.starts))
-    stop_members(
-        making, [member for member in stopping if member.instance not in unchecked]
-    )  # none would follow
+    # On an instance that was not checked, no task would follow.
+    making.stop_members([member for member in stopping if member.instance not in unchecked])
     making.tasks = replace(making.tasks, members=tuple(members))
     if unchecked:
-        report_unable(making, f"instance {min(unchecked)} {unchecked[min(unchecked)]}")
+        making.report_unable(f"instance {min(unchecked)} {unchecked[min(unchecked)]}")
     elif not making.why or not waits:
-        settle(making, goal)
+        making.settle(goal)
 
 
 def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) -> None:
@@ -78,12 +64,12 @@ def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) 
         why = placing.over_maximum(*asked, len(making.starts)) or ("" if freeing else why)
         if why:
             refused.append(why)
-        elif not awaits_first_task(making, deployment, definition, instance):
+        elif not making.awaits_first_task(deployment, definition, instance):
             making.starts.append(new_task(making, deployment, definition, instance, alone=False))
             making.rescinds += freeing
             making.volumes += placing.volume_conditions(*asked, instance)
     if refused:
-        report_unable(making, refused[0])
+        making.report_unable(refused[0])
 
 
 def _daemon_leaves(making: Making, member: Member, wanted: set[str]) -> bool:

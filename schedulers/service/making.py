@@ -68,6 +68,90 @@ class Making:
     def stop(self, members: Sequence[Member], reason: str) -> None:
         self.stops += [Stop(self.tasks.views[member.id], reason) for member in members]
 
+    def goal_for(self, desired: int) -> Goal:
+        fallback = self.progress.fallback
+        is_there = fallback is not None and definition_of(self, fallback) is not None
+        may_run = fallback is not None and self.progress.may_run_again(
+            fallback.id, self.tasks.members, is_unstartable=is_unstartable(self.state, self.before)
+        )
+        goal = goal_of(self.service, desired, fallback.id if fallback and is_there and may_run else "")
+        goal = with_room_to_scale(self.state, self.before, goal, self.tasks.members)
+        if any(volume.writes for volume in volumes_of_service(self.state, self.before)):
+            # A task stops before its successor starts: two databases must not have one directory.
+            goal = replace(
+                goal, maximum=min(goal.maximum, desired), minimum=min(goal.minimum, max(0, desired - 1))
+            )
+        progress = self.progress
+        is_waiting = progress.keeps_failing and self.now < progress.current.next_attempt_at
+        strategy = placing.pools_of(self.state, self.cluster, self.service)
+        return replace(goal, is_failing=progress.stalled or is_waiting, strategy=strategy)
+
+    def report_unable(self, why: str) -> None:
+        self.why = why
+        self.wake(self.progress.tell_again(events.unable(self.name, why), events.UNABLE))
+
+    def is_held(self) -> bool:
+        """Say whether no task may start now: the rollout waits, was given up, or backs off."""
+        return self.backs_off(self.progress.primary) or self.progress.stalled or self.awaits
+
+    def backs_off(self, deployment: Deployment) -> bool:
+        """Say whether failures hold a deployment's tasks back. Those of the fallback may fail, too."""
+        known = self.progress.of(deployment.id)
+        if known is None or self.now >= known.next_attempt_at:
+            return False
+        self.wake(known.next_attempt_at)
+        return True
+
+    def waits_for_volumes(self, is_short: bool) -> bool:
+        """Say whether pinned volumes block the primary's tasks: then none is stopped for room."""
+        definition = definition_of(self, self.progress.primary)
+        if definition is None or not definition.volumes:
+            return False
+        why = placing.blocked_by_volumes(self.state, self.cluster, self.service, definition)
+        if why and is_short:
+            self.report_unable(why)
+        return bool(why)
+
+    def awaits_first_task(self, deployment: Deployment, definition: TaskDefinition, instance: str) -> bool:
+        """Say whether a task must not start there before another has reported the deployment's digests."""
+        is_starting = any(start.task.started_by == deployment.id for start in self.starts)
+        until = images.resolving_until(
+            deployment, definition, self.progress, self.tasks.members, self.now, is_starting=is_starting
+        )
+        if until is None or not images.pulls_images(self.state.instance(self.cluster, instance)):
+            return False
+        self.wake(until)
+        return True
+
+    def stop_members(self, chosen: Sequence[Member]) -> None:
+        """Stop these, unless they are set aside; an unhealthy one counts as a failure of its deployment."""
+        chosen = [member for member in chosen if not self.state.is_set_aside(self.cluster, member.id)]
+        for how, ill in by_illness(chosen).items():
+            self.progress.tell_stopped_ill([member.id for member in ill], how)
+            for deployment, count in Counter(member.deployment for member in ill).items():
+                self.progress.failed_tasks(deployment, count, f"Task {how}")
+            self.stop(ill, f"Task {how}")
+        others = [member for member in chosen if member.phase is not Phase.UNHEALTHY]
+        self.stop(others, self._why_stop(others))
+
+    def _why_stop(self, chosen: Sequence[Member]) -> str:
+        primary = self.progress.primary.id
+        if any(member.deployment != primary for member in chosen):
+            return f"Scaling activity initiated by (deployment {primary})"
+        if chosen and {member.id for member in chosen} <= set(self.progress.moves.values()):
+            return f"Availability-zone rebalancing initiated by (deployment {primary})"
+        return f"Scaling activity initiated by (service {self.name})"
+
+    def settle(self, goal: Goal) -> bool:
+        """Complete the deployment if all is done. Not in the step of a rollback, so that it shows."""
+        members = self.tasks.members
+        if self.starts or self.stops or self.abandoned or self.progress.broke:
+            return False
+        is_settled = len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members)
+        if is_settled:
+            self.wake(self.progress.complete())
+        return is_settled
+
 
 def definition_of(making: Making, deployment: Deployment) -> TaskDefinition | None:
     found: At[TaskDefinition] | None = making.state.definition(deployment.task_definition)
@@ -142,104 +226,9 @@ def new_task(
     return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
 
 
-def goal_for(making: Making, desired: int) -> Goal:
-    fallback = making.progress.fallback
-    is_there = fallback is not None and definition_of(making, fallback) is not None
-    may_run = fallback is not None and making.progress.may_run_again(
-        fallback.id, making.tasks.members, is_unstartable=is_unstartable(making.state, making.before)
-    )
-    goal = goal_of(making.service, desired, fallback.id if fallback and is_there and may_run else "")
-    goal = with_room_to_scale(making.state, making.before, goal, making.tasks.members)
-    if any(volume.writes for volume in volumes_of_service(making.state, making.before)):
-        # A task stops before its successor starts: two databases must not have one directory.
-        goal = replace(
-            goal, maximum=min(goal.maximum, desired), minimum=min(goal.minimum, max(0, desired - 1))
-        )
-    progress = making.progress
-    is_waiting = progress.keeps_failing and making.now < progress.current.next_attempt_at
-    strategy = placing.pools_of(making.state, making.cluster, making.service)
-    return replace(goal, is_failing=progress.stalled or is_waiting, strategy=strategy)
-
-
-def report_unable(making: Making, why: str) -> None:
-    making.why = why
-    making.wake(making.progress.tell_again(events.unable(making.name, why), events.UNABLE))
-
-
-def is_held(making: Making) -> bool:
-    """Say whether no task may be started now: the rollout waits, was given up, or failures hold it back."""
-    return backs_off(making, making.progress.primary) or making.progress.stalled or making.awaits
-
-
-def backs_off(making: Making, deployment: Deployment) -> bool:
-    """Say whether failures hold a deployment's tasks back. Those of the fallback may fail, too."""
-    known = making.progress.of(deployment.id)
-    if known is None or making.now >= known.next_attempt_at:
-        return False
-    making.wake(known.next_attempt_at)
-    return True
-
-
-def waits_for_volumes(making: Making, is_short: bool) -> bool:
-    """Say whether pinned volumes keep the primary's tasks from starting: then none is stopped for room."""
-    definition = definition_of(making, making.progress.primary)
-    if definition is None or not definition.volumes:
-        return False
-    why = placing.blocked_by_volumes(making.state, making.cluster, making.service, definition)
-    if why and is_short:
-        report_unable(making, why)
-    return bool(why)
-
-
-def awaits_first_task(
-    making: Making, deployment: Deployment, definition: TaskDefinition, instance: str
-) -> bool:
-    """Say whether a task must not start there before another has reported the deployment's digests."""
-    is_starting = any(start.task.started_by == deployment.id for start in making.starts)
-    until = images.resolving_until(
-        deployment, definition, making.progress, making.tasks.members, making.now, is_starting=is_starting
-    )
-    if until is None or not images.pulls_images(making.state.instance(making.cluster, instance)):
-        return False
-    making.wake(until)
-    return True
-
-
 def by_illness(members: Sequence[Member]) -> dict[str, list[Member]]:
     found: dict[str, list[Member]] = {}
     for member in members:
         if member.phase is Phase.UNHEALTHY:
             found.setdefault(events.illness(member.ill_in), []).append(member)
     return found
-
-
-def stop_members(making: Making, chosen: Sequence[Member]) -> None:
-    """Stop these, unless they are set aside; an unhealthy one counts as a failure of its deployment."""
-    chosen = [member for member in chosen if not making.state.is_set_aside(making.cluster, member.id)]
-    for how, ill in by_illness(chosen).items():
-        making.progress.tell_stopped_ill([member.id for member in ill], how)
-        for deployment, count in Counter(member.deployment for member in ill).items():
-            making.progress.failed_tasks(deployment, count, f"Task {how}")
-        making.stop(ill, f"Task {how}")
-    others = [member for member in chosen if member.phase is not Phase.UNHEALTHY]
-    making.stop(others, _why_stop(making, others))
-
-
-def _why_stop(making: Making, chosen: Sequence[Member]) -> str:
-    primary = making.progress.primary.id
-    if any(member.deployment != primary for member in chosen):
-        return f"Scaling activity initiated by (deployment {primary})"
-    if chosen and {member.id for member in chosen} <= set(making.progress.moves.values()):
-        return f"Availability-zone rebalancing initiated by (deployment {primary})"
-    return f"Scaling activity initiated by (service {making.name})"
-
-
-def settle(making: Making, goal: Goal) -> bool:
-    """Say so where everything is as it should be. Not in the step of a rollback: that one is to be seen."""
-    members = making.tasks.members
-    if making.starts or making.stops or making.abandoned or making.progress.broke:
-        return False
-    is_settled = len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members)
-    if is_settled:
-        making.wake(making.progress.complete())
-    return is_settled

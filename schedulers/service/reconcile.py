@@ -33,19 +33,11 @@ from schedulers.service.daemon import reconcile_daemon
 from schedulers.service.making import (
     Making,
     Stop,
-    awaits_first_task,
-    backs_off,
     by_illness,
     definition_of,
-    goal_for,
-    is_held,
     new_task,
     placed_by_pool,
-    report_unable,
     service_for,
-    settle,
-    stop_members,
-    waits_for_volumes,
 )
 from schedulers.service.moves import begin_moves, follow_moves
 from schedulers.service.registrations import announce
@@ -146,8 +138,8 @@ def reconcile(
     if view.service.status is ServiceStatus.DRAINING:
         _drain(making, is_incomplete)
     elif is_incomplete and _has_volumes(making):
-        report_unable(
-            making, "the record of one of its tasks is invalid, and that task may still use its volumes"
+        making.report_unable(
+            "the record of one of its tasks is invalid, and that task may still use its volumes"
         )
     else:
         # Evidence before verdicts: a healthy task can reset the failures, or make its deployment a fallback.
@@ -253,7 +245,7 @@ def _missing(making: Making) -> int:
         return 0
     if not service.is_replica:
         return len(making.tasks.lost)
-    goal = goal_for(making, making.progress.wanted)
+    goal = making.goal_for(making.progress.wanted)
     stopping = {stop.view.id for stop in making.stops}
     kept = sum(keeps(member, goal) and member.id not in stopping for member in members)
     started = Counter(start.task.started_by for start in making.starts)
@@ -310,21 +302,21 @@ def _await_others(making: Making) -> None:
 def _replicas(making: Making) -> None:
     follow_moves(making)
     members, progress = making.tasks.members, making.progress
-    goal = goal_for(making, making.progress.wanted)
+    goal = making.goal_for(making.progress.wanted)
     wanted = starts(members, goal)
-    if wanted.again and progress.fallback is not None and not backs_off(making, progress.fallback):
+    if wanted.again and progress.fallback is not None and not making.backs_off(progress.fallback):
         _start(making, progress.fallback, wanted.again)
     short = wanted.short
-    held = waits_for_volumes(making, bool(wanted.count or wanted.short)) or is_held(making)
+    held = making.waits_for_volumes(bool(wanted.count or wanted.short)) or making.is_held()
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
-    stop_members(making, chosen)
+    making.stop_members(chosen)
     for member in chosen:
         progress.moves.pop(member.id, None)  # no longer needed, which says nothing about its zone
     if short and not held and not chosen and not making.starts:
         _stuck(making, goal)
-    if settle(making, goal) and progress.steady:
+    if making.settle(goal) and progress.steady:
         begin_moves(making, goal)
 
 
@@ -332,7 +324,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     """Start up to ``count`` tasks; return how many have no place (those beyond the batch not counted)."""
     definition = definition_of(making, deployment)
     if definition is None:
-        report_unable(making, f"task definition {deployment.task_definition} does not exist")
+        making.report_unable(f"task definition {deployment.task_definition} does not exist")
         return 0
     if making.volumes:
         return 0  # another deployment's tasks may be deciding where its volumes live: wait for that step
@@ -345,7 +337,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     turns = placed_by_pool(making, deployment), waiting
     chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
     for instance in chosen.instances:
-        if awaits_first_task(making, deployment, definition, instance):
+        if making.awaits_first_task(deployment, definition, instance):
             break
         making.starts.append(new_task(making, deployment, definition, instance, chosen.alone))
         making.volumes = list(chosen.volumes)
@@ -354,13 +346,13 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
             making.releases.append(release_hold(making.state, making.cluster, instance, held[instance].pop()))
     unplaced = count - len(chosen.instances)
     if unplaced:
-        report_unable(making, chosen.why + _way_out(making, definition))
+        making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced
 
 
 def _way_out(making: Making, definition: TaskDefinition) -> str:
     """Return what would let an update go on that can neither start a task, for quota, nor stop one."""
-    goal, members = goal_for(making, making.progress.wanted), making.tasks.members
+    goal, members = making.goal_for(making.progress.wanted), making.tasks.members
     is_updating = any(not keeps(member, goal) for member in members)
     if not is_updating or making.starts or goal.minimum < len(members):
         return ""
@@ -370,7 +362,7 @@ def _way_out(making: Making, definition: TaskDefinition) -> str:
 
 def _leaving(making: Making) -> Counter[str]:
     """Count by instance the tasks that should run as far as their records say, and are about to go."""
-    goal = goal_for(making, making.progress.wanted)
+    goal = making.goal_for(making.progress.wanted)
     going = [member.instance for member in making.tasks.members if member.active and not keeps(member, goal)]
     lost = [v.instance for v in making.tasks.lost if v.task.desired_status is DesiredStatus.RUNNING]
     return Counter(going + lost)
