@@ -100,7 +100,8 @@ class ProviderShell:
         if isinstance(error, JournalError) and not isinstance(error, _REFUSALS):
             self._log.warning("provider.delayed", **where, reason=str(error))
         else:
-            self._log.error("provider.failed", **where, reason=str(error))
+            bug = {} if isinstance(error, _REFUSALS) else {"exc_info": error}
+            self._log.error("provider.failed", **where, **bug, reason=str(error))
 
     def _is_busy(self, pool: str, besides: Host | None = None) -> bool:
         return any(isinstance(key, Host) and key.pool == pool and key != besides for key in self._runner.keys)
