@@ -139,9 +139,8 @@ class Holds(Source):
         if exposed.largest_share and (mine.covers(request.charge) or min(exposed.largest_share) < priority):
             return True
         for_fairness = self._now >= request.waiting_since + FAIRNESS_AFTER_S
-        return for_fairness and mine.plus(request.charge).weighted <= exposed.largest_share.get(
-            priority, -1.0
-        )
+        largest_share = exposed.largest_share.get(priority, -1.0)
+        return for_fairness and mine.plus(request.charge).weighted <= largest_share
 
     def preempt(self, request: PendingRequest, source: Source) -> bool:
         """Make room for a request's next task or gang, if that can be done."""

@@ -199,10 +199,8 @@ class Ledger:
 
     def plan_on(self, request: PendingRequest, tasks: dict[str, int]) -> Plan | None:
         """Return the plan that puts so many tasks on each instance; None if they do not fit."""
-        judge, views = (
-            Judge(self.state, request.need),
-            [self.state.instance(self.cluster, it) for it in tasks],
-        )
+        judge = Judge(self.state, request.need)
+        views = [self.state.instance(self.cluster, instance) for instance in tasks]
         if allowance(self.state, self.cluster, request.need) < sum(tasks.values()):
             return None
         if not all(view is not None and judge.room(view) >= tasks[view.id] for view in views):

@@ -1,7 +1,14 @@
 """Faults that show only when a cluster is full, as in the replay of a trace."""
 
+import random
+from functools import partial
+
+import pytest
+
+from cluster.records.shares import Hold
 from schedulers.job import holds
 from schedulers.job.holds import HOLD_AFTER_S
+from schedulers.job.ledger import Held, Ledger, Tentative
 from tests.support.schedulers.jobs import World
 
 
@@ -16,6 +23,19 @@ def test_room_that_one_job_gives_back_is_not_planned_for_another_before_that_is_
     world.machine(2)
     world.run()
     assert len(world.running()) == 3 and not world.rejected
+
+
+def test_a_job_that_raises_leaves_only_committed_changes_in_the_ledger():
+    world = World(2)
+    [cluster] = world.state.cluster_names()
+    [before] = world.state.instances(cluster)
+    ledger = Ledger(world.state, cluster, dict, random.Random(0))
+    hold = partial(Hold, claimant="job/j", memory=1, taken_at=0, held_until=1)
+    released, kept = Held(before.id, "a", hold(cpu=1)), Held(before.id, "b", hold(cpu=10))
+    with pytest.raises(ZeroDivisionError), Tentative(ledger, [released, kept]) as tentative:
+        tentative.commit([released])
+        raise ZeroDivisionError
+    assert ledger.state.instance(cluster, before.id).capacity.record.cpu == before.capacity.record.cpu + 1
 
 
 def test_a_search_looks_at_no_task_where_all_victims_together_are_too_little(monkeypatch):
