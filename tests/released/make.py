@@ -9,7 +9,8 @@ and leaves ``tests/released/REVISION/``:
 * ``said.json``: what reads and the ECS API said of it;
 * ``promises.json``: its protocols, importable modules and commands (``promises.py``).
 
-With ``--code-only`` it leaves only the source and the promises: for a release whose tests run it to get data.
+With ``--code-only`` it leaves only the source and the promises: for a release whose tests run it to get data,
+or whose data ``workloads.py`` records.
 
 The nodes' addresses are part of what they wrote, so they are the same in every run of the tests.
 """
@@ -56,11 +57,16 @@ def main(revision: str, *, code_only: bool = False) -> None:
         (target / "promises.json").write_text(in_lines(promises))
         if code_only:
             return
-        said = release.fill(work / "snapshot.synod")
-        (target / "said.json").write_text(in_lines(said))
-        (target / "snapshot.synod.xz").write_bytes(lzma.compress((work / "snapshot.synod").read_bytes()))
-        with tarfile.open(target / "cluster.tar.xz", "w:xz") as folder:
-            folder.add(work / "cluster", "cluster", filter=_without_logs)
+        save(target, work, release.fill(work / "snapshot.synod"), "cluster")
+
+
+def save(target: Path, work: Path, said: dict[str, Any], *folders: str) -> None:
+    """Store what a release said, and the snapshot and the folders that it left in ``work``."""
+    (target / "said.json").write_text(in_lines(said))
+    (target / "snapshot.synod.xz").write_bytes(lzma.compress((work / "snapshot.synod").read_bytes()))
+    with tarfile.open(target / "cluster.tar.xz", "w:xz") as archive:
+        for name in folders:
+            archive.add(work / name, name, filter=_without_logs)
 
 
 def unpack(archive: tarfile.TarFile, place: Path) -> None:
