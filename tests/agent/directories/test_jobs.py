@@ -119,7 +119,7 @@ def test_a_fetch_goes_on_where_it_was_and_gives_only_what_counts(submit, synod, 
     assert "out/a/2 exists" in fetch().err
     Path("out/a/2").rmdir()
     assert fetch("--index", "1").json["fetched"] == 1
-    assert fetch("--index", "1", "--index", "0").json["kept"] == 2
+    assert synod("job", "fetch", "parts", "--index=1", "--index=0", "--json").json["fetched"] == 2
 
     # Task 1 is set back, as when its output was lost.
     key = Kind.STEP.key("default", job, "a")
