@@ -488,7 +488,7 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
         return End(StopCode.TASK_FAILED_TO_START, f"CannotCreateContainerError: this instance {why}")
     if starts and here.is_untouched:
         host.hold(here.local)
-    if starts and (here.local.files or any(needs(here.local.definition)) or view.needs_preparing(here.local)):
+    if starts and (needs_more(here.local) or view.needs_preparing(here.local)):
         given = view.given.get(here.local.id)
         if given is None:
             plan.actions.append(FetchSecrets(here.local))
@@ -497,6 +497,11 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
             return End(StopCode.TASK_FAILED_TO_START, given.problem)
     plan.actions.extend(starts)
     return None
+
+
+def needs_more(local: LocalTask) -> bool:
+    """Say whether a task has secrets, or files from buckets."""
+    return bool(local.files) or any(needs(local.definition))
 
 
 def _stop(view: View, plan: _Plan, here: _Here) -> None:
