@@ -1,4 +1,12 @@
-"""Amazon ECS: one module for each family of operations."""
+"""Amazon ECS: one module for each family of operations.
+
+Those are private (``pyproject.toml`` enforces that, and lists the exceptions). The public face:
+
+* ``arns``, ``calls``, ``errors``, ``find``, ``rights``: a call, what it names, and its permissions.
+* ``present``, ``present_services``: records as ECS shows them.
+* ``as_target``, ``balancing``, ``expressions``, ``log_groups``, ``names``, ``network``, ``security_groups``,
+  ``strategies``: checks of parameters that other services and commands take too.
+"""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ PLANTED = {
     "api/core/settings.py": "import api.sts",
     "cluster/fit/demands.py": "import cluster.pools.growth",
     "schedulers/losses.py": "import schedulers.sdk",
+    "api/batch/jobs.py": "import api.ecs.tasks",
     "journal/planted.py": "import socket",
     "journal/paxos/core.py": "import journal.space",
 }
@@ -42,6 +43,7 @@ BROKEN = {
     "The schedulers' packages": ("schedulers.losses -> schedulers.sdk",),
     "The agent's packages": ("agent.host.size -> agent.client",),
     "The API's packages": ("api.core.settings -> api.sts",),
+    "Other packages use only": ("api.batch.jobs -> api.ecs.tasks",),
     "Imports go one way": ("journal.types -> cluster", "schedulers.placement.place -> agent"),
     "The modules that decide": ("journal.limits -> journal.planted",),
     "Only journal.rpc knows": ("journal.client.planted -> grpc",),
