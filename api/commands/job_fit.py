@@ -39,14 +39,14 @@ def _too_large(judge: Judge, views: Sequence[InstanceView], together: int) -> st
         judge.distinct or claim.ports or claim.ports_udp or max(claim.numbers().values()) >= ALL_THERE_IS
     )
     for view in (view for view in views if _is_meant(judge, view)):
-        meant.append(whole := _amounts(view))
+        meant.append(whole := view.record.capacity().numbers())
         fitting = min((whole.get(name, 0) // amount for name, amount in wanted.items()), default=together)
         if (room := room + (min(fitting, 1) if is_alone else fitting)) >= together:
             return ""
     machines = "the machines" if len(meant) == len(views) else "the machines that it may run on"
     if room:
         return f"{machines} hold at most {room} of its gang's {together} tasks"
-    if not (wholes := meant or [_amounts(view) for view in views]):
+    if not (wholes := meant or [view.record.capacity().numbers() for view in views]):
         return ""
     most = {name: max(whole.get(name, 0) for whole in wholes) for name in wanted}
     if short := {name: amount for name, amount in wanted.items() if amount > most[name]}:
@@ -58,12 +58,6 @@ def _too_large(judge: Judge, views: Sequence[InstanceView], together: int) -> st
 def _is_meant(judge: Judge, view: InstanceView) -> bool:
     """One that drains may come back, and a constraint on other tasks may be met later."""
     return judge.looks_at_tasks or view.status is not InstanceStatus.ACTIVE or judge.belongs(view) is None
-
-
-def _amounts(view: InstanceView) -> Amounts:
-    whole = view.record.capacity()
-    named = {RESOURCE_FIELD + name: number for name, number in whole.resources.items()}
-    return {"cpu": whole.cpu, "memory": whole.memory, **named}
 
 
 def _shown(amounts: Amounts) -> str:

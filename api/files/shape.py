@@ -76,15 +76,6 @@ def items(value: Any, where: str) -> list[tuple[str, Any]]:
     return [(f"{where}[{index}]", item) for index, item in enumerate(value)]
 
 
-def texts(value: Any, where: str) -> list[str]:
-    return [text(item, place) for place, item in items(value, where)]
-
-
-def unsupported(where: str) -> str:
-    """Return the note for a setting that has no equivalent."""
-    return f"{where} is not supported, and is ignored"
-
-
 def text(value: Any, where: str) -> str:
     """Return a text, a number or a truth value as it was written."""
     if isinstance(value, bool):

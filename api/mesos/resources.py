@@ -25,8 +25,6 @@ PORTS_MAX = 200
 SCALAR_MAX = 10**12
 GPU = "GPU"
 
-Ranges = Sequence[Sequence[int]]
-
 
 class Held(NamedTuple):
     """A resource offer."""

@@ -47,12 +47,6 @@ async def digests_of(journal: Journal, view: ServiceView, definition: str) -> Ma
         return {}
 
 
-async def last_completed(journal: Journal, view: ServiceView) -> str:
-    """Return the task definition to fall back on, other than the present one. Raises the same."""
-    present = view.service.task_definition
-    return (await _best_earlier(journal, view, lambda one: one.task_definition != present)).task_definition
-
-
 async def versions_of(journal: Journal, view: ServiceView) -> AsyncGenerator[tuple[Service, Rollout], None]:
     """Yield a service's records from now backwards. Raises ``RevisionCompacted`` where history ends."""
     assert view.desired is not None
