@@ -14,12 +14,7 @@ STATE, START_TIME, EXIT_STATUS = 0, 19, 49
 
 def write_json(path: str, value: dict[str, Any]) -> None:
     """Write a file whole or not at all, durably."""
-    temporary = f"{path}.{os.getpid()}.tmp"
-    with open(temporary, "w", encoding="utf-8") as file:
-        json.dump(value, file)
-        file.flush()
-        os.fsync(file.fileno())
-    os.replace(temporary, path)
+    os.replace(stage_text(path, json.dumps(value), sync=True), path)
     folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
     try:
         os.fsync(folder)
@@ -32,12 +27,16 @@ def put_text(path: str, text: str) -> None:
     os.replace(stage_text(path, text), path)
 
 
-def stage_text(path: str, text: str) -> str:
+def stage_text(path: str, text: str, *, sync: bool = False) -> str:
     """Write what is to replace a file; return its temporary name."""
     temporary = f"{path}.{os.getpid()}.tmp"
-    file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o666)
+    # Only who may list the directory may read the file: confined tasks pass through the agent's (0711).
+    mode = os.stat(os.path.dirname(path) or ".").st_mode & 0o666
+    file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         write_all(file, text.encode())
+        if sync:
+            os.fsync(file)
     finally:
         os.close(file)
     return temporary
