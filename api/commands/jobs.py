@@ -67,10 +67,8 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
         if revision != state.revision:
             revision, began = state.revision, time.monotonic()
             view = current(state, cluster, job_id)
-            summary, steps = (
-                job_rows.job_row(view),
-                job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall())),
-            )
+            summary = job_rows.job_row(view)
+            steps = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall()))
             pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
             if changed := [row for row in steps if sent.get(row["step"]) != row]:
                 sent |= {row["step"]: row for row in changed}

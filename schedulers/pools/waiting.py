@@ -73,10 +73,8 @@ def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:
     is_deploying = any(line.deployment != primary for line in lines)
     if not is_deploying and all(host and host.status is InstanceStatus.ACTIVE for host in hosts):
         return ServiceDraft(state, view, now, now)
-    tasks, goal = (
-        tasks_of(state, cluster, service, lambda _instance: False, now),
-        goal_of(service, wanted_count(view)),
-    )
+    tasks = tasks_of(state, cluster, service, lambda _instance: False, now)
+    goal = goal_of(service, wanted_count(view))
     goal = with_room_to_scale(state, view, goal, tasks.members)
     starts, active = rolling.starts(tasks.members, goal), [it for it in tasks.members if it.active]
     count = starts.count + starts.short

@@ -14,14 +14,7 @@ from synod.cli import job_text
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import until_interrupted
-from synod.cli.failures import (
-    DONE,
-    FAILED,
-    INTERRUPTED,
-    UNAVAILABLE,
-    CommandFailed,
-    unwrap,
-)
+from synod.cli.failures import DONE, FAILED, INTERRUPTED, UNAVAILABLE, CommandFailed, unwrap
 from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import examples, option

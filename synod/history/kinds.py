@@ -35,17 +35,7 @@ from journal import recipes
 from journal.client import Journal
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, NotSent, at_least
 from journal.errors import JournalError
-from journal.offers import (
-    Adjust,
-    Delete,
-    LeaseGrant,
-    LeaseRevoke,
-    Mutation,
-    Offer,
-    Put,
-    SetAdd,
-    SetRemove,
-)
+from journal.offers import Adjust, Delete, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, SetAdd, SetRemove
 from journal.versions import Record
 from synod.history.client import RecordedJournal, RecordingClient
 from synod.history.invariants import ACCOUNTS, BALANCE, INSTANCE_CPU, INSTANCES

@@ -68,10 +68,8 @@ def sandbox_of(task: Fields) -> Sandbox | None:
 
 def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed: bool) -> Json:
     """Return RegisterTaskDefinition's parameters, but for the family. ``directory``: of the job's file."""
-    raw, raw_container = (
-        task.get("definition", _raw_definition, {}),
-        task.get("container", _raw_container, {}),
-    )
+    raw = task.get("definition", _raw_definition, {})
+    raw_container = task.get("container", _raw_container, {})
     definition = _of_task(task)
     if script or "command" in task or "image" in task or "container" in task:
         container = {"name": MAIN, **_overridable(task), **_of_container(task)}
