@@ -90,11 +90,3 @@ def check(table: Mapping[S | None, frozenset[S]], old: S | None, new: S, what: s
     """Raise ``IllegalTransition`` unless ``new`` may stand where ``old`` stood."""
     if not may_become(table, old, new):
         raise IllegalTransition(f"{what} is {old}, and cannot become {new}")
-
-
-def later(table: Mapping[S | None, frozenset[S]], one: S, other: S) -> S:
-    """Return whichever of two statuses is further along. Raises ``IllegalTransition`` if neither follows."""
-    if may_become(table, one, other):
-        return other
-    check(table, other, one, "the status")
-    return one

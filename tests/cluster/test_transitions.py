@@ -11,7 +11,6 @@ from cluster.records.transitions import (
     TASK_LAST,
     IllegalTransition,
     check,
-    later,
     may_become,
 )
 
@@ -28,8 +27,6 @@ def test_a_stop_is_not_taken_back() -> None:
     assert may_become(TASK_DESIRED, DesiredStatus.RUNNING, DesiredStatus.STOPPED)
     assert not may_become(TASK_DESIRED, DesiredStatus.STOPPED, DesiredStatus.RUNNING)
     assert not may_become(TASK_DESIRED, None, DesiredStatus.STOPPED)
-    assert later(TASK_DESIRED, DesiredStatus.STOPPED, DesiredStatus.RUNNING) is DesiredStatus.STOPPED
-    assert later(TASK_DESIRED, DesiredStatus.RUNNING, DesiredStatus.STOPPED) is DesiredStatus.STOPPED
 
 
 def test_a_deregistered_instance_stays_so() -> None:
