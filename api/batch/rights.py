@@ -12,19 +12,8 @@ from itertools import islice
 from api.auth.policy.builtin import Json, Permissions, allow
 from api.auth.policy.charging import on_work
 from api.auth.policy.needs import Need, by_action
-from api.batch import containers, find
-from api.batch.arns import (
-    DEFINITION,
-    ENVIRONMENT,
-    JOB,
-    POLICY,
-    QUEUE,
-    BatchArns,
-    check_new_name,
-    name_of,
-    numbered,
-    tagged_by,
-)
+from api.batch import arns, containers, find
+from api.batch.arns import BatchArns
 from api.batch.calls import Call, as_ecs
 from api.batch.definitions import log_group_for
 from api.batch.environments import cluster_for
@@ -56,13 +45,13 @@ def _need(call: Call, kind: str, name: str) -> Need:
 
 def _on(kind: str, parameter: str) -> Needs:
     """Need the action on what a parameter names, if it is given."""
-    return lambda call: [_need(call, kind, name_of(kind, it)) for it in call.given(parameter).values()]
+    return lambda call: [_need(call, kind, arns.name_of(kind, it)) for it in call.given(parameter).values()]
 
 
 def _on_queue(parameter: str) -> Needs:
     return lambda call: (
-        *_on(QUEUE, parameter)(call),
-        *_on(POLICY, "schedulingPolicyArn")(call),
+        *_on(arns.QUEUE, parameter)(call),
+        *_on(arns.POLICY, "schedulingPolicyArn")(call),
         *_to_attach(call),
     )
 
@@ -70,21 +59,23 @@ def _on_queue(parameter: str) -> Needs:
 def _to_attach(call: Call) -> Iterator[Need]:
     """A queue keeps its environments from being deleted. Tenants of an operator's one may use it."""
     for given in call.get("computeEnvironmentOrder", []):
-        name = name_of(ENVIRONMENT, given["computeEnvironment"])
+        name = arns.name_of(arns.ENVIRONMENT, given["computeEnvironment"])
         at = call.state.records(Kind.COMPUTE_ENVIRONMENT).get(name)
         if at and not (at.record.has_own_cluster and call.who.tenant_of(at.record.cluster)):
-            yield _need(call, ENVIRONMENT, name)
+            yield _need(call, arns.ENVIRONMENT, name)
 
 
 def _on_definition(call: Call, given: str) -> Need:
     at = find.definition(call.state, given)
     return _need(
-        call, DEFINITION, f"{at.record.name}:{at.record.revision}" if at else name_of(DEFINITION, given)
+        call,
+        arns.DEFINITION,
+        f"{at.record.name}:{at.record.revision}" if at else arns.name_of(arns.DEFINITION, given),
     )
 
 
 def _on_job(call: Call, given: str, action: str) -> Iterator[Need]:
-    yield _need(call, JOB, numbered(JOB, given)[0])
+    yield _need(call, arns.JOB, arns.numbered(arns.JOB, given)[0])
     if job := visible_job(call, given):
         yield _on_tasks(call, action, job)
 
@@ -92,7 +83,7 @@ def _on_job(call: Call, given: str, action: str) -> Iterator[Need]:
 def _to_register(call: Call) -> Iterator[Need]:
     """Need the role, secrets and log group as RegisterTaskDefinition does: others may run the revision."""
     name = call.get("jobDefinitionName", "")
-    yield _need(call, DEFINITION, f"{name}:*")
+    yield _need(call, arns.DEFINITION, f"{name}:*")
     params = containers.as_ecs(name, call.get("containerProperties", {}), log_group_for(call, name))
     needs = _in_ecs(call, "RegisterTaskDefinition", params)
     yield from (need for need in needs if not need.action.startswith("ecs:"))
@@ -110,16 +101,16 @@ def _to_use_resources(call: Call, cluster: str) -> Iterable[Need]:
 
 def _to_create_environment(call: Call) -> Iterator[Need]:
     name = call.get("computeEnvironmentName")
-    yield _need(call, ENVIRONMENT, name)
-    cluster = cluster_for(call, check_new_name("computeEnvironmentName", name))
+    yield _need(call, arns.ENVIRONMENT, name)
+    cluster = cluster_for(call, arns.check_new_name("computeEnvironmentName", name))
     yield from _in_ecs(call, "CreateCluster", {"clusterName": cluster})
     yield from _to_use_resources(call, cluster)
 
 
 def _to_change_environment(call: Call) -> Iterator[Need]:
     """Its name is not enough: it may be older than the team of that name, and in the operator's cluster."""
-    name = name_of(ENVIRONMENT, call.get("computeEnvironment"))
-    yield _need(call, ENVIRONMENT, name)
+    name = arns.name_of(arns.ENVIRONMENT, call.get("computeEnvironment"))
+    yield _need(call, arns.ENVIRONMENT, name)
     if at := call.state.records(Kind.COMPUTE_ENVIRONMENT).get(name):
         deletes = call.operation == "DeleteComputeEnvironment" and at.record.has_own_cluster
         yield from _in_ecs(
@@ -140,8 +131,8 @@ def to_run_in(call: Call, cluster: str, definition: JobDefinition) -> Iterable[N
 
 
 def _to_submit(call: Call) -> Iterator[Need]:
-    name = name_of(QUEUE, call.get("jobQueue"))
-    yield _need(call, QUEUE, name)
+    name = arns.name_of(arns.QUEUE, call.get("jobQueue"))
+    yield _need(call, arns.QUEUE, name)
     yield _on_definition(call, call.get("jobDefinition"))
     queue, at = find.queues(call.state).get(name), find.definition(call.state, call.get("jobDefinition"))
     if queue and at:
@@ -150,10 +141,10 @@ def _to_submit(call: Call) -> Iterator[Need]:
 
 
 def _on_tagged(call: Call) -> Iterable[Need]:
-    kind, name = tagged_by(call.get("resourceArn"))
-    if kind == JOB:
+    kind, name = arns.tagged_by(call.get("resourceArn"))
+    if kind == arns.JOB:
         return _on_job(call, name, f"ecs:{call.operation}")
-    return [_on_definition(call, name) if kind == DEFINITION else _need(call, kind, name)]
+    return [_on_definition(call, name) if kind == arns.DEFINITION else _need(call, kind, name)]
 
 
 _LISTINGS = (
@@ -175,22 +166,22 @@ RIGHTS: Mapping[str, Needs] = {
     "DeleteComputeEnvironment": _to_change_environment,
     "CreateJobQueue": _on_queue("jobQueueName"),
     "UpdateJobQueue": _on_queue("jobQueue"),
-    "DeleteJobQueue": _on(QUEUE, "jobQueue"),
-    "CreateSchedulingPolicy": _on(POLICY, "name"),
-    "UpdateSchedulingPolicy": _on(POLICY, "arn"),
-    "DeleteSchedulingPolicy": _on(POLICY, "arn"),
+    "DeleteJobQueue": _on(arns.QUEUE, "jobQueue"),
+    "CreateSchedulingPolicy": _on(arns.POLICY, "name"),
+    "UpdateSchedulingPolicy": _on(arns.POLICY, "arn"),
+    "DeleteSchedulingPolicy": _on(arns.POLICY, "arn"),
 }
 
 
 def _team(_cluster: str, _others: Sequence[str]) -> Iterator[Json]:
     """Which jobs, and whether in the default queue's cluster, is decided by the permissions on tasks."""
-    yield allow([f"batch:{action}" for action in (*_ENDING, *_ON_TAGS)], f"arn:aws:batch:*:*:{JOB}/*")
-    yield allow(["batch:SubmitJob"], f"arn:aws:batch:*:*:{QUEUE}/{find.DEFAULT_QUEUE}")
+    yield allow([f"batch:{action}" for action in (*_ENDING, *_ON_TAGS)], f"arn:aws:batch:*:*:{arns.JOB}/*")
+    yield allow(["batch:SubmitJob"], f"arn:aws:batch:*:*:{arns.QUEUE}/{find.DEFAULT_QUEUE}")
 
 
 PERMISSIONS = Permissions(
     read=("batch:Describe*", "batch:List*"),
     shared=[f"batch:{action}" for action in _LISTINGS],
-    named={"batch:*": [f"{kind}/" for kind in (DEFINITION, QUEUE, ENVIRONMENT, POLICY)]},
+    named={"batch:*": [f"{kind}/" for kind in (arns.DEFINITION, arns.QUEUE, arns.ENVIRONMENT, arns.POLICY)]},
     team=_team,
 )

@@ -20,21 +20,8 @@ from api.aws.errors import ApiError, invalid, server
 from api.core.calls import Api
 from api.core.quotas import SHARE_RULE, Tally, Usage
 from cluster.controller.scan import Page, Scan
-from cluster.measure.buckets import (
-    NO_UNIT,
-    POINTS,
-    RENEW_S,
-    SERIES,
-    TIERS,
-    Buckets,
-    Chunk,
-    StoredMetric,
-    chunks_between,
-    chunks_of,
-    first_key_after,
-    series_key,
-    series_of,
-)
+from cluster.measure import buckets
+from cluster.measure.buckets import Buckets, Chunk, StoredMetric
 from cluster.measure.model import Point
 from cluster.measure.stored import METRICS
 from cluster.records.events import readable
@@ -87,7 +74,7 @@ async def put_with(journal: Journal, data: Sequence[Datum], now: float, offer: O
 def _by_chunk(data: Sequence[Datum], now: float) -> Mapping[Chunk, list[Point]]:
     adding: defaultdict[Chunk, list[Point]] = defaultdict(list)
     for metric, _, point in data:
-        for chunk in chunks_of(series_of(metric), point.time, now):
+        for chunk in buckets.chunks_of(buckets.series_of(metric), point.time, now):
             adding[chunk].append(point)
     return adding
 
@@ -99,7 +86,7 @@ async def register(api: Api, namespace: str, data: Sequence[Datum], now: float) 
     """Create or renew the metrics of one namespace's data. Errors as ``put``."""
     named: dict[str, StoredMetric] = {}
     for metric, unit, _ in data:
-        series = series_of(metric)
+        series = buckets.series_of(metric)
         named[series] = _merged(named.get(series), StoredMetric(metric=metric, unit=unit, written_at=now))
     new: list[str] = []
     for some in _in_parts(list(named.items())):
@@ -112,10 +99,10 @@ def _merged(known: StoredMetric | None, new: StoredMetric) -> StoredMetric:
     """Return a metric's record after a write. Raises ``ApiError``: values in two units cannot be added."""
     if known is None:
         return new
-    if NO_UNIT not in (known.unit, new.unit) and known.unit != new.unit:
+    if buckets.NO_UNIT not in (known.unit, new.unit) and known.unit != new.unit:
         raise invalid(f"Unit: the metric {new.metric.name} is in {known.unit}, not in {new.unit}.")
-    is_old = new.written_at - known.written_at >= RENEW_S
-    unit = new.unit if known.unit == NO_UNIT else known.unit
+    is_old = new.written_at - known.written_at >= buckets.RENEW_S
+    unit = new.unit if known.unit == buckets.NO_UNIT else known.unit
     return replace(known, unit=unit, written_at=new.written_at if is_old else known.written_at)
 
 
@@ -123,7 +110,7 @@ async def _renewal(
     journal: Journal, named: Mapping[str, StoredMetric], _state: None
 ) -> tuple[Offer | None, list[str]]:
     """Return the offer that updates the records of these metrics, and which of them have none."""
-    keys = [series_key(series) for series in named]
+    keys = [buckets.series_key(series) for series in named]
     puts, expect, new = [], [], []
     for series, key, record in zip(named, keys, (await journal.get_many(keys)).records, strict=True):
         if record is None:
@@ -147,12 +134,12 @@ class _Registry:
     async def create(self, journal: Journal, namespace: str, new: Mapping[str, StoredMetric]) -> None:
         async def create(some: Sequence[str], transaction: Transaction) -> None:
             stored = dict(
-                await transaction.scan(*prefix_range(SERIES))
+                await transaction.scan(*prefix_range(buckets.SERIES))
             )  # so it conflicts with other new ones
             self._count(stored)
             self._check_room(namespace, new)
             for series in some:
-                old = METRICS.decode(key := series_key(series), stored.get(key))
+                old = METRICS.decode(key := buckets.series_key(series), stored.get(key))
                 if (merged := _merged(old, new[series])) != old:
                     transaction.put(key, merged.pack())
 
@@ -165,7 +152,7 @@ class _Registry:
     def _count(self, stored: Mapping[bytes, bytes]) -> None:
         before, self._known = self._known, {}
         for key, value in stored.items():
-            if (series := key.removeprefix(SERIES).decode(errors="replace")) in before:
+            if (series := key.removeprefix(buckets.SERIES).decode(errors="replace")) in before:
                 self._known[series] = before[series]
             elif record := readable(StoredMetric, value):
                 self._known[series] = record.metric.namespace
@@ -237,8 +224,8 @@ async def _addition(
     records = (await journal.get_many(keys)).records
     puts, expect = [], []
     for key, record, (chunk, points) in zip(keys, records, adding, strict=True):
-        buckets = (readable(Buckets, record.value) if record else None) or Buckets()
-        puts.append(Put(key, chunk.plus(buckets, points).pack()))
+        before = (readable(Buckets, record.value) if record else None) or Buckets()
+        puts.append(Put(key, chunk.plus(before, points).pack()))
         expect.append((key, record.mod if record else 0))
     return Offer(tuple(puts), expect=tuple(expect), label="put metric data"), None
 
@@ -259,24 +246,28 @@ async def delete(journal: Journal, doomed: Collection[str], now: float) -> None:
 
     if len(doomed) > LOOKED_UP_MAX:
         ends = {series.encode() for series in doomed}
-        async for page in journal.scan_pages(*prefix_range(POINTS)):
+        async for page in journal.scan_pages(*prefix_range(buckets.POINTS)):
             await delete_keys([key for key, _ in page.items if key.rpartition(b"/")[2] in ends])
     else:
         for series in doomed:
-            keys = [chunk.key for tier in TIERS for chunk in chunks_between(series, tier, 0, math.inf, now)]
+            keys = [
+                chunk.key
+                for tier in buckets.TIERS
+                for chunk in buckets.chunks_between(series, tier, 0, math.inf, now)
+            ]
             records = (await journal.get_many(keys)).records
             await delete_keys([key for key, record in zip(keys, records, strict=True) if record])
-    await delete_keys([series_key(series) for series in doomed])
+    await delete_keys([buckets.series_key(series) for series in doomed])
 
 
 class ExpiredBuckets(Scan):
     name = "metric-buckets"
 
     def __init__(self) -> None:
-        super().__init__(POINTS, SWEEP_S)
+        super().__init__(buckets.POINTS, SWEEP_S)
 
     def end(self, now: float) -> bytes:
-        return first_key_after(now)
+        return buckets.first_key_after(now)
 
     def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
         first, last = page[0][0], page[-1][0]
@@ -287,7 +278,7 @@ class ExpiredMetrics(Scan):
     name = "metrics"
 
     def __init__(self) -> None:
-        super().__init__(SERIES, RENEW_S)
+        super().__init__(buckets.SERIES, buckets.RENEW_S)
 
     def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
         stored = ((key, record.mod, readable(StoredMetric, record.value)) for key, record in page)

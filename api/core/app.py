@@ -27,22 +27,8 @@ from api.auth.gate import OPEN, Gate, is_relayed
 from api.auth.policy.builtin import Builtin
 from api.auth.policy.needs import Need, by_action
 from api.auth.policy.principals import ANONYMOUS, NEEDS_MAX, ROOT, Principal
-from api.aws import requests
-from api.aws.errors import (
-    DENIED,
-    REFUSALS,
-    THROTTLED,
-    VAULT_CLOSED,
-    ApiError,
-    contended,
-    invalid,
-    malformed,
-    server,
-    throttled,
-    translate,
-    unknown_operation,
-    unsupported,
-)
+from api.aws import errors, requests
+from api.aws.errors import ApiError
 from api.aws.foreign import S3_SERVICES, is_from_sdk, not_supported
 from api.aws.model import Model, Operation, load
 from api.aws.parameters import check_declared
@@ -117,7 +103,7 @@ class App:
                     request, who, model, model.operations[operation], params, spend=False
                 )
                 return shown
-        raise unknown_operation(f"There is no operation {service[:60]}:{operation[:60]}.")
+        raise errors.unknown_operation(f"There is no operation {service[:60]}:{operation[:60]}.")
 
     async def _page(self, path: str) -> Reply:
         if path in ("/", "/livez"):
@@ -227,10 +213,10 @@ class App:
                     reply = await route.respond(visit)
         except ApiError as error:
             self._note(error, request, who, f"{request.method} {request.path}", offered)
-            if route.takes_basic and error.code in REFUSALS - {DENIED}:
+            if route.takes_basic and error.code in errors.REFUSALS - {errors.DENIED}:
                 return _with(route.failure(ApiError(error.code, error.message, status=401)), basic.CHALLENGE)
-            if error.code == THROTTLED:
-                return route.failure(ApiError(THROTTLED, error.message, status=429))
+            if error.code == errors.THROTTLED:
+                return route.failure(ApiError(errors.THROTTLED, error.message, status=429))
             return route.failure(error)
         holds = partial(self.gate.holds, who, request.caller, self.api.live)
         return while_allowed(reply, holds, is_polled=route.takes_basic)
@@ -246,7 +232,7 @@ class App:
     def _note(
         self, error: ApiError, request: Request, who: Principal, what: str, offered: basic.Basic | None = None
     ) -> None:
-        if error.code in REFUSALS:
+        if error.code in errors.REFUSALS:
             signed = requests.credential(request)
             key = offered.key_for_logs if offered else signed.access_key if signed else ""
             self.audit.refused(request.caller, who, what, key, str(error))
@@ -261,30 +247,30 @@ class App:
         """Serve within the limits of time and number. Whatever goes wrong is raised as ``ApiError``."""
         settings = self.api.settings
         if self.clock and (doubt := self.clock.doubt()):
-            raise server(f"This API process is not ready: {doubt}.")
+            raise errors.server(f"This API process is not ready: {doubt}.")
         if self.inflight - self.api.long_polls.total.count >= settings.requests_inflight_max:
-            raise throttled()
+            raise errors.throttled()
         self.inflight += 1
         try:
             with trio.fail_after(settings.request_timeout_s + waits_s):
                 yield
         except trio.TooSlowError:
-            raise server(f"The request took longer than {settings.request_timeout_s:g} s.") from None
+            raise errors.server(f"The request took longer than {settings.request_timeout_s:g} s.") from None
         except ApiError:
             raise
         except SetAside as error:
-            raise invalid(str(error)) from None
+            raise errors.invalid(str(error)) from None
         except Contended:
-            raise contended() from None
+            raise errors.contended() from None
         except SpaceFull as error:
-            raise server(f"The journal is full: {error}") from None
+            raise errors.server(f"The journal is full: {error}") from None
         except JournalError as error:
             if needs_upgrade(error):
-                raise invalid(f"The journal did not accept the change: {with_advice(error)}") from None
-            raise server(f"The journal is unavailable: {error}") from None
+                raise errors.invalid(f"The journal did not accept the change: {with_advice(error)}") from None
+            raise errors.server(f"The journal is unavailable: {error}") from None
         except Exception as error:
             self.api.log.error("api.bug", request=request_id, exc_info=error)
-            raise server(f"Internal error (request {request_id}).") from None
+            raise errors.server(f"Internal error (request {request_id}).") from None
         finally:
             self.inflight -= 1
 
@@ -294,7 +280,7 @@ class App:
         if asked.problem is not None:
             raise asked.problem
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"
-        with translate(RecursionError, malformed, "The request is nested too deeply."):
+        with errors.translate(RecursionError, errors.malformed, "The request is nested too deeply."):
             params = asked.protocol.parameters(asked.operation, plain, asked.form)
         shown, warnings = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
@@ -348,7 +334,9 @@ class App:
         try:
             said = await handler(call)
         except VaultClosed as error:  # no retry can help
-            raise invalid(f"The cluster cannot encrypt or decrypt values: {error}", VAULT_CLOSED) from None
+            raise errors.invalid(
+                f"The cluster cannot encrypt or decrypt values: {error}", errors.VAULT_CLOSED
+            ) from None
         return answer(operation.output, said) if operation.output is not None else {}, _warn(
             call, rights, self._warned
         )
@@ -368,7 +356,7 @@ class App:
 
 
 def _not_served(model: Model, operation: Operation) -> ApiError:
-    return unsupported(not_supported(model.signing_name, operation.name))
+    return errors.unsupported(not_supported(model.signing_name, operation.name))
 
 
 def _warn(call: Call[Any], rights: Needs[Any], logged: deque[str]) -> list[str]:

@@ -13,23 +13,10 @@ from structlog.typing import FilteringBoundLogger
 
 from api.auth.policy.teams import NO_TEAMS, Teams
 from api.core.quotas import SHARE_RULE, Tally, Usage
-from cluster.messages import offers
+from cluster.messages import offers, records
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
-from cluster.messages.records import (
-    ENVELOPES,
-    QUEUE_BYTES_MAX,
-    QUEUE_MESSAGES_MAX,
-    QUEUES,
-    TOTAL_BYTES_MAX,
-    TOTAL_MESSAGES_MAX,
-    UPLOADS,
-    VISIBILITY_S_MAX,
-    Envelope,
-    Message,
-    Queue,
-    Upload,
-)
+from cluster.messages.records import Envelope, Message, Queue, Upload
 from journal.client import Journal
 from journal.client.replica import Replica
 from journal.clocks import FUTURE_MIN_S
@@ -39,8 +26,8 @@ from journal.versions import Record
 INDEXED_AT_ONCE = 100
 SWEPT_AT_ONCE = 200
 """A message in parts takes five of an offer's operations."""
-QUEUE_MAX = Usage(QUEUE_MESSAGES_MAX, QUEUE_BYTES_MAX)
-TOTAL_MAX = Usage(TOTAL_MESSAGES_MAX, TOTAL_BYTES_MAX)
+QUEUE_MAX = Usage(records.QUEUE_MESSAGES_MAX, records.QUEUE_BYTES_MAX)
+TOTAL_MAX = Usage(records.TOTAL_MESSAGES_MAX, records.TOTAL_BYTES_MAX)
 LEAST = Usage(1, 1)
 """The smallest message."""
 
@@ -150,7 +137,9 @@ class Queues:
         """Return the offer that makes messages visible which a wrong clock put in the future, if any are."""
         backlog, limit = self.store(queue.store).backlog, now + FUTURE_MIN_S
         future = list(islice(backlog.sent_after(limit), SWEPT_AT_ONCE))
-        future = future or list(islice(backlog.hidden_beyond(limit + VISIBILITY_S_MAX), SWEPT_AT_ONCE))
+        future = future or list(
+            islice(backlog.hidden_beyond(limit + records.VISIBILITY_S_MAX), SWEPT_AT_ONCE)
+        )
         reset = [
             stored._replace(
                 envelope=replace(stored.envelope, sent_at=min(stored.envelope.sent_at, now), visible_at=now)
@@ -162,7 +151,7 @@ class Queues:
 
     async def run(self, journal: Journal, wall: Callable[[], float], log: FilteringBoundLogger) -> None:
         """Follow the journal until cancelled. ``wall`` is as released: ``api.sqs.upkeep`` does the expiry."""
-        async with journal.replica(QUEUES, ENVELOPES, UPLOADS) as replica:
+        async with journal.replica(records.QUEUES, records.ENVELOPES, records.UPLOADS) as replica:
             replica.subscribe(partial(self._hear, log))
             for number, key in enumerate([key for key, _ in replica.scan()]):
                 if number % INDEXED_AT_ONCE == 0:  # full queues take seconds, and other calls go on
@@ -184,15 +173,15 @@ class Queues:
 
     def _hear(self, log: FilteringBoundLogger, key: bytes, record: Record | None) -> None:
         try:
-            if key.startswith(QUEUES):
-                self._hear_queue(key.removeprefix(QUEUES).decode(), record)
+            if key.startswith(records.QUEUES):
+                self._hear_queue(key.removeprefix(records.QUEUES).decode(), record)
                 return
-            if key.startswith(UPLOADS):
-                self._uploads.pop(name := key.removeprefix(UPLOADS).decode(), None)
+            if key.startswith(records.UPLOADS):
+                self._uploads.pop(name := key.removeprefix(records.UPLOADS).decode(), None)
                 if record is not None:
                     self._uploads[name] = Upload.unpack(record.value)
                 return
-            name, message_id = key.removeprefix(ENVELOPES).decode().split("/", 1)
+            name, message_id = key.removeprefix(records.ENVELOPES).decode().split("/", 1)
             store = self.store(name)
             store.backlog.drop(message_id)
             if record is not None:

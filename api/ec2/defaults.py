@@ -10,17 +10,8 @@ from itertools import product
 
 from agent.decide.subnets import OF_AUTO, UNTOLD, parse_subnet
 from api.ecs.present import ZONE
-from cluster.records import InstanceStatus
-from cluster.records.vpcs import (
-    DEFAULT_GROUP,
-    DEFAULT_VPC,
-    InternetGateway,
-    NetworkResource,
-    RouteTable,
-    Subnet,
-    Vpc,
-    derived_id,
-)
+from cluster.records import InstanceStatus, vpcs
+from cluster.records.vpcs import InternetGateway, NetworkResource, RouteTable, Subnet, Vpc
 from cluster.state import ClusterState, InstanceView
 
 LOCAL_ZONE = "local"
@@ -31,21 +22,21 @@ _LETTERS = "abcdef"
 
 
 def main_table(vpc_id: str, team: str = "", gateway_id: str = "") -> RouteTable:
-    return RouteTable(id=derived_id("rtb", vpc_id), team=team, vpc_id=vpc_id, gateway_id=gateway_id)
+    return RouteTable(id=vpcs.derived_id("rtb", vpc_id), team=team, vpc_id=vpc_id, gateway_id=gateway_id)
 
 
 @lru_cache(maxsize=1_024)
 def default_subnet(zone: str) -> Subnet:
     public = {"MapPublicIpOnLaunch": True}
-    return Subnet(id=derived_id("subnet", zone), vpc_id=DEFAULT_VPC, zone=zone, attributes=public)
+    return Subnet(id=vpcs.derived_id("subnet", zone), vpc_id=vpcs.DEFAULT_VPC, zone=zone, attributes=public)
 
 
-DEFAULT_GATEWAY = InternetGateway(id=derived_id("igw", DEFAULT_VPC), vpc_id=DEFAULT_VPC)
+DEFAULT_GATEWAY = InternetGateway(id=vpcs.derived_id("igw", vpcs.DEFAULT_VPC), vpc_id=vpcs.DEFAULT_VPC)
 BUILT_IN: tuple[NetworkResource, ...] = (
-    Vpc(id=DEFAULT_VPC, attributes={"EnableDnsSupport": True, "EnableDnsHostnames": True}),
+    Vpc(id=vpcs.DEFAULT_VPC, attributes={"EnableDnsSupport": True, "EnableDnsHostnames": True}),
     DEFAULT_GATEWAY,
-    DEFAULT_GROUP,
-    main_table(DEFAULT_VPC, gateway_id=DEFAULT_GATEWAY.id),
+    vpcs.DEFAULT_GROUP,
+    main_table(vpcs.DEFAULT_VPC, gateway_id=DEFAULT_GATEWAY.id),
 )
 
 

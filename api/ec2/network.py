@@ -12,16 +12,8 @@ from api.aws.model import regions
 from api.core.calls import Call
 from api.ec2.defaults import BUILT_IN, Zones, default_subnet, main_table
 from cluster.kinds import NAME, Kind
-from cluster.records.vpcs import (
-    DEFAULT_VPC,
-    InternetGateway,
-    NetworkResource,
-    RouteTable,
-    SecurityGroup,
-    Subnet,
-    Vpc,
-    derived_id,
-)
+from cluster.records import vpcs
+from cluster.records.vpcs import InternetGateway, NetworkResource, RouteTable, SecurityGroup, Subnet, Vpc
 from cluster.update import SetAside
 
 R = TypeVar("R", bound=NetworkResource)
@@ -130,11 +122,11 @@ class Network:
     def _groups_by_rule(self) -> dict[str, str]:
         return {rule.id: group.id for group in self.all(GROUP).values() for rule in group.rules}
 
-    def group_named(self, name: str, vpc_id: str = DEFAULT_VPC) -> SecurityGroup | None:
+    def group_named(self, name: str, vpc_id: str = vpcs.DEFAULT_VPC) -> SecurityGroup | None:
         groups = self.all(GROUP).values()
         return next((it for it in groups if it.vpc_id == vpc_id and it.name.lower() == name.lower()), None)
 
-    def group(self, params: Answer, vpc_id: str = DEFAULT_VPC) -> SecurityGroup:
+    def group(self, params: Answer, vpc_id: str = vpcs.DEFAULT_VPC) -> SecurityGroup:
         """Return the group with the ``GroupId`` of ``params``, or else with its ``GroupName`` in a VPC."""
         if params.get("GroupId") or not params.get("GroupName"):
             return self.get(GROUP, required(params, "GroupId"))
@@ -149,7 +141,7 @@ class Network:
     def associations(self, table: RouteTable) -> dict[str, str]:
         """Return a table's subnets, by the id of the association. The main association has none."""
         is_main = table.id == self.main_table_id(table.vpc_id)
-        return ({derived_id("rtbassoc", table.id): ""} if is_main else {}) | dict(table.subnets)
+        return ({vpcs.derived_id("rtbassoc", table.id): ""} if is_main else {}) | dict(table.subnets)
 
     def associated_table(self, association: str) -> RouteTable:
         for table in self.all(TABLE).values():
@@ -166,7 +158,7 @@ class Network:
     def vpc_of(self, subnets: Iterable[str]) -> str:
         """Return the VPC of what was launched in these subnets. Unknown ids count as the default VPC's."""
         stored = self._call.state.records(Kind.SUBNET)
-        return next((stored[name].record.vpc_id for name in subnets if name in stored), DEFAULT_VPC)
+        return next((stored[name].record.vpc_id for name in subnets if name in stored), vpcs.DEFAULT_VPC)
 
     def arn(self, record: NetworkResource) -> str:
         return str(self._call.arns.arn("ec2", f"{type_of(record).name}/{record.id}"))

@@ -8,33 +8,10 @@ from dataclasses import replace
 
 from api.aws.errors import invalid
 from api.aws.parameters import acts_on
+from api.elbv2 import lookup
 from api.elbv2.actions import check_form
-from api.elbv2.lookup import (
-    Answer,
-    Call,
-    Decision,
-    Resource,
-    balancer_of,
-    changes,
-    group_of,
-    listener_of,
-    put,
-)
-from cluster.records.balancing import (
-    APP_COOKIE_ATTRIBUTE,
-    CLIENT_PORT_ATTRIBUTE,
-    COOKIE_NAME,
-    DELAY_ATTRIBUTE,
-    DENY_IPV6_ATTRIBUTE,
-    DROP_INVALID_ATTRIBUTE,
-    FORWARDED_FOR_ATTRIBUTE,
-    IDLE_ATTRIBUTE,
-    RESPONSE_HEADERS,
-    SERVER_ATTRIBUTE,
-    TCP_IDLE_ATTRIBUTE,
-    TCP_PROTOCOLS,
-    TERMINATION_ATTRIBUTE,
-)
+from api.elbv2.lookup import Answer, Call, Decision, Resource
+from cluster.records import balancing
 
 Table = Mapping[str, tuple[str, str | range]]
 """By key: the default, and the form of a value or the numbers that it may be."""
@@ -52,21 +29,21 @@ def _logs(*kinds: str) -> Table:
 
 _BALANCER: Table = {
     "deletion_protection.enabled": _OFF,
-    DENY_IPV6_ATTRIBUTE: _OFF,
+    balancing.DENY_IPV6_ATTRIBUTE: _OFF,
     "zonal_shift.config.enabled": _OFF,
 }
 _APPLICATION: Table = {
     **_BALANCER,
     **_logs("access", "connection", "health_check"),
-    IDLE_ATTRIBUTE: ("60", range(1, 4_001)),
+    balancing.IDLE_ATTRIBUTE: ("60", range(1, 4_001)),
     "client_keep_alive.seconds": ("3600", range(60, 604_801)),
     "load_balancing.cross_zone.enabled": _ON,
     _DESYNC: ("defensive", "monitor|defensive|strictest"),
-    DROP_INVALID_ATTRIBUTE: _OFF,
+    balancing.DROP_INVALID_ATTRIBUTE: _OFF,
     "routing.http.preserve_host_header.enabled": _OFF,
     "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": _OFF,
-    CLIENT_PORT_ATTRIBUTE: _OFF,
-    FORWARDED_FOR_ATTRIBUTE: ("append", "append|preserve|remove"),
+    balancing.CLIENT_PORT_ATTRIBUTE: _OFF,
+    balancing.FORWARDED_FOR_ATTRIBUTE: ("append", "append|preserve|remove"),
     "routing.http2.enabled": _ON,
     "waf.fail_open.enabled": _OFF,
 }
@@ -78,7 +55,7 @@ _NETWORK: Table = {
     "secondary_ips.auto_assigned.per_subnet": ("0", range(8)),
 }
 _GROUP: Table = {
-    DELAY_ATTRIBUTE: ("300", range(3_601)),
+    balancing.DELAY_ATTRIBUTE: ("300", range(3_601)),
     "load_balancing.cross_zone.enabled": (
         "use_load_balancer_configuration",
         "true|false|use_load_balancer_configuration",
@@ -98,7 +75,7 @@ _HTTP_GROUP: Table = {
         "round_robin|least_outstanding_requests|weighted_random",
     ),
     "slow_start.duration_seconds": ("0", range(901)),
-    APP_COOKIE_ATTRIBUTE: _TEXT,
+    balancing.APP_COOKIE_ATTRIBUTE: _TEXT,
     "stickiness.app_cookie.duration_seconds": ("86400", _WEEK),
     "stickiness.lb_cookie.duration_seconds": ("86400", _WEEK),
     "stickiness.type": ("lb_cookie", "lb_cookie|app_cookie"),
@@ -109,21 +86,21 @@ _TCP_GROUP: Table = {
     "preserve_client_ip.enabled": _OFF,
     "proxy_protocol_v2.enabled": _OFF,
     "stickiness.type": ("source_ip", "source_ip"),
-    TERMINATION_ATTRIBUTE: _ON,
+    balancing.TERMINATION_ATTRIBUTE: _ON,
     "target_health_state.unhealthy.draining_interval_seconds": ("0", range(360_001)),
 }
-_HTTP_LISTENER: Table = {SERVER_ATTRIBUTE: _ON, **dict.fromkeys(RESPONSE_HEADERS, _TEXT)}
-_TCP_LISTENER: Table = {TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
+_HTTP_LISTENER: Table = {balancing.SERVER_ATTRIBUTE: _ON, **dict.fromkeys(balancing.RESPONSE_HEADERS, _TEXT)}
+_TCP_LISTENER: Table = {balancing.TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
 
 
 def _named(call: Call) -> tuple[Resource, Table]:
     if call.get("TargetGroupArn") is not None:
-        group = group_of(call, call.get("TargetGroupArn"))
-        return group, _TCP_GROUP if group.protocol in TCP_PROTOCOLS else _HTTP_GROUP
+        group = lookup.group_of(call, call.get("TargetGroupArn"))
+        return group, _TCP_GROUP if group.protocol in balancing.TCP_PROTOCOLS else _HTTP_GROUP
     if call.get("ListenerArn") is not None:
-        listener = listener_of(call, call.get("ListenerArn"))
-        return listener, _TCP_LISTENER if listener.protocol in TCP_PROTOCOLS else _HTTP_LISTENER
-    balancer = balancer_of(call, call.get("LoadBalancerArn"))
+        listener = lookup.listener_of(call, call.get("ListenerArn"))
+        return listener, _TCP_LISTENER if listener.protocol in balancing.TCP_PROTOCOLS else _HTTP_LISTENER
+    balancer = lookup.balancer_of(call, call.get("LoadBalancerArn"))
     return balancer, _NETWORK if balancer.type == "network" else _APPLICATION
 
 
@@ -142,7 +119,7 @@ async def describe_attributes(call: Call) -> Answer:
     f"{_ARNS} Attributes(Key Value)",
     serves="ModifyLoadBalancerAttributes ModifyListenerAttributes ModifyTargetGroupAttributes",
 )
-@changes
+@lookup.changes
 def modify_attributes(call: Call) -> Decision:
     given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
     if given.get(_DESYNC) == "strictest":
@@ -161,5 +138,9 @@ def modify_attributes(call: Call) -> Decision:
         new.attributes.get("stickiness.type") == "app_cookie"
         and new.attributes.get("stickiness.enabled") == "true"
     ):
-        check_form(new.attributes.get(APP_COOKIE_ATTRIBUTE, ""), COOKIE_NAME, APP_COOKIE_ATTRIBUTE)
-    return [put(new)], _shown(new, table)
+        check_form(
+            new.attributes.get(balancing.APP_COOKIE_ATTRIBUTE, ""),
+            balancing.COOKIE_NAME,
+            balancing.APP_COOKIE_ATTRIBUTE,
+        )
+    return [lookup.put(new)], _shown(new, table)

@@ -11,22 +11,8 @@ from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.ec2.network import SUBNET, Network
 from api.ecs.security_groups import check_groups, check_references, with_kept
-from api.elbv2.lookup import (
-    Answer,
-    Call,
-    Decision,
-    NotFound,
-    arn_of,
-    balancer_of,
-    changes,
-    create,
-    named,
-    new_id,
-    not_served,
-    paged,
-    put,
-    subnets_in,
-)
+from api.elbv2 import lookup
+from api.elbv2.lookup import Answer, Call, Decision, NotFound
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.network.memberships import membership_of
@@ -52,19 +38,19 @@ _SUBNETS = "Subnets SubnetMappings.SubnetId"
     stored="IpAddressType",
     ignored={f"{_ADDRESSES} CustomerOwnedIpv4Pool IpamPools": _NO_ADDRESSES},
 )
-@changes
+@lookup.changes
 def create_load_balancer(call: Call) -> Decision:
     if call.get("Type") == "gateway":
-        raise not_served("A gateway load balancer")
+        raise lookup.not_served("A gateway load balancer")
     new = Balancer(
         name=call.get("Name"),
-        id=new_id(call),
+        id=lookup.new_id(call),
         type=call.get("Type", "application"),
         scheme=call.get("Scheme", "internet-facing"),
         tags=tags_of(call),
         created_at=call.now(),
     )
-    puts, balancer = create(
+    puts, balancer = lookup.create(
         call, "Load balancer", _with_network(call, new), call.state.balancers, BALANCERS_MAX
     )
     return puts, {"LoadBalancers": [_shown(call, Network(call), balancer)]}
@@ -73,12 +59,12 @@ def create_load_balancer(call: Call) -> Decision:
 def _with_network(call: Call, balancer: Balancer) -> Balancer:
     ids = call.get("SecurityGroups", ())
     membership = membership_of(call.state, ids, ())
-    checked = with_kept(call.state, ids, subnets_in(call), balancer.security_groups, balancer.subnets)
+    checked = with_kept(call.state, ids, lookup.subnets_in(call), balancer.security_groups, balancer.subnets)
     check_references(call, call.state, "SecurityGroups", *checked)
     check_groups(call, "SecurityGroups", ids, membership.groups if membership else ())
     return replace(
         balancer,
-        subnets=tuple(subnets_in(call) or balancer.subnets),
+        subnets=tuple(lookup.subnets_in(call) or balancer.subnets),
         security_groups=tuple(call.get("SecurityGroups", balancer.security_groups)),
         ip_address_type=call.get("IpAddressType", balancer.ip_address_type),
         private_link_rules=call.get(_PRIVATE_LINK, balancer.private_link_rules),
@@ -91,17 +77,20 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
     ignored={_ADDRESSES: _NO_ADDRESSES},
     serves="SetIpAddressType SetSecurityGroups SetSubnets",
 )
-@changes
+@lookup.changes
 def set_network(call: Call) -> Decision:
-    new = _with_network(call, balancer_of(call, call.get("LoadBalancerArn")))
-    return [put(new)], {**_shown(call, Network(call), new), "SecurityGroupIds": list(new.security_groups)}
+    new = _with_network(call, lookup.balancer_of(call, call.get("LoadBalancerArn")))
+    return [lookup.put(new)], {
+        **_shown(call, Network(call), new),
+        "SecurityGroupIds": list(new.security_groups),
+    }
 
 
 @acts_on("LoadBalancerArn")
-@changes
+@lookup.changes
 def delete_load_balancer(call: Call) -> Decision:
     try:
-        old = balancer_of(call, call.get("LoadBalancerArn"))
+        old = lookup.balancer_of(call, call.get("LoadBalancerArn"))
     except NotFound:
         return [], {}
     if old.attributes.get("deletion_protection.enabled") == "true":
@@ -114,9 +103,9 @@ def delete_load_balancer(call: Call) -> Decision:
 async def describe_load_balancers(call: Call) -> Answer:
     if call.get("Names") and call.get("LoadBalancerArns"):
         raise invalid("Load balancer names and ARNs cannot be specified at the same time")
-    found = [balancer_of(call, arn) for arn in call.get("LoadBalancerArns", [])]
-    found = found or named(call, "Load balancer", call.state.balancers)
-    return paged(
+    found = [lookup.balancer_of(call, arn) for arn in call.get("LoadBalancerArns", [])]
+    found = found or lookup.named(call, "Load balancer", call.state.balancers)
+    return lookup.paged(
         call, "LoadBalancers", {one.name: one for one in found}, partial(_shown, call, Network(call))
     )
 
@@ -124,7 +113,7 @@ async def describe_load_balancers(call: Call) -> Answer:
 @acts_on("LoadBalancerArn")
 async def describe_capacity_reservation(call: Call) -> Answer:
     """Say that nothing is reserved: Terraform asks at every read."""
-    balancer_of(call, call.get("LoadBalancerArn"))
+    lookup.balancer_of(call, call.get("LoadBalancerArn"))
     return {"CapacityReservationState": []}
 
 
@@ -144,7 +133,7 @@ def _shown(call: Call, network: Network, balancer: Balancer) -> Answer:
     ]:
         state = {"Code": "active_impaired", "Reason": "; ".join(troubles)}
     return {
-        "LoadBalancerArn": arn_of(call, balancer),
+        "LoadBalancerArn": lookup.arn_of(call, balancer),
         "LoadBalancerName": balancer.name,
         "DNSName": next((one.address or one.host for one in processes), None),
         "CanonicalHostedZoneId": HOSTED_ZONE_ID,

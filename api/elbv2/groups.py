@@ -7,23 +7,9 @@ from dataclasses import replace
 
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
+from api.elbv2 import lookup
 from api.elbv2.actions import check_form
-from api.elbv2.lookup import (
-    Answer,
-    Call,
-    Decision,
-    NotFound,
-    arn_of,
-    balancer_of,
-    changes,
-    create,
-    group_of,
-    named,
-    new_id,
-    not_served,
-    paged,
-    put,
-)
+from api.elbv2.lookup import Answer, Call, Decision, NotFound
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.network.targets import used_groups
@@ -65,7 +51,7 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
     new = replace(old, matcher=matcher.get(member) or old.matcher, **given)
     check_form(new.health_check_protocol, "HTTP|HTTPS|TCP", "HealthCheckProtocol")
     if new.uses_http2 and new.health_check_protocol not in (new.protocol, "TCP"):
-        raise not_served(
+        raise lookup.not_served(
             f"An {new.health_check_protocol} check of {new.protocol_version} targets that use {new.protocol}"
         )
     check_form(new.health_check_path, r"/[!-~]*", "HealthCheckPath", "a URL's path, such as /health")
@@ -94,7 +80,7 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
     stored="VpcId IpAddressType",
     refused="TargetControlPort",
 )
-@changes
+@lookup.changes
 def create_target_group(call: Call) -> Decision:
     served = {
         "TargetType": tuple(TargetType),
@@ -104,12 +90,12 @@ def create_target_group(call: Call) -> Decision:
     }
     for name, values in served.items():
         if call.get(name) not in (None, "", *values):
-            raise not_served(f"{name} {str(call.get(name))[:60]}")
+            raise lookup.not_served(f"{name} {str(call.get(name))[:60]}")
     if not call.get("Protocol") or not call.get("Port"):
         raise invalid("A target group needs a Protocol and a Port")
     new = TargetGroup(
         name=call.get("Name"),
-        id=new_id(call),
+        id=lookup.new_id(call),
         protocol=call.get("Protocol"),
         port=call.get("Port"),
         protocol_version=call.get("ProtocolVersion") or "HTTP1",  # Terraform sends "" for what is not set
@@ -125,23 +111,25 @@ def create_target_group(call: Call) -> Decision:
         if new.uses_http2:
             raise invalid(f"ProtocolVersion {new.protocol_version} needs the Protocol HTTP or HTTPS")
         new = replace(new, health_check_protocol="TCP", health_check_timeout_seconds=10, matcher="200-399")
-    puts, group = create(call, "Target group", _with_check(call, new), call.state.target_groups, GROUPS_MAX)
+    puts, group = lookup.create(
+        call, "Target group", _with_check(call, new), call.state.target_groups, GROUPS_MAX
+    )
     return puts, {"TargetGroups": [_shown(call, group, _balancers(call))]}
 
 
 @acts_on(f"TargetGroupArn {_CHECK_PARAMETERS}")
-@changes
+@lookup.changes
 def modify_target_group(call: Call) -> Decision:
-    new = _with_check(call, group_of(call, call.get("TargetGroupArn")))
-    return [put(new)], {"TargetGroups": [_shown(call, new, _balancers(call))]}
+    new = _with_check(call, lookup.group_of(call, call.get("TargetGroupArn")))
+    return [lookup.put(new)], {"TargetGroups": [_shown(call, new, _balancers(call))]}
 
 
 @acts_on("TargetGroupArn")
-@changes
+@lookup.changes
 def delete_target_group(call: Call) -> Decision:
     arn = call.get("TargetGroupArn")
     try:
-        name = group_of(call, arn).name
+        name = lookup.group_of(call, arn).name
     except NotFound:
         return [], {}
     if name in used_groups(call.state):
@@ -154,12 +142,17 @@ def delete_target_group(call: Call) -> Decision:
 async def describe_target_groups(call: Call) -> Answer:
     if sum(bool(call.get(name)) for name in ("Names", "TargetGroupArns", "LoadBalancerArn")) > 1:
         raise invalid("Only one of Names, TargetGroupArns and LoadBalancerArn can be specified")
-    found, balancers = [group_of(call, arn) for arn in call.get("TargetGroupArns", [])], _balancers(call)
-    found = found or named(call, "Target group", call.state.target_groups)
+    found, balancers = (
+        [lookup.group_of(call, arn) for arn in call.get("TargetGroupArns", [])],
+        _balancers(call),
+    )
+    found = found or lookup.named(call, "Target group", call.state.target_groups)
     if call.get("LoadBalancerArn"):
-        arn = arn_of(call, balancer_of(call, call.get("LoadBalancerArn")))
+        arn = lookup.arn_of(call, lookup.balancer_of(call, call.get("LoadBalancerArn")))
         found = [group for group in found if arn in balancers.get(group.name, ())]
-    return paged(call, "TargetGroups", {it.name: it for it in found}, lambda it: _shown(call, it, balancers))
+    return lookup.paged(
+        call, "TargetGroups", {it.name: it for it in found}, lambda it: _shown(call, it, balancers)
+    )
 
 
 def _balancers(call: Call) -> dict[str, set[str]]:
@@ -167,7 +160,9 @@ def _balancers(call: Call) -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for at in call.state.listeners.values():
         for name in at.record.groups:
-            found.setdefault(name, set()).add(arn_of(call, call.state.balancers[at.record.balancer].record))
+            found.setdefault(name, set()).add(
+                lookup.arn_of(call, call.state.balancers[at.record.balancer].record)
+            )
     return found
 
 
@@ -177,7 +172,7 @@ def _shown(call: Call, group: TargetGroup, balancers: Mapping[str, set[str]]) ->
         **{name: getattr(group, field) for name, field in _CHECK.items()},
         "HealthCheckPath": group.health_check_path if by_http else None,
         "Matcher": {_matcher_member(group): group.matcher} if by_http else None,
-        "TargetGroupArn": arn_of(call, group),
+        "TargetGroupArn": lookup.arn_of(call, group),
         "TargetGroupName": group.name,
         "Protocol": group.protocol,
         "ProtocolVersion": None if group.protocol in TCP_PROTOCOLS else group.protocol_version,

@@ -9,23 +9,10 @@ from dataclasses import replace
 
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
+from api.elbv2 import lookup
 from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, shown_action
 from api.elbv2.balancers import listeners_of
-from api.elbv2.lookup import (
-    PAGE_MAX,
-    Answer,
-    Call,
-    Decision,
-    arn_of,
-    balancer_of,
-    change,
-    changes,
-    listener_of,
-    new_id,
-    not_served,
-    paged,
-    put,
-)
+from api.elbv2.lookup import Answer, Call, Decision
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.arn import unscoped
@@ -91,18 +78,20 @@ def checked(state: ClusterState, listener: Listener) -> Put:
     for priority in priorities:
         if priorities.count(priority) > 1:
             raise ApiError("PriorityInUse", f"Priority '{priority}' is currently in use")
-    return put(listener)
+    return lookup.put(listener)
 
 
 def _check_alpn_towards(state: ClusterState, listener: Listener, group: str) -> None:
     """HAProxy offers all targets of a TLS group one protocol, so all their clients must speak that one."""
     if listener.alpn_policy in ("HTTP2Optional", "HTTP2Preferred"):
-        raise not_served(f"AlpnPolicy {listener.alpn_policy} with the TLS target group '{group}'")
+        raise lookup.not_served(f"AlpnPolicy {listener.alpn_policy} with the TLS target group '{group}'")
     for other in (at.record for at in state.listeners.values() if at.record.id != listener.id):
         if group in other.groups and (other.alpn_policy == "HTTP2Only") != (
             listener.alpn_policy == "HTTP2Only"
         ):
-            raise not_served(f"Sharing the TLS target group '{group}' between HTTP2Only and other listeners")
+            raise lookup.not_served(
+                f"Sharing the TLS target group '{group}' between HTTP2Only and other listeners"
+            )
 
 
 def _alpn_policy(call: Call, protocol: str, old: str) -> str:
@@ -155,7 +144,7 @@ def _check_ssl_policy(call: Call, old: Listener) -> None:
 
 def _changed(call: Call, old: Listener) -> Listener:
     if call.get("MutualAuthentication", {}).get("Mode", "off") != "off":
-        raise not_served("MutualAuthentication")
+        raise lookup.not_served("MutualAuthentication")
     _check_ssl_policy(call, old)
     protocol, actions = call.get("Protocol", old.protocol), call.get("DefaultActions")
     kept = old.certificates if protocol in TLS_PROTOCOLS else ()
@@ -177,8 +166,8 @@ async def create_listener(call: Call) -> Answer:
     await check_certificates(call)
 
     def decide() -> tuple[list[Put], Listener]:
-        balancer = balancer_of(call, call.get("LoadBalancerArn"))
-        new = _changed(call, Listener(id=new_id(call), balancer=balancer.name, tags=tags_of(call)))
+        balancer = lookup.balancer_of(call, call.get("LoadBalancerArn"))
+        new = _changed(call, Listener(id=lookup.new_id(call), balancer=balancer.name, tags=tags_of(call)))
         others = listeners_of(call.state, balancer)
         if same := next((old for old in others if _changed(call, old) == old), None):
             return [], same
@@ -186,17 +175,17 @@ async def create_listener(call: Call) -> Answer:
             raise ApiError("TooManyListeners", f"A load balancer can have at most {LISTENERS_MAX} listeners")
         return [checked(call.state, new)], new
 
-    return {"Listeners": [_shown(call, await change(call, decide))]}
+    return {"Listeners": [_shown(call, await lookup.change(call, decide))]}
 
 
 async def edit(call: Call, how: Callable[[Listener], Listener]) -> Listener:
     """Change the listener that the call names."""
 
     def decide() -> tuple[list[Put], Listener]:
-        new = how(listener_of(call, call.get("ListenerArn")))
+        new = how(lookup.listener_of(call, call.get("ListenerArn")))
         return [checked(call.state, new)], new
 
-    return await change(call, decide)
+    return await lookup.change(call, decide)
 
 
 @_listener_parameters
@@ -206,18 +195,20 @@ async def modify_listener(call: Call) -> Answer:
 
 
 @acts_on("ListenerArn")
-@changes
+@lookup.changes
 def delete_listener(call: Call) -> Decision:
-    return [Delete(keys.listener(listener_of(call, call.get("ListenerArn")).id))], {}
+    return [Delete(keys.listener(lookup.listener_of(call, call.get("ListenerArn")).id))], {}
 
 
 @acts_on("LoadBalancerArn ListenerArns Marker PageSize")
 async def describe_listeners(call: Call) -> Answer:
     if bool(call.get("LoadBalancerArn")) == bool(call.get("ListenerArns")):
         raise invalid("You must specify either listener ARNs or a load balancer ARN")
-    found = [listener_of(call, arn) for arn in call.get("ListenerArns", [])]
-    found = found or listeners_of(call.state, balancer_of(call, call.get("LoadBalancerArn")))
-    return paged(call, "Listeners", {f"{one.port:05}": one for one in found}, lambda one: _shown(call, one))
+    found = [lookup.listener_of(call, arn) for arn in call.get("ListenerArns", [])]
+    found = found or listeners_of(call.state, lookup.balancer_of(call, call.get("LoadBalancerArn")))
+    return lookup.paged(
+        call, "Listeners", {f"{one.port:05}": one for one in found}, lambda one: _shown(call, one)
+    )
 
 
 @acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
@@ -241,13 +232,13 @@ async def remove_listener_certificates(call: Call) -> Answer:
 
 @acts_on("ListenerArn Marker PageSize")
 async def describe_listener_certificates(call: Call) -> Answer:
-    names = listener_of(call, call.get("ListenerArn")).certificates
-    page, more = call.paginate(names, most=PAGE_MAX)
+    names = lookup.listener_of(call, call.get("ListenerArn")).certificates
+    page, more = call.paginate(names, most=lookup.PAGE_MAX)
     return {"Certificates": [{"CertificateArn": it, "IsDefault": it == names[0]} for it in page], **more}
 
 
 def _shown(call: Call, listener: Listener) -> Answer:
-    arn = arn_of(call, listener)
+    arn = lookup.arn_of(call, listener)
     return {
         "ListenerArn": arn,
         "LoadBalancerArn": arn.replace(":listener/", ":loadbalancer/").rpartition("/")[0],

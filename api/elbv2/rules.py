@@ -6,23 +6,10 @@ from dataclasses import replace
 
 from api.aws.errors import invalid
 from api.aws.parameters import acts_on
+from api.elbv2 import lookup
 from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, conditions_of, shown_action, shown_condition
 from api.elbv2.listeners import RULES_MAX, checked
-from api.elbv2.lookup import (
-    Answer,
-    Call,
-    Decision,
-    changes,
-    default_rule,
-    listener_of,
-    new_id,
-    not_served,
-    paged,
-    put,
-    rule_arn,
-    rule_of,
-    with_rule,
-)
+from api.elbv2.lookup import Answer, Call, Decision
 from api.elbv2.tags import tags_of
 from cluster.records import (
     Listener,
@@ -45,45 +32,45 @@ _rule_parameters = acts_on(
 
 def _write(call: Call, listener: Listener, rule: Rule) -> Decision:
     if call.get("Transforms"):
-        raise not_served("Transforms")
+        raise lookup.not_served("Transforms")
     if call.get("Conditions") or not rule.conditions:
         rule = replace(rule, conditions=conditions_of(call.get("Conditions", [])))
     if call.get("Actions") or not rule.actions:
         rule = replace(rule, actions=actions_of(call, call.get("Actions", [])))
-    write = checked(call.state, with_rule(listener, rule.id, rule))
+    write = checked(call.state, lookup.with_rule(listener, rule.id, rule))
     return [write], {"Rules": [_shown(call, listener, rule)]}
 
 
 @_rule_parameters
-@changes
+@lookup.changes
 def create_rule(call: Call) -> Decision:
-    rule = Rule(id=new_id(call), priority=call.get("Priority"), tags=tags_of(call))
-    return _write(call, listener_of(call, call.get("ListenerArn")), rule)
+    rule = Rule(id=lookup.new_id(call), priority=call.get("Priority"), tags=tags_of(call))
+    return _write(call, lookup.listener_of(call, call.get("ListenerArn")), rule)
 
 
 @_rule_parameters
-@changes
+@lookup.changes
 def modify_rule(call: Call) -> Decision:
-    listener, rule = rule_of(call, call.get("RuleArn"))
-    return _write(call, with_rule(listener, rule.id, None), rule)
+    listener, rule = lookup.rule_of(call, call.get("RuleArn"))
+    return _write(call, lookup.with_rule(listener, rule.id, None), rule)
 
 
 @acts_on("RuleArn")
-@changes
+@lookup.changes
 def delete_rule(call: Call) -> Decision:
-    listener, rule = rule_of(call, call.get("RuleArn"))
-    return [put(with_rule(listener, rule.id, None))], {}
+    listener, rule = lookup.rule_of(call, call.get("RuleArn"))
+    return [lookup.put(lookup.with_rule(listener, rule.id, None))], {}
 
 
 @acts_on("RulePriorities(RuleArn Priority)")
-@changes
+@lookup.changes
 def set_rule_priorities(call: Call) -> Decision:
     changed: dict[str, Listener] = {}
     shown = []
     for pair in call.limited("RulePriorities", RULES_MAX):
-        listener, rule = rule_of(call, pair.get("RuleArn", ""))
+        listener, rule = lookup.rule_of(call, pair.get("RuleArn", ""))
         rule = replace(rule, priority=pair.get("Priority", rule.priority))
-        changed[listener.id] = with_rule(changed.get(listener.id, listener), rule.id, rule)
+        changed[listener.id] = lookup.with_rule(changed.get(listener.id, listener), rule.id, rule)
         shown.append(_shown(call, listener, rule))
     return [checked(call.state, listener) for listener in changed.values()], {"Rules": shown}
 
@@ -92,17 +79,17 @@ def set_rule_priorities(call: Call) -> Decision:
 async def describe_rules(call: Call) -> Answer:
     if bool(call.get("ListenerArn")) == bool(call.get("RuleArns")):
         raise invalid("You must specify either listener rule ARNs or a listener ARN")
-    found = [rule_of(call, arn) for arn in call.limited("RuleArns", RULES_MAX, least=0)]
+    found = [lookup.rule_of(call, arn) for arn in call.limited("RuleArns", RULES_MAX, least=0)]
     if not found:
-        listener = listener_of(call, call.get("ListenerArn"))
-        found = [(listener, rule) for rule in (*listener.rules, default_rule(listener))]
+        listener = lookup.listener_of(call, call.get("ListenerArn"))
+        found = [(listener, rule) for rule in (*listener.rules, lookup.default_rule(listener))]
     in_order = {f"{rule.priority or 99_999:05}{rule.id}": (listener, rule) for listener, rule in found}
-    return paged(call, "Rules", in_order, lambda pair: _shown(call, *pair))
+    return lookup.paged(call, "Rules", in_order, lambda pair: _shown(call, *pair))
 
 
 def _shown(call: Call, listener: Listener, rule: Rule) -> Answer:
     return {
-        "RuleArn": rule_arn(call, listener, rule),
+        "RuleArn": lookup.rule_arn(call, listener, rule),
         "Priority": str(rule.priority or "default"),
         "Conditions": [shown_condition(condition) for condition in rule.conditions],
         "Actions": [shown_action(call, action) for action in rule.actions],

@@ -6,20 +6,8 @@ from dataclasses import replace
 
 from api.aws import tags
 from api.aws.parameters import acts_on
-from api.elbv2.lookup import (
-    Answer,
-    Call,
-    Decision,
-    Resource,
-    balancer_of,
-    changes,
-    group_of,
-    listener_of,
-    put,
-    resource_of,
-    rule_of,
-    with_rule,
-)
+from api.elbv2 import lookup
+from api.elbv2.lookup import Answer, Call, Decision, Resource
 from cluster.records import (
     Listener,
     Rule,
@@ -35,28 +23,30 @@ def tags_of(call: Call, before: tuple[Tag, ...] = ()) -> tuple[Tag, ...]:
 
 
 def _tagged(call: Call, arn: str) -> tuple[Resource, Rule | None]:
-    match resource_of(arn).partition("/")[0]:
+    match lookup.resource_of(arn).partition("/")[0]:
         case "listener-rule":
-            return rule_of(call, arn)
+            return lookup.rule_of(call, arn)
         case "listener":
-            return listener_of(call, arn), None
+            return lookup.listener_of(call, arn), None
         case "targetgroup":
-            return group_of(call, arn), None
-    return balancer_of(call, arn), None
+            return lookup.group_of(call, arn), None
+    return lookup.balancer_of(call, arn), None
 
 
 @acts_on("ResourceArns Tags(Key Value) TagKeys", serves="AddTags RemoveTags")
-@changes
+@lookup.changes
 def change_tags(call: Call) -> Decision:
     changed: dict[str, Resource] = {}
     for arn in call.limited("ResourceArns", RESOURCES_MAX):
         record, rule = _tagged(call, arn)
         record = changed.get(record.id, record)  # a listener and its rules are one record
         if rule is not None and isinstance(record, Listener):
-            changed[record.id] = with_rule(record, rule.id, replace(rule, tags=tags_of(call, rule.tags)))
+            changed[record.id] = lookup.with_rule(
+                record, rule.id, replace(rule, tags=tags_of(call, rule.tags))
+            )
         else:
             changed[record.id] = replace(record, tags=tags_of(call, record.tags))
-    return [put(record) for record in changed.values()], {}
+    return [lookup.put(record) for record in changed.values()], {}
 
 
 @acts_on("ResourceArns")

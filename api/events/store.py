@@ -15,34 +15,17 @@ from api.events.timing import fires, schedules_of, started_by
 from api.stream.route import to_read
 from cluster import offers
 from cluster.arn import name_in
-from cluster.records import Schedule
-from cluster.records.events import (
-    ALL_RULES,
-    BUSES,
-    DEFAULT_BUS,
-    RULES,
-    WEBHOOKS,
-    Bus,
-    Rule,
-    Webhook,
-    bus_key,
-    bus_of,
-    fired_key,
-    readable,
-    rule_key,
-    rule_on,
-    rules_prefix,
-    webhook_key,
-)
+from cluster.records import Schedule, events
+from cluster.records.events import Bus, Rule, Webhook
 from cluster.state import ClusterState
 from cluster.update import Table
 from journal.client import Journal
 from journal.offers import Delete, Offer, prefix_range
 from journal.types import Revision
 
-RULE_TABLE = Table(Rule, rule_key, RULES)
-WEBHOOK_TABLE = Table(Webhook, webhook_key, WEBHOOKS)
-BUS_TABLE = Table(Bus, bus_key, BUSES)
+RULE_TABLE = Table(Rule, events.rule_key, events.RULES)
+WEBHOOK_TABLE = Table(Webhook, events.webhook_key, events.WEBHOOKS)
+BUS_TABLE = Table(Bus, events.bus_key, events.BUSES)
 RULES_MAX = 300
 """On all buses together."""
 
@@ -60,18 +43,18 @@ def already_exists(what: str) -> ApiError:
 
 
 def existing_bus(name: str, bus: Bus | None) -> Bus:
-    if bus is None and name != DEFAULT_BUS:
+    if bus is None and name != events.DEFAULT_BUS:
         raise not_found(f"Event bus {name} does not exist.")
     return bus or Bus()
 
 
 async def require_bus(journal: Journal, name: str) -> Offer:
     """Return the condition that a bus still exists. Raises ``ApiError``."""
-    if name == DEFAULT_BUS:
+    if name == events.DEFAULT_BUS:
         return Offer(())
     bus, revision = await BUS_TABLE.read(journal, name) if re.fullmatch(NAME, name) else (None, 0)
     existing_bus(name, bus)
-    return Offer((), expect=((bus_key(name), revision),))
+    return Offer((), expect=((events.bus_key(name), revision),))
 
 
 def rule_name(call: Call) -> str:
@@ -85,7 +68,7 @@ def rule_name(call: Call) -> str:
         raise invalid(f"{name[:200]!r} does not name a rule.")
     if not re.fullmatch(NAME, bus := bus_named(bus)):
         raise not_found(f"Event bus {bus[:200]!r} does not exist.")
-    return rule_on(bus, name)
+    return events.rule_on(bus, name)
 
 
 def short_name(rule: str) -> str:
@@ -95,30 +78,30 @@ def short_name(rule: str) -> str:
 def existing(call: Call, rule: Rule | None) -> Rule:
     if rule is None:
         name = rule_name(call)
-        raise not_found(f"Rule {short_name(name)} does not exist on EventBus {bus_of(name)}.")
+        raise not_found(f"Rule {short_name(name)} does not exist on EventBus {events.bus_of(name)}.")
     return rule
 
 
 async def find(call: Call) -> Rule:
-    await require_bus(call.api.journal, bus_of(name := rule_name(call)))
+    await require_bus(call.api.journal, events.bus_of(name := rule_name(call)))
     return existing(call, await RULE_TABLE.get(call.api.journal, name))
 
 
 async def every(call: Call) -> list[Rule]:
     """Return the rules of the call's bus whose names begin with its ``NamePrefix``."""
     await require_bus(call.api.journal, bus := bus_named(call.get("EventBusName")))
-    table = replace(RULE_TABLE, prefix=rules_prefix(bus))
+    table = replace(RULE_TABLE, prefix=events.rules_prefix(bus))
     return [*(await call.api.list(table, call.get("NamePrefix", ""))).values()]
 
 
 async def on_all_buses(journal: Journal) -> list[Rule]:
-    stored = (await journal.scan(*prefix_range(ALL_RULES))).items
-    return [rule for _, at in stored if (rule := readable(Rule, at.value))]
+    stored = (await journal.scan(*prefix_range(events.ALL_RULES))).items
+    return [rule for _, at in stored if (rule := events.readable(Rule, at.value))]
 
 
 def confined(call: Call, rule: Rule) -> Rule:
     """Return a rule that matches no events that the caller could not read from the stream."""
-    if bus_of(rule.name) != DEFAULT_BUS:
+    if events.bus_of(rule.name) != events.DEFAULT_BUS:
         return rule  # all or none: see ``rights.on_matching``
     names = ("*", "", *call.state.cluster_names()) if rule.clusters is None else rule.clusters
     allowed = tuple(part for name in names for part in _readable(call, name))
@@ -141,7 +124,7 @@ async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> No
     name = rule_name(call)
 
     async def offer(_: ClusterState) -> tuple[Offer | None, None]:
-        on_bus = await require_bus(call.api.journal, bus_of(name))
+        on_bus = await require_bus(call.api.journal, events.bus_of(name))
         old, revision = await RULE_TABLE.read(call.api.journal, name)
         await call.api.live.reached(revision)  # its schedules were written with it
         new = decide(old)
@@ -153,7 +136,7 @@ async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> No
         if old is None:
             parts += [await _room(call, name), on_bus]
         if new is None:
-            parts.append(Offer((Delete(fired_key(name)),)))
+            parts.append(Offer((Delete(events.fired_key(name)),)))
         return offers.together(*parts, label=f"{call.operation} {name}"), None
 
     await call.change(offer)
@@ -168,7 +151,7 @@ async def discard(call: Call) -> None:
         own = [
             view for view in views if view.schedule.run and view.schedule.run.started_by == started_by(name)
         ]
-        rule = Offer((Delete(rule_key(name)), Delete(fired_key(name))))
+        rule = Offer((Delete(events.rule_key(name)), Delete(events.fired_key(name))))
         return offers.together(rule, *map(offers.delete_schedule, own), label=f"{call.operation} {name}")
 
     await call.commit(offer)
@@ -180,12 +163,12 @@ def _timing(rule: Rule) -> tuple[str, bool, bool]:
 
 async def _room(call: Call, name: str) -> Offer:
     """Return the condition that there is room for one more rule."""
-    found = await call.api.journal.scan(*prefix_range(ALL_RULES))
+    found = await call.api.journal.scan(*prefix_range(events.ALL_RULES))
     owner = call.api.teams.owner
     names = (key.split(b"/", 2)[-1].decode(errors="replace") for key, _ in found.items)
     if why := share_refusal(owner(name), map(owner, names), RULES_MAX, "rules"):
         raise too_many(why)
-    return Offer((), ranges=(prefix_range(ALL_RULES),), at=found.revision)
+    return Offer((), ranges=(prefix_range(events.ALL_RULES),), at=found.revision)
 
 
 def _schedules(call: Call, old: Rule | None, new: Rule | None) -> Iterator[Offer]:

@@ -15,18 +15,7 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import (
-    arn_of,
-    change,
-    check_kept,
-    check_policy,
-    find,
-    named,
-    not_found,
-    refused,
-    secret_of,
-    wrong,
-)
+from api.secretsmanager import lookup
 from cluster import keys
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
@@ -53,14 +42,14 @@ def new_value(call: Call[Arns]) -> NewValue | None:
     """Return the value that a call brings, None where it brings none. Raises ``ApiError``."""
     text, data = call.get("SecretString"), call.get("SecretBinary")
     if text is not None and data is not None:
-        raise wrong(
+        raise lookup.wrong(
             "You can't specify both a binary secret value and a string secret value in the same secret."
         )
     if text is None and data is None:
         return None
     value = text.encode() if text is not None else data
     if not 1 <= len(value) <= VALUE_BYTES_MAX:
-        raise wrong(f"The secret value must contain between 1 and {VALUE_BYTES_MAX} bytes.")
+        raise lookup.wrong(f"The secret value must contain between 1 and {VALUE_BYTES_MAX} bytes.")
     version = call.get("ClientRequestToken") or str(uuid.UUID(int=call.api.rng.getrandbits(128), version=4))
     return NewValue(version, value, text is None)
 
@@ -80,7 +69,7 @@ async def with_value(
         raise ApiError(
             "ResourceExistsException",
             f"You can't use ClientRequestToken {value.id} because that value is already in use for a version"
-            f" of secret {arn_of(call, secret)}.",
+            f" of secret {lookup.arn_of(call, secret)}.",
         )
     version = SecretVersion(id=value.id, stages=stages, created_at=call.now(), is_binary=value.is_binary)
     with translate(StageRefused, partial(ApiError, "LimitExceededException")):
@@ -94,13 +83,13 @@ async def with_value(
 async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     value = new_value(call)
     if value is None:
-        raise refused("You must provide either SecretString or SecretBinary.")
+        raise lookup.refused("You must provide either SecretString or SecretBinary.")
     stages = tuple(dict.fromkeys(call.get("VersionStages") or (CURRENT,)))
 
-    secret = await change(call, lambda secret: with_value(call, secret, value, stages))
+    secret = await lookup.change(call, lambda secret: with_value(call, secret, value, stages))
     version = secret.version(id=value.id)
     return {
-        **named(call, secret),
+        **lookup.named(call, secret),
         "VersionId": value.id,
         "VersionStages": list(version.stages) if version is not None else [],
     }
@@ -108,7 +97,7 @@ async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("SecretId VersionId VersionStage")
 async def get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
-    found = await secret_of(call)
+    found = await lookup.secret_of(call)
     return await read_value(call, found, call.get("VersionId", ""), call.get("VersionStage", ""))
 
 
@@ -116,20 +105,20 @@ async def read_value(
     call: Call[Arns], secret: StoredSecret, version: str = "", stage: str = ""
 ) -> dict[str, Any]:
     """Return GetSecretValue's response. Raises ``ApiError``."""
-    check_policy(call, secret, READ)
-    check_kept(secret)
+    lookup.check_policy(call, secret, READ)
+    lookup.check_kept(secret)
     wanted = secret.version(id=version, stage=stage or CURRENT)
     if wanted is None:
         what = f"VersionId: {version}" if version else f"staging label: {stage or CURRENT}"
-        raise not_found(f" value for {what}")
+        raise lookup.not_found(f" value for {what}")
     if version and stage and stage not in wanted.stages:
-        raise refused("You provided a VersionStage that is not associated to the provided VersionId.")
+        raise lookup.refused("You provided a VersionStage that is not associated to the provided VersionId.")
     value = await store.read(call.api.journal, keys.secret(secret.name), wanted.id)
     if value is None:
-        raise not_found(f" value for VersionId: {wanted.id}")
+        raise lookup.not_found(f" value for VersionId: {wanted.id}")
     await _note_access(call, secret)
     return {
-        **named(call, secret),
+        **lookup.named(call, secret),
         "VersionId": wanted.id,
         "VersionStages": list(wanted.stages),
         "CreatedDate": wanted.created_at,
@@ -154,15 +143,17 @@ async def _note_access(call: Call[Arns], secret: StoredSecret) -> None:
 async def batch_get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     """Return the present values of named secrets."""
     if call.get("Filters"):
-        raise wrong("Filters is not supported: find the secrets with ListSecrets, and pass SecretIdList.")
+        raise lookup.wrong(
+            "Filters is not supported: find the secrets with ListSecrets, and pass SecretIdList."
+        )
     values, errors = [], []
     numbered = enumerate(call.limited("SecretIdList", BATCH_MAX))
     page, more = call.paginate(numbered, lambda pair: f"{pair[0]:02d}", most=BATCH_MAX)
     for _, secret_id in page:
         try:
-            values.append(await read_value(call, await find(call, secret_id)))
+            values.append(await read_value(call, await lookup.find(call, secret_id)))
         except (ApiError, SetAside) as cause:
-            error = cause if isinstance(cause, ApiError) else refused(str(cause))
+            error = cause if isinstance(cause, ApiError) else lookup.refused(str(cause))
             errors.append({"SecretId": secret_id, "ErrorCode": error.code, "Message": error.message})
     return {"SecretValues": values, "Errors": errors, **more}
 
@@ -172,8 +163,10 @@ async def update_secret_version_stage(call: Call[Arns]) -> Mapping[str, Any]:
     stage, to, of = (
         call.get(name, "") for name in ("VersionStage", "MoveToVersionId", "RemoveFromVersionId")
     )
-    with translate(StageRefused, wrong):
-        return named(call, await change(call, lambda secret: Change(move(secret, stage, to, of, call.now()))))
+    with translate(StageRefused, lookup.wrong):
+        return lookup.named(
+            call, await lookup.change(call, lambda secret: Change(move(secret, stage, to, of, call.now())))
+        )
 
 
 @acts_on(
@@ -197,7 +190,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     length = call.get("PasswordLength", 32)
     one_each = call.get("RequireEachIncludedType", True)
     if not kinds or (one_each and length < len(kinds)):
-        raise wrong("No password of this length can be generated from the allowed characters.")
+        raise lookup.wrong("No password of this length can be generated from the allowed characters.")
     rng = call.api.rng
     drawn = [rng.choice(kind) for kind in kinds] if one_each else []
     drawn += rng.choices("".join(kinds), k=length - len(drawn))
@@ -210,7 +203,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     " ExternalSecretRotationMetadata ExternalSecretRotationRoleArn"
 )
 async def rotate_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    await secret_of(call)
+    await lookup.secret_of(call)
     raise invalid(
         "RotateSecret is not supported: there is no Lambda. Store the new value with PutSecretValue. To test"
         " it first, give it the stage AWSPENDING, then move AWSCURRENT to it with UpdateSecretVersionStage."

@@ -11,17 +11,7 @@ from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.core.quotas import share_refusal
-from api.servicediscovery.common import (
-    creation,
-    done,
-    filtered,
-    id_of,
-    namespace_of,
-    registry_of,
-    repeats,
-    shown_named,
-    write,
-)
+from api.servicediscovery import common
 from cluster import keys
 from cluster.records.names import Namespace, Registry, name_problem
 from cluster.state import ClusterState
@@ -43,8 +33,8 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
         raise invalid("NamespaceId is required.")
     ttls = _ttls(call.params)
     wanted = Registry(
-        **creation(call),
-        namespace=id_of(given),
+        **common.creation(call),
+        namespace=common.id_of(given),
         ttls=ttls,
         is_srv_first=list(ttls) == ["SRV", "A"],
         routing_policy=dns.get("RoutingPolicy") or "MULTIVALUE",
@@ -52,9 +42,9 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
     )
 
     def decide(state: ClusterState) -> tuple[Offer | None, Registry]:
-        _check(wanted, namespace_of(state, given).record)
+        _check(wanted, common.namespace_of(state, given).record)
         if at := state.names.registries.get(wanted.id):
-            if repeats(wanted, at.record):
+            if common.repeats(wanted, at.record):
                 return None, at.record
             why = f"The service {at.record.name} already exists."
             raise ApiError("ServiceAlreadyExists", why, fields={"ServiceId": wanted.id})
@@ -64,7 +54,7 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
         owners = (teams.get(at.record.namespace, "") for at in state.names.registries.values())
         if why := share_refusal(teams.get(wanted.namespace, ""), owners, REGISTRIES_MAX, "services"):
             raise ApiError("ResourceLimitExceeded", why)
-        return write(state, wanted, keys.namespace(wanted.namespace)), wanted
+        return common.write(state, wanted, keys.namespace(wanted.namespace)), wanted
 
     return {"Service": _shown(call, await call.change(decide))}
 
@@ -74,21 +64,21 @@ async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
     given = call.get("Service")
 
     def decide(state: ClusterState) -> tuple[Offer, Registry]:
-        record = registry_of(state, call.get("Id")).record
+        record = common.registry_of(state, call.get("Id")).record
         record = replace(record, ttls=_ttls(given) or record.ttls)
         if given.get("Description") is not None:
             record = replace(record, description=given["Description"])
-        _check(record, namespace_of(state, record.namespace).record)
-        return write(state, record), record
+        _check(record, common.namespace_of(state, record.namespace).record)
+        return common.write(state, record), record
 
     record = await call.change(decide)
-    return done(call, "UPDATE_SERVICE", record.namespace, record.id)
+    return common.done(call, "UPDATE_SERVICE", record.namespace, record.id)
 
 
 @acts_on("Id")
 async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
     def decide(state: ClusterState) -> Offer:
-        record = registry_of(state, call.get("Id")).record
+        record = common.registry_of(state, call.get("Id")).record
         if count := len(state.names.endpoints(record.id)):
             raise ApiError("ResourceInUse", f"The service {record.name} has {count} registered instances.")
         key, inside = keys.registry(record.id), prefix_range(keys.endpoints_of(record.id))
@@ -100,13 +90,13 @@ async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("Id")
 async def get_service(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"Service": _shown(call, registry_of(call.state, call.get("Id")).record)}
+    return {"Service": _shown(call, common.registry_of(call.state, call.get("Id")).record)}
 
 
 @acts_on("Filters(Name Values Condition) MaxResults NextToken")
 async def list_services(call: Call[Arns]) -> Mapping[str, Any]:
     records = (at.record for at in call.state.names.registries.values())
-    fitting = (one for one in records if filtered(call, NAMESPACE_ID=one.namespace))
+    fitting = (one for one in records if common.filtered(call, NAMESPACE_ID=one.namespace))
     found, more = call.paginate(fitting, lambda registry: f"{registry.name} {registry.namespace}")
     return {"Services": [_shown(call, each) for each in found], **more}
 
@@ -141,7 +131,7 @@ def _shown(call: Call[Arns], record: Registry) -> dict[str, Any]:
         "DnsRecords": [{"Type": kind, "TTL": ttl} for kind, ttl in ttls],
     }
     return {
-        **shown_named(call, record),
+        **common.shown_named(call, record),
         "NamespaceId": record.namespace,
         "InstanceCount": len(call.state.names.endpoints(record.id)),
         "Type": "DNS_HTTP" if record.ttls else "HTTP",

@@ -5,22 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.codec import RecordInvalid
-from cluster.measure.buckets import (
-    SERIES,
-    Buckets,
-    StoredMetric,
-    chunks_between,
-    series_key,
-    series_of,
-    tier_for,
-)
+from cluster.measure import buckets
+from cluster.measure.buckets import Buckets, StoredMetric
 from cluster.measure.model import Point, Series, in_periods
 from cluster.records.metrics import Metric
 from cluster.update import Table
 from journal.client import Journal
 from journal.errors import JournalError
 
-METRICS = Table(StoredMetric, series_key, SERIES)
+METRICS = Table(StoredMetric, buckets.series_key, buckets.SERIES)
 READ_TIMEOUT_S = 5.0
 
 
@@ -31,9 +24,9 @@ class Stored:
         self._journal, self._wall = journal, wall
 
     async def read(self, metric: Metric, start: float, end: float, period_s: float) -> Series:
-        series, now = series_of(metric), self._wall()
-        chunks = chunks_between(series, tier_for(start, end, period_s, now), start, end, now)
-        keys = [series_key(series), *(chunk.key for chunk in chunks)]
+        series, now = buckets.series_of(metric), self._wall()
+        chunks = buckets.chunks_between(series, buckets.tier_for(start, end, period_s, now), start, end, now)
+        keys = [buckets.series_key(series), *(chunk.key for chunk in chunks)]
         try:
             head, *records = (await self._journal.get_many(keys, timeout_s=READ_TIMEOUT_S)).records
             stored = METRICS.decode(keys[0], head.value if head else None)

@@ -16,19 +16,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
 
-from cluster.query.ast import (
-    And,
-    Compare,
-    Exists,
-    Expression,
-    In,
-    Not,
-    Operator,
-    Or,
-    Subject,
-    SubjectKind,
-    subjects,
-)
+from cluster.query import ast
 from cluster.query.automaton import Budget
 from cluster.query.parse import parse
 from cluster.query.values import instant, number, pattern, version
@@ -41,30 +29,30 @@ Value = str | float | tuple[int, ...]
 Check = Callable[["Facts"], bool]
 Test = Callable[[Value], bool]
 
-_ORDER: Mapping[Operator, Callable[[Value, Value], bool]] = {
-    Operator.EQUALS: operator.eq,
-    Operator.NOT_EQUALS: operator.eq,
-    Operator.GREATER: operator.gt,
-    Operator.GREATER_EQUAL: operator.ge,
-    Operator.LESS: operator.lt,
-    Operator.LESS_EQUAL: operator.le,
+_ORDER: Mapping[ast.Operator, Callable[[Value, Value], bool]] = {
+    ast.Operator.EQUALS: operator.eq,
+    ast.Operator.NOT_EQUALS: operator.eq,
+    ast.Operator.GREATER: operator.gt,
+    ast.Operator.GREATER_EQUAL: operator.ge,
+    ast.Operator.LESS: operator.lt,
+    ast.Operator.LESS_EQUAL: operator.le,
 }
 """A negated operator has the test of its positive one."""
-_NEGATED = (Operator.NOT_EQUALS, Operator.NOT_MATCHES)
-_OF_TASKS = (SubjectKind.TASK_GROUP, SubjectKind.RUNNING_TASKS_COUNT)
-_LITERALS: Mapping[SubjectKind, Callable[[str], Value]] = {
-    SubjectKind.AGENT_VERSION: lambda text: version(text) or (),
-    SubjectKind.RUNNING_TASKS_COUNT: number,
-    SubjectKind.REGISTERED_AT: instant,
+_NEGATED = (ast.Operator.NOT_EQUALS, ast.Operator.NOT_MATCHES)
+_OF_TASKS = (ast.SubjectKind.TASK_GROUP, ast.SubjectKind.RUNNING_TASKS_COUNT)
+_LITERALS: Mapping[ast.SubjectKind, Callable[[str], Value]] = {
+    ast.SubjectKind.AGENT_VERSION: lambda text: version(text) or (),
+    ast.SubjectKind.RUNNING_TASKS_COUNT: number,
+    ast.SubjectKind.REGISTERED_AT: instant,
 }
 """What reads the literals of a subject that is not compared as a string."""
-_READERS: Mapping[SubjectKind, Callable[[Facts, str], Value | None]] = {
-    SubjectKind.ATTRIBUTE: lambda facts, name: facts.attributes.get(name),
-    SubjectKind.AGENT_CONNECTED: lambda facts, _: "true" if facts.connected else "false",
-    SubjectKind.AGENT_VERSION: lambda facts, _: version(facts.agent_version),
-    SubjectKind.EC2_INSTANCE_ID: lambda facts, _: facts.ec2_instance_id or None,
-    SubjectKind.REGISTERED_AT: lambda facts, _: facts.registered_at or None,
-    SubjectKind.RUNNING_TASKS_COUNT: lambda facts, _: float(facts.running_tasks),
+_READERS: Mapping[ast.SubjectKind, Callable[[Facts, str], Value | None]] = {
+    ast.SubjectKind.ATTRIBUTE: lambda facts, name: facts.attributes.get(name),
+    ast.SubjectKind.AGENT_CONNECTED: lambda facts, _: "true" if facts.connected else "false",
+    ast.SubjectKind.AGENT_VERSION: lambda facts, _: version(facts.agent_version),
+    ast.SubjectKind.EC2_INSTANCE_ID: lambda facts, _: facts.ec2_instance_id or None,
+    ast.SubjectKind.REGISTERED_AT: lambda facts, _: facts.registered_at or None,
+    ast.SubjectKind.RUNNING_TASKS_COUNT: lambda facts, _: float(facts.running_tasks),
 }
 """What reads a subject, with its name, of an instance; None where it does not have it."""
 
@@ -120,7 +108,7 @@ class Query:
     """A compiled expression."""
 
     text: str
-    expression: Expression
+    expression: ast.Expression
     matches: Check
     """Say whether an instance is meant."""
 
@@ -131,12 +119,12 @@ class Query:
     @property
     def looks_at_tasks(self) -> bool:
         """Say whether it asks about the tasks of an instance, which change with every placement."""
-        return any(subject.kind in _OF_TASKS for subject in subjects(self.expression))
+        return any(subject.kind in _OF_TASKS for subject in ast.subjects(self.expression))
 
     @property
     def attributes(self) -> frozenset[str]:
         """Return the names of the attributes that it asks about."""
-        return frozenset(subject.name for subject in subjects(self.expression) if subject.name)
+        return frozenset(subject.name for subject in ast.subjects(self.expression) if subject.name)
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
@@ -146,29 +134,29 @@ def compiled(text: str) -> Query:
     return Query(text, expression, check_of(expression))
 
 
-def check_of(expression: Expression, budget: Budget | None = None) -> Check:
+def check_of(expression: ast.Expression, budget: Budget | None = None) -> Check:
     """Return the function that says whether an instance is meant."""
     match expression:
-        case And(items):
+        case ast.And(items):
             checks = tuple(check_of(item, budget) for item in items)
             return lambda facts: all(check(facts) for check in checks)
-        case Or(items):
+        case ast.Or(items):
             checks = tuple(check_of(item, budget) for item in items)
             return lambda facts: any(check(facts) for check in checks)
-        case Not(item):
+        case ast.Not(item):
             inner = check_of(item, budget)
             return lambda facts: not inner(facts)
-        case Exists(subject, negated):
+        case ast.Exists(subject, negated):
             return _holds(subject, lambda _: True, negated, if_missing=negated)
-        case In(subject, values, negated):
+        case ast.In(subject, values, negated):
             wanted = frozenset(values)
             return _holds(subject, lambda value: value in wanted, negated, if_missing=False)
-        case Compare(subject, how, value):
+        case ast.Compare(subject, how, value):
             return _holds(subject, _test(subject, how, value, budget), how in _NEGATED, if_missing=False)
 
 
-def _holds(subject: Subject, test: Test, negated: bool, *, if_missing: bool) -> Check:
-    if subject.kind is SubjectKind.TASK_GROUP:
+def _holds(subject: ast.Subject, test: Test, negated: bool, *, if_missing: bool) -> Check:
+    if subject.kind is ast.SubjectKind.TASK_GROUP:
         return lambda facts: any(test(group) for group in facts.groups) != negated
     read, name = _READERS[subject.kind], subject.name
 
@@ -179,8 +167,8 @@ def _holds(subject: Subject, test: Test, negated: bool, *, if_missing: bool) -> 
     return check
 
 
-def _test(subject: Subject, how: Operator, value: str, budget: Budget | None) -> Test:
-    if how in (Operator.MATCHES, Operator.NOT_MATCHES):
+def _test(subject: ast.Subject, how: ast.Operator, value: str, budget: Budget | None) -> Test:
+    if how in (ast.Operator.MATCHES, ast.Operator.NOT_MATCHES):
         if budget is None:  # a remembered query must not keep its patterns' programs in memory
             return lambda found: pattern(value).matches(str(found))
         matches = pattern(value).matches

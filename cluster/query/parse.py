@@ -21,22 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from cluster.query.ast import (
-    EQUALITY,
-    MATCHING,
-    ORDERING,
-    WORDS,
-    And,
-    Compare,
-    Exists,
-    Expression,
-    In,
-    Not,
-    Operator,
-    Or,
-    Subject,
-    SubjectKind,
-)
+from cluster.query import ast
 from cluster.query.values import ValueUnreadable, check_value
 
 TEXT_CHARACTERS_MAX = 2_000
@@ -52,9 +37,13 @@ _BARE = re.compile(r"[^\s()]+")
 _BARE_IN_LIST = re.compile(r"[^\s(),\]]+")
 _SYMBOL = re.compile(r"==|!=|>=|<=|=~|!~|>|<")
 
-_PLAIN = {str(kind): kind for kind in SubjectKind if kind is not SubjectKind.ATTRIBUTE}
-_COMPARED = (SubjectKind.AGENT_VERSION, SubjectKind.REGISTERED_AT, SubjectKind.RUNNING_TASKS_COUNT)
-_NAMED = (SubjectKind.AGENT_CONNECTED, SubjectKind.EC2_INSTANCE_ID)
+_PLAIN = {str(kind): kind for kind in ast.SubjectKind if kind is not ast.SubjectKind.ATTRIBUTE}
+_COMPARED = (
+    ast.SubjectKind.AGENT_VERSION,
+    ast.SubjectKind.REGISTERED_AT,
+    ast.SubjectKind.RUNNING_TASKS_COUNT,
+)
+_NAMED = (ast.SubjectKind.AGENT_CONNECTED, ast.SubjectKind.EC2_INSTANCE_ID)
 
 
 class QueryInvalid(ValueError):
@@ -77,7 +66,7 @@ class QueryInvalid(ValueError):
         return f"{self.why} at character {self.position + 1}:\n{self.place}"
 
 
-def parse(text: str) -> Expression:
+def parse(text: str) -> ast.Expression:
     """Return the tree of an expression. Raises ``QueryInvalid``."""
     if len(text) > TEXT_CHARACTERS_MAX:
         why = f"an expression has at most {TEXT_CHARACTERS_MAX} characters, this one has {len(text)}"
@@ -93,7 +82,7 @@ class _Parser:
         self.at = 0
         self.depth = 0
 
-    def whole(self) -> Expression:
+    def whole(self) -> ast.Expression:
         if not self.text.strip():
             raise QueryInvalid(self.text, 0, "the expression is empty")
         expression = self.expression()
@@ -106,21 +95,21 @@ class _Parser:
 
     # -- rules ----------------------------------------------------------------------
 
-    def expression(self) -> Expression:
-        return self.joined(self.and_expression, "or", "||", Or)
+    def expression(self) -> ast.Expression:
+        return self.joined(self.and_expression, "or", "||", ast.Or)
 
-    def and_expression(self) -> Expression:
-        return self.joined(self.not_expression, "and", "&&", And)
+    def and_expression(self) -> ast.Expression:
+        return self.joined(self.not_expression, "and", "&&", ast.And)
 
     def joined(
-        self, rule: Callable[[], Expression], word: str, symbol: str, node: type[And] | type[Or]
-    ) -> Expression:
+        self, rule: Callable[[], ast.Expression], word: str, symbol: str, node: type[ast.And] | type[ast.Or]
+    ) -> ast.Expression:
         items = [rule()]
         while self.takes_word(word) or self.takes(symbol):
             items.append(rule())
         return items[0] if len(items) == 1 else node(tuple(items))
 
-    def not_expression(self) -> Expression:
+    def not_expression(self) -> ast.Expression:
         self.blanks()
         start = self.at
         if self.depth >= NESTING_MAX:
@@ -128,7 +117,7 @@ class _Parser:
         self.depth += 1
         try:
             if self.takes_word("not") or self.takes("!"):
-                return Not(self.not_expression())
+                return ast.Not(self.not_expression())
             if self.takes("("):
                 expression = self.expression()
                 if not self.takes(")"):
@@ -141,28 +130,28 @@ class _Parser:
         finally:
             self.depth -= 1
 
-    def predicate(self) -> Expression:
+    def predicate(self) -> ast.Expression:
         subject = self.subject()
         self.blanks()
         start = self.at
         for negated, words in ((False, ("exists",)), (True, ("!exists", "not_exists"))):
             if any(self.takes_word(word) for word in words):
                 self.allow(subject, subject.kind not in (*_COMPARED, *_NAMED), "exists", start)
-                return Exists(subject, negated)
+                return ast.Exists(subject, negated)
         for negated, words in ((False, ("in",)), (True, ("!in", "not_in"))):
             if any(self.takes_word(word) for word in words):
                 self.allow(subject, subject.kind not in _COMPARED, "in", start)
-                return In(subject, self.values(subject), negated)
+                return ast.In(subject, self.values(subject), negated)
         operator = self.operator()
-        allowed = ORDERING | EQUALITY | MATCHING
+        allowed = ast.ORDERING | ast.EQUALITY | ast.MATCHING
         if subject.kind in _COMPARED:
-            allowed = ORDERING | EQUALITY
+            allowed = ast.ORDERING | ast.EQUALITY
         elif subject.kind in _NAMED:
-            allowed = EQUALITY | MATCHING
+            allowed = ast.EQUALITY | ast.MATCHING
         self.allow(subject, operator in allowed, operator, start)
-        return Compare(subject, operator, self.literal(subject, operator))
+        return ast.Compare(subject, operator, self.literal(subject, operator))
 
-    def subject(self) -> Subject:
+    def subject(self) -> ast.Subject:
         self.blanks()
         for prefix in ("attribute:", "attributes:"):
             if self.text.startswith(prefix, self.at):
@@ -173,28 +162,28 @@ class _Parser:
                 if len(name[0]) > NAME_CHARACTERS_MAX:
                     raise self.error(f"an attribute's name has at most {NAME_CHARACTERS_MAX} characters")
                 self.at = name.end()
-                return Subject(SubjectKind.ATTRIBUTE, name[0])
+                return ast.Subject(ast.SubjectKind.ATTRIBUTE, name[0])
         for word, kind in _PLAIN.items():
             if self.takes_word(word):
-                return Subject(kind)
+                return ast.Subject(kind)
         raise self.error(
             "attribute:<name>, " + ", ".join(_PLAIN) + ", 'not' or '(' is expected"
             if self.at < len(self.text)
             else "the expression ends where a condition is expected"
         )
 
-    def operator(self) -> Operator:
+    def operator(self) -> ast.Operator:
         symbol = _SYMBOL.match(self.text, self.at)
         if symbol:
             self.at = symbol.end()
-            return Operator(symbol[0])
+            return ast.Operator(symbol[0])
         word = _WORD.match(self.text, self.at)
-        if word and word[0] in WORDS:
+        if word and word[0] in ast.WORDS:
             self.at = word.end()
-            return WORDS[word[0]]
+            return ast.WORDS[word[0]]
         raise self.error("an operator is expected (==, !=, >, >=, <, <=, =~, !~, exists, !exists, in, !in)")
 
-    def values(self, subject: Subject) -> tuple[str, ...]:
+    def values(self, subject: ast.Subject) -> tuple[str, ...]:
         if not self.takes("["):
             raise self.error("'[' is expected")
         values = [self.literal(subject, None)]
@@ -204,7 +193,7 @@ class _Parser:
             values.append(self.literal(subject, None))
         return tuple(values)
 
-    def literal(self, subject: Subject, operator: Operator | None) -> str:
+    def literal(self, subject: ast.Subject, operator: ast.Operator | None) -> str:
         """Read a value; without an operator it is one of a list."""
         self.blanks()
         start = self.at
@@ -227,7 +216,7 @@ class _Parser:
 
     # -- reading --------------------------------------------------------------------
 
-    def allow(self, subject: Subject, allowed: bool, operator: str, at: int) -> None:
+    def allow(self, subject: ast.Subject, allowed: bool, operator: str, at: int) -> None:
         if not allowed:
             raise QueryInvalid(self.text, at, f"{subject} does not take {operator}")
 

@@ -10,22 +10,8 @@ from typing import Any
 
 import msgpack
 
+from journal import offers
 from journal.errors import InvalidRequest, OfferInvalid, ProtocolViolation
-from journal.offers import (
-    ADJUST,
-    DELETE,
-    DELETE_RANGE,
-    EXPIRED,
-    LEASE_GRANT,
-    LEASE_REVOKE,
-    PUT,
-    SET_ADD,
-    SET_REMOVE,
-    Expired,
-    Reason,
-    Rejected,
-    Verdict,
-)
 from journal.rpc.pb import journal_pb2 as pb
 from journal.versions import Record
 
@@ -66,16 +52,16 @@ def pack_typed_batch(batch: pb.Batch, revision: int) -> bytes:
 def _mutation(mutation: pb.Mutation, where: str) -> list[Any]:
     match mutation.WhichOneof("kind"):
         case "put":
-            return [PUT, mutation.put.key, mutation.put.value, mutation.put.lease]
+            return [offers.PUT, mutation.put.key, mutation.put.value, mutation.put.lease]
         case "delete":
-            return [DELETE, mutation.delete.key]
+            return [offers.DELETE, mutation.delete.key]
         case "delete_range":
             bounds = mutation.delete_range.range
-            return [DELETE_RANGE, bounds.start, bounds.end]
+            return [offers.DELETE_RANGE, bounds.start, bounds.end]
         case "adjust":
             adjust = mutation.adjust
             return [
-                ADJUST,
+                offers.ADJUST,
                 adjust.key,
                 _numbers(adjust.deltas, f"{where}.deltas"),
                 _numbers(adjust.minimum, f"{where}.minimum"),
@@ -83,14 +69,14 @@ def _mutation(mutation: pb.Mutation, where: str) -> list[Any]:
             ]
         case "set_add":
             add = mutation.set_add
-            return [SET_ADD, add.key, add.field, _members(add.members, where)]
+            return [offers.SET_ADD, add.key, add.field, _members(add.members, where)]
         case "set_remove":
             remove = mutation.set_remove
-            return [SET_REMOVE, remove.key, remove.field, _members(remove.members, where)]
+            return [offers.SET_REMOVE, remove.key, remove.field, _members(remove.members, where)]
         case "grant_lease":
-            return [LEASE_GRANT, mutation.grant_lease.lease, mutation.grant_lease.ttl_ms]
+            return [offers.LEASE_GRANT, mutation.grant_lease.lease, mutation.grant_lease.ttl_ms]
         case "revoke_lease":
-            return [LEASE_REVOKE, mutation.revoke_lease.lease]
+            return [offers.LEASE_REVOKE, mutation.revoke_lease.lease]
         case _:
             raise OfferInvalid(where, "is of an unknown kind")
 
@@ -125,13 +111,15 @@ def _members(members: Iterable[pb.SetMember], where: str) -> list[int | str]:
 
 # -- verdicts -----------------------------------------------------------------------------
 
-_REASONS: Mapping[Reason, Any] = {reason: pb.Reason.Value(f"REASON_{reason.value}") for reason in Reason}
+_REASONS: Mapping[offers.Reason, Any] = {
+    reason: pb.Reason.Value(f"REASON_{reason.value}") for reason in offers.Reason
+}
 _REASONS_BACK = {number: reason for reason, number in _REASONS.items()}
 
 
-def pack_verdict(verdict: Verdict) -> pb.Verdict:
+def pack_verdict(verdict: offers.Verdict) -> pb.Verdict:
     """Return a verdict as a message."""
-    if isinstance(verdict, Rejected):
+    if isinstance(verdict, offers.Rejected):
         return pb.Verdict(
             rejected=pb.Rejected(
                 reason=_REASONS[verdict.reason],
@@ -145,12 +133,12 @@ def pack_verdict(verdict: Verdict) -> pb.Verdict:
                 message=str(verdict),
             )
         )
-    if isinstance(verdict, Expired):
+    if isinstance(verdict, offers.Expired):
         return pb.Verdict(expired=pb.Expired())
     return pb.Verdict(accepted=verdict)
 
 
-def unpack_verdict(verdict: pb.Verdict) -> Verdict:
+def unpack_verdict(verdict: pb.Verdict) -> offers.Verdict:
     """Return the verdict of a message (``actual`` stays a text). Raises ``ProtocolViolation``."""
     match verdict.WhichOneof("kind"):
         case "accepted":
@@ -159,7 +147,7 @@ def unpack_verdict(verdict: pb.Verdict) -> Verdict:
             lost = verdict.rejected
             if lost.reason not in _REASONS_BACK:
                 raise ProtocolViolation(f"a receipt has the unknown reason {lost.reason}")
-            return Rejected(
+            return offers.Rejected(
                 _REASONS_BACK[lost.reason],
                 lost.where,
                 lost.key,
@@ -170,7 +158,7 @@ def unpack_verdict(verdict: pb.Verdict) -> Verdict:
                 lost.field,
             )
         case "expired":
-            return EXPIRED
+            return offers.EXPIRED
         case _:
             raise ProtocolViolation("a verdict is of an unknown kind")
 

@@ -34,41 +34,10 @@ from journal.space.older import unpack_page
 from journal.space.record import BOUND_TO, MODIFIED, ORDINAL, VERSION, Stored, decode, parse
 from journal.space.slots import CHAIN_START
 from journal.space.unstored import present, settled_state
-from journal.storage import Storage
+from journal.storage import Storage, records
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.records import (
-    ACCEPTED,
-    BINDING,
-    CURRENT,
-    DISOWNED,
-    ENDED,
-    HISTORY,
-    IDENTIFIER,
-    IDENTITY,
-    KNOWN,
-    LEASE,
-    MEMBERSHIP,
-    MEMBERSHIP_AGAIN,
-    NUMBER,
-    OUTCOME,
-    PEER,
-    PROMISED,
-    PROMISED_AGAIN,
-    REBUILD,
-    RECENT,
-    SESSION,
-    STAGED,
-    STARTS,
-    STATE,
-    SWEPT,
-    TRANSFER,
-    TRIMMED,
-    family_end,
-    number_key,
-    number_of,
-    unseal,
-)
+from journal.storage.records import family_end, number_key, number_of, unseal
 from journal.storage.state import State, read_state
 from journal.types import Slot
 
@@ -76,31 +45,31 @@ FINDINGS_MAX = 100
 """So many are told in full; the rest are counted."""
 
 NAMES = {
-    IDENTITY: "identity",
-    PEER: "peer",
-    DISOWNED: "disowned",
-    STARTS: "starts",
-    KNOWN: "storage position of a member",
-    PROMISED: "promise",
-    PROMISED_AGAIN: "promise (copy)",
-    ACCEPTED: "log",
-    IDENTIFIER: "log identifier",
-    MEMBERSHIP: "membership",
-    MEMBERSHIP_AGAIN: "membership (copy)",
-    REBUILD: "rebuild",
-    STATE: "state",
-    CURRENT: "key",
-    HISTORY: "history",
-    ENDED: "history in the log",
-    OUTCOME: "outcome",
-    RECENT: "recent keys",
-    SESSION: "session",
-    LEASE: "lease",
-    BINDING: "binding",
-    SWEPT: "compaction",
-    TRIMMED: "trimmed",
-    STAGED: "staged",
-    TRANSFER: "transfer",
+    records.IDENTITY: "identity",
+    records.PEER: "peer",
+    records.DISOWNED: "disowned",
+    records.STARTS: "starts",
+    records.KNOWN: "storage position of a member",
+    records.PROMISED: "promise",
+    records.PROMISED_AGAIN: "promise (copy)",
+    records.ACCEPTED: "log",
+    records.IDENTIFIER: "log identifier",
+    records.MEMBERSHIP: "membership",
+    records.MEMBERSHIP_AGAIN: "membership (copy)",
+    records.REBUILD: "rebuild",
+    records.STATE: "state",
+    records.CURRENT: "key",
+    records.HISTORY: "history",
+    records.ENDED: "history in the log",
+    records.OUTCOME: "outcome",
+    records.RECENT: "recent keys",
+    records.SESSION: "session",
+    records.LEASE: "lease",
+    records.BINDING: "binding",
+    records.SWEPT: "compaction",
+    records.TRIMMED: "trimmed",
+    records.STAGED: "staged",
+    records.TRANSFER: "transfer",
 }
 
 _BALLOT_BYTES = 12
@@ -181,8 +150,8 @@ async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) 
                     "chain": header.chain.hex(),
                     "time_ms": header.time_ms,
                 }
-                records = reader.records()
-                while batch := list(islice(records, _BATCH)):
+                unread = reader.records()
+                while batch := list(islice(unread, _BATCH)):
                     await storage.write(batch, sync=False)
             report.checked.append("blocks, count and overall checksum")
             state = _verify_records(storage, report, set(FAMILIES))
@@ -210,10 +179,10 @@ async def verify_folder(
     try:
         state = _verify_records(storage, report, set(NAMES))
         _verify_identity(storage, report)
-        if storage.get(TRANSFER) is not None:
+        if storage.get(records.TRANSFER) is not None:
             report.skipped.append("chain, fold and references: a snapshot is being fetched or installed")
             return
-        if storage.get(REBUILD) is not None:
+        if storage.get(records.REBUILD) is not None:
             report.skipped.append("chain, fold and references: the space is being rebuilt")
             return
         on_progress("chain")
@@ -235,11 +204,19 @@ async def verify_folder(
 def _shown(key: bytes) -> str:
     name = NAMES.get(key[:1], "unknown")
     rest = key[1:]
-    if key[:1] in (ACCEPTED, IDENTIFIER, OUTCOME, RECENT, MEMBERSHIP, MEMBERSHIP_AGAIN) and len(rest) == 8:
+    by_slot = (
+        records.ACCEPTED,
+        records.IDENTIFIER,
+        records.OUTCOME,
+        records.RECENT,
+        records.MEMBERSHIP,
+        records.MEMBERSHIP_AGAIN,
+    )
+    if key[:1] in by_slot and len(rest) == 8:
         return f"{name} of slot {number_of(key)}"
-    if key[:1] == ENDED and len(rest) == 8:
+    if key[:1] == records.ENDED and len(rest) == 8:
         return f"{name} of the slot of revision {number_of(key)}"
-    if key[:1] == HISTORY and len(rest) >= 8:
+    if key[:1] == records.HISTORY and len(rest) >= 8:
         return f"{name} of {rest[8:]!r} up to revision {number_of(key[:9])}"
     return f"{name} {rest!r}" if rest else name
 
@@ -253,7 +230,7 @@ def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> Stat
             report.find(f"{_shown(key)}: no record of this kind belongs here ({key[:40]!r})")
             continue
         try:
-            unseal(key[1:] if key[:1] == STAGED else key, sealed)
+            unseal(key[1:] if key[:1] == records.STAGED else key, sealed)
         except RecordDamaged as error:
             damaged += 1
             report.find(f"{_shown(key)}: {str(error).partition(': ')[2]}")
@@ -300,13 +277,15 @@ def _verify_chain(storage: Storage, report: Report, state: State | None) -> bool
     """Follow the chain from slot to slot; return whether the log is whole, from slot 1 on."""
     applied = 0 if state is None else state.applied
     first = applied + 1
-    for key, _sealed in storage.iterate(OUTCOME, family_end(OUTCOME)):
+    for key, _sealed in storage.iterate(records.OUTCOME, family_end(records.OUTCOME)):
         first = min(first, int(number_of(key)))
         break
     report.facts["log_first"] = first
-    for key, _sealed in storage.iterate(number_key(OUTCOME, applied + 1), family_end(OUTCOME)):
+    for key, _sealed in storage.iterate(
+        number_key(records.OUTCOME, applied + 1), family_end(records.OUTCOME)
+    ):
         report.find(f"{_shown(key)}: it is above the applied slot {applied}")
-    for family in (ACCEPTED, IDENTIFIER):
+    for family in (records.ACCEPTED, records.IDENTIFIER):
         for key, _sealed in storage.iterate(family, number_key(family, first)):
             report.find(f"{_shown(key)}: it is below the first outcome, of slot {first}")
     before: Outcome | None = Outcome(CHAIN_START, 0, 0, b"") if first == 1 else None  # type: ignore[arg-type]
@@ -328,7 +307,7 @@ def _verify_chain(storage: Storage, report: Report, state: State | None) -> bool
 
 
 def _outcome(storage: Storage, report: Report, slot: int) -> Outcome | None:
-    key = number_key(OUTCOME, slot)
+    key = number_key(records.OUTCOME, slot)
     payload = _payload(storage, key)
     try:
         if payload is not None:
@@ -342,7 +321,7 @@ def _outcome(storage: Storage, report: Report, slot: int) -> Outcome | None:
 
 
 def _entry(storage: Storage, report: Report, slot: int) -> bytes | None:
-    key = number_key(ACCEPTED, slot)
+    key = number_key(records.ACCEPTED, slot)
     payload = _payload(storage, key)
     if payload is not None:
         return payload[_BALLOT_BYTES:]
@@ -383,7 +362,7 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         if record[BOUND_TO]:
             bound[key[1:]] = record[BOUND_TO]
     history: dict[tuple[bytes, int], int] = {}
-    for key, sealed in storage.iterate(HISTORY, family_end(HISTORY)):
+    for key, sealed in storage.iterate(records.HISTORY, family_end(records.HISTORY)):
         record = _decoded(report, key, sealed)
         end = int(number_of(key[:9]))
         if record is not None:
@@ -426,7 +405,9 @@ def _verify_pages(
 ) -> None:
     """Add the older versions of which the log has the values to the others, and find their values."""
     try:
-        for key, sealed in storage.iterate(number_key(ENDED, state.compacted + 1), family_end(ENDED)):
+        for key, sealed in storage.iterate(
+            number_key(records.ENDED, state.compacted + 1), family_end(records.ENDED)
+        ):
             page = unpack_page(key, sealed)
             for name, end, head in zip(page.keys, page.ends, page.heads, strict=True):
                 record = parse(head)
@@ -460,9 +441,11 @@ def _lead(led_to: dict[tuple[bytes, int], int], key: bytes, record: Stored, stat
 
 
 def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) -> None:
-    leases = {int(number_of(key)) for key, _sealed in storage.iterate(LEASE, family_end(LEASE))}
-    for key, _sealed in storage.iterate(BINDING, family_end(BINDING)):
-        lease, name = int(NUMBER.unpack_from(key, 1)[0]), key[9:]
+    leases = {
+        int(number_of(key)) for key, _sealed in storage.iterate(records.LEASE, family_end(records.LEASE))
+    }
+    for key, _sealed in storage.iterate(records.BINDING, family_end(records.BINDING)):
+        lease, name = int(records.NUMBER.unpack_from(key, 1)[0]), key[9:]
         if lease not in leases:
             report.find(f"binding of {name!r} to lease {lease}: there is no such lease")
         if bound.pop(name, None) != lease:
@@ -481,7 +464,7 @@ async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
         try:
             space = Space(again)
             for slot in range(1, state.applied + 1):
-                entry = _payload(storage, number_key(ACCEPTED, slot))
+                entry = _payload(storage, number_key(records.ACCEPTED, slot))
                 assert entry is not None, "the log was found whole"
                 try:
                     folded = space.fold(Slot(slot), entry[_BALLOT_BYTES:])
@@ -497,7 +480,7 @@ async def _verify_fold(storage: Storage, report: Report, state: State) -> None:
 
 
 def _compare(storage: Storage, again: Storage, report: Report, state: State) -> None:
-    families = [family for family in FAMILIES if family not in (SWEPT, STATE)]
+    families = [family for family in FAMILIES if family not in (records.SWEPT, records.STATE)]
     there = _intact(walk(storage, families=families), report)
     expected = walk(again, families=families)
     one, other = next(there, None), next(expected, None)
@@ -518,8 +501,8 @@ def _compare(storage: Storage, again: Storage, report: Report, state: State) -> 
         report.find("state: it differs from what the log produces")
 
 
-def _intact(records: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[tuple[bytes, bytes]]:
-    for key, sealed in records:
+def _intact(stored: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[tuple[bytes, bytes]]:
+    for key, sealed in stored:
         try:
             unseal(key, sealed)
         except RecordDamaged:
@@ -529,9 +512,9 @@ def _intact(records: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[
 
 def _is_forgotten(key: bytes, sealed: bytes, state: State) -> bool:
     """Whether compaction may have removed a record: history that has ended, a tombstone of before."""
-    if key[:1] == HISTORY:
+    if key[:1] == records.HISTORY:
         return int(number_of(key[:9])) <= state.compacted
-    if key[:1] == CURRENT:
+    if key[:1] == records.CURRENT:
         record = decode(key, sealed)
         return not record[VERSION] and record[MODIFIED] <= state.compacted
     return False

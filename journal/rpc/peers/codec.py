@@ -7,33 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from journal.errors import ProtocolViolation
-from journal.paxos.messages import (
-    Accept,
-    Accepted,
-    AcceptedValue,
-    Envelope,
-    Heartbeat,
-    HeartbeatReply,
-    Learn,
-    Learned,
-    LostValue,
-    Message,
-    Nack,
-    Prepare,
-    PreVote,
-    PreVoteReply,
-    Promise,
-    Reached,
-    ReadIndex,
-    ReadIndexReply,
-    Show,
-    Shown,
-    SnapshotAsk,
-    SnapshotChunk,
-    SnapshotRefused,
-    TakeOver,
-    Trimmed,
-)
+from journal.paxos import messages
 from journal.rpc.pb import paxos_pb2 as px
 from journal.types import Ballot, NodeId, Slot
 
@@ -49,56 +23,58 @@ def _ballot_back(ballot: px.Ballot) -> Ballot:
     return Ballot(ballot.round, NodeId(ballot.node))
 
 
-def _values(values: Sequence[AcceptedValue]) -> list[px.AcceptedValue]:
+def _values(values: Sequence[messages.AcceptedValue]) -> list[px.AcceptedValue]:
     return [
         px.AcceptedValue(slot=slot, ballot=_ballot(ballot), value=value) for slot, ballot, value in values
     ]
 
 
-def _values_back(values: Iterable[px.AcceptedValue]) -> tuple[AcceptedValue, ...]:
-    return tuple(AcceptedValue(Slot(item.slot), _ballot_back(item.ballot), item.value) for item in values)
+def _values_back(values: Iterable[px.AcceptedValue]) -> tuple[messages.AcceptedValue, ...]:
+    return tuple(
+        messages.AcceptedValue(Slot(item.slot), _ballot_back(item.ballot), item.value) for item in values
+    )
 
 
-def _reached(reached: Sequence[Reached]) -> list[px.Reached]:
+def _reached(reached: Sequence[messages.Reached]) -> list[px.Reached]:
     return [px.Reached(node=node, start=start, batches=batches) for node, start, batches in reached]
 
 
-def _reached_back(reached: Iterable[px.Reached]) -> tuple[Reached, ...]:
-    return tuple(Reached(NodeId(item.node), item.start, item.batches) for item in reached)
+def _reached_back(reached: Iterable[px.Reached]) -> tuple[messages.Reached, ...]:
+    return tuple(messages.Reached(NodeId(item.node), item.start, item.batches) for item in reached)
 
 
-def pack_reached(reached: Iterable[Reached]) -> str:
+def pack_reached(reached: Iterable[messages.Reached]) -> str:
     """Return how far one storage had come as the text that goes with a stream."""
     return ",".join(f"{start:x}.{batches}" for _node, start, batches in reached)
 
 
-def unpack_reached(node: NodeId, text: str) -> tuple[Reached, ...]:
+def unpack_reached(node: NodeId, text: str) -> tuple[messages.Reached, ...]:
     """Return what ``pack_reached`` was given, of ``node``. Raises ``ProtocolViolation``."""
     found = []
     for part in text.split(","):
         start, _dot, batches = part.partition(".")
         if not _START.fullmatch(start) or not _BATCHES.fullmatch(batches):
             raise ProtocolViolation(f"{part[:60]!r} is not a valid storage position")
-        found.append(Reached(node, int(start, 16), int(batches)))
+        found.append(messages.Reached(node, int(start, 16), int(batches)))
     return tuple(found)
 
 
-def pack_message(message: Message) -> px.Envelope:
+def pack_message(message: messages.Message) -> px.Envelope:
     """Return a peer message as its envelope; sender and receiver are the stream's."""
     match message:
-        case Accept(ballot, slot, value, chosen):
+        case messages.Accept(ballot, slot, value, chosen):
             return px.Envelope(
                 accept=px.Accept(ballot=_ballot(ballot), slot=slot, value=value, chosen=chosen)
             )
-        case Accepted(ballot, slots):
+        case messages.Accepted(ballot, slots):
             return px.Envelope(accepted=px.Accepted(ballot=_ballot(ballot), slots=slots))
-        case Heartbeat(ballot, chosen, probe, reached):
+        case messages.Heartbeat(ballot, chosen, probe, reached):
             return px.Envelope(
                 heartbeat=px.Heartbeat(
                     ballot=_ballot(ballot), chosen=chosen, probe=probe, reached=_reached(reached)
                 )
             )
-        case HeartbeatReply(ballot, probe, chosen, full, reached, compact_to, overfull):
+        case messages.HeartbeatReply(ballot, probe, chosen, full, reached, compact_to, overfull):
             return px.Envelope(
                 heartbeat_reply=px.HeartbeatReply(
                     ballot=_ballot(ballot),
@@ -110,17 +86,17 @@ def pack_message(message: Message) -> px.Envelope:
                     overfull=overfull,
                 )
             )
-        case PreVote(ballot, chosen):
+        case messages.PreVote(ballot, chosen):
             return px.Envelope(pre_vote=px.PreVote(ballot=_ballot(ballot), chosen=chosen))
-        case PreVoteReply(ballot, granted, promised, chosen):
+        case messages.PreVoteReply(ballot, granted, promised, chosen):
             return px.Envelope(
                 pre_vote_reply=px.PreVoteReply(
                     ballot=_ballot(ballot), granted=granted, promised=_ballot(promised), chosen=chosen
                 )
             )
-        case Prepare(ballot, first):
+        case messages.Prepare(ballot, first):
             return px.Envelope(prepare=px.Prepare(ballot=_ballot(ballot), first=first))
-        case Promise(ballot, first, chosen, accepted, lost):
+        case messages.Promise(ballot, first, chosen, accepted, lost):
             return px.Envelope(
                 promise=px.Promise(
                     ballot=_ballot(ballot),
@@ -130,43 +106,43 @@ def pack_message(message: Message) -> px.Envelope:
                     lost=[px.LostValue(slot=slot, ballot=_ballot(above)) for slot, above in lost],
                 )
             )
-        case Nack(ballot, promised):
+        case messages.Nack(ballot, promised):
             return px.Envelope(nack=px.Nack(ballot=_ballot(ballot), promised=_ballot(promised)))
-        case Learn(first, last):
+        case messages.Learn(first, last):
             return px.Envelope(learn=px.Learn(first=first, last=last))
-        case Learned(chosen, entries):
+        case messages.Learned(chosen, entries):
             return px.Envelope(learned=px.Learned(chosen=chosen, entries=_values(entries)))
-        case ReadIndex(read):
+        case messages.ReadIndex(read):
             return px.Envelope(read_index=px.ReadIndex(read=read))
-        case ReadIndexReply(read, reply_slot):
+        case messages.ReadIndexReply(read, reply_slot):
             return px.Envelope(read_index_reply=px.ReadIndexReply(read=read, slot=reply_slot))
-        case TakeOver(ballot, chosen):
+        case messages.TakeOver(ballot, chosen):
             return px.Envelope(take_over=px.TakeOver(ballot=_ballot(ballot), chosen=chosen))
-        case Show(first, last):
+        case messages.Show(first, last):
             return px.Envelope(show=px.Show(first=first, last=last))
-        case Shown(entries):
+        case messages.Shown(entries):
             return px.Envelope(shown=px.Shown(entries=_values(entries)))
-        case Trimmed(first, chosen):
+        case messages.Trimmed(first, chosen):
             return px.Envelope(trimmed=px.Trimmed(first=first, chosen=chosen))
-        case SnapshotAsk(view, after):
+        case messages.SnapshotAsk(view, after):
             return px.Envelope(snapshot_ask=px.SnapshotAsk(view=view, after=after))
-        case SnapshotChunk(view, after, records, end, checksum):
+        case messages.SnapshotChunk(view, after, records, end, checksum):
             return px.Envelope(
                 snapshot_chunk=px.SnapshotChunk(
                     view=view, after=after, records=records, end=end, checksum=checksum
                 )
             )
-        case SnapshotRefused(view, is_gone, reason):
+        case messages.SnapshotRefused(view, is_gone, reason):
             return px.Envelope(snapshot_refused=px.SnapshotRefused(view=view, gone=is_gone, reason=reason))
 
 
-_MESSAGES_BACK: Mapping[str, Callable[[Any], Message]] = {
-    "accept": lambda m: Accept(_ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen)),
-    "accepted": lambda m: Accepted(_ballot_back(m.ballot), tuple(m.slots)),
-    "heartbeat": lambda m: Heartbeat(
+_MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
+    "accept": lambda m: messages.Accept(_ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen)),
+    "accepted": lambda m: messages.Accepted(_ballot_back(m.ballot), tuple(m.slots)),
+    "heartbeat": lambda m: messages.Heartbeat(
         _ballot_back(m.ballot), Slot(m.chosen), m.probe, _reached_back(m.reached)
     ),
-    "heartbeat_reply": lambda m: HeartbeatReply(
+    "heartbeat_reply": lambda m: messages.HeartbeatReply(
         _ballot_back(m.ballot),
         m.probe,
         Slot(m.chosen),
@@ -175,36 +151,38 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], Message]] = {
         m.compact_to,
         m.overfull,
     ),
-    "pre_vote": lambda m: PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
-    "pre_vote_reply": lambda m: PreVoteReply(
+    "pre_vote": lambda m: messages.PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
+    "pre_vote_reply": lambda m: messages.PreVoteReply(
         _ballot_back(m.ballot), m.granted, _ballot_back(m.promised), Slot(m.chosen)
     ),
-    "prepare": lambda m: Prepare(_ballot_back(m.ballot), Slot(m.first)),
-    "promise": lambda m: Promise(
+    "prepare": lambda m: messages.Prepare(_ballot_back(m.ballot), Slot(m.first)),
+    "promise": lambda m: messages.Promise(
         _ballot_back(m.ballot),
         Slot(m.first),
         Slot(m.chosen),
         _values_back(m.accepted),
-        tuple(LostValue(Slot(item.slot), _ballot_back(item.ballot)) for item in m.lost),
+        tuple(messages.LostValue(Slot(item.slot), _ballot_back(item.ballot)) for item in m.lost),
     ),
-    "nack": lambda m: Nack(_ballot_back(m.ballot), _ballot_back(m.promised)),
-    "learn": lambda m: Learn(Slot(m.first), Slot(m.last)),
-    "learned": lambda m: Learned(Slot(m.chosen), _values_back(m.entries)),
-    "read_index": lambda m: ReadIndex(m.read),
-    "read_index_reply": lambda m: ReadIndexReply(m.read, Slot(m.slot) if m.HasField("slot") else None),
-    "take_over": lambda m: TakeOver(_ballot_back(m.ballot), Slot(m.chosen)),
-    "show": lambda m: Show(Slot(m.first), Slot(m.last)),
-    "shown": lambda m: Shown(_values_back(m.entries)),
-    "trimmed": lambda m: Trimmed(Slot(m.first), Slot(m.chosen)),
-    "snapshot_ask": lambda m: SnapshotAsk(m.view, m.after),
-    "snapshot_chunk": lambda m: SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
-    "snapshot_refused": lambda m: SnapshotRefused(m.view, m.gone, m.reason),
+    "nack": lambda m: messages.Nack(_ballot_back(m.ballot), _ballot_back(m.promised)),
+    "learn": lambda m: messages.Learn(Slot(m.first), Slot(m.last)),
+    "learned": lambda m: messages.Learned(Slot(m.chosen), _values_back(m.entries)),
+    "read_index": lambda m: messages.ReadIndex(m.read),
+    "read_index_reply": lambda m: messages.ReadIndexReply(
+        m.read, Slot(m.slot) if m.HasField("slot") else None
+    ),
+    "take_over": lambda m: messages.TakeOver(_ballot_back(m.ballot), Slot(m.chosen)),
+    "show": lambda m: messages.Show(Slot(m.first), Slot(m.last)),
+    "shown": lambda m: messages.Shown(_values_back(m.entries)),
+    "trimmed": lambda m: messages.Trimmed(Slot(m.first), Slot(m.chosen)),
+    "snapshot_ask": lambda m: messages.SnapshotAsk(m.view, m.after),
+    "snapshot_chunk": lambda m: messages.SnapshotChunk(m.view, m.after, m.records, m.end, m.checksum),
+    "snapshot_refused": lambda m: messages.SnapshotRefused(m.view, m.gone, m.reason),
 }
 
 
-def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> Envelope:
+def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> messages.Envelope:
     """Return the envelope that ``pack_message`` made. Raises ``ProtocolViolation``."""
     kind = envelope.WhichOneof("message")
     if kind is None:
         raise ProtocolViolation(f"node {sender} sent an envelope without a known message")
-    return Envelope(sender, to, _MESSAGES_BACK[kind](getattr(envelope, kind)))
+    return messages.Envelope(sender, to, _MESSAGES_BACK[kind](getattr(envelope, kind)))
