@@ -75,7 +75,7 @@ class Pauses:
         self, api: DockerApi, instance: str, connect: Connect | None, is_reserved: Callable[[str], bool]
     ) -> None:
         """``connect``: gives a task's network its address; None: the engine does."""
-        self._is_reserved = is_reserved
+        self.is_reserved = is_reserved
         self._kept: dict[str, str] = {}
         """By task that has ended: the reserved address that its pause keeps."""
         self._api = api
@@ -131,7 +131,7 @@ class Pauses:
         """Wait for a task of which a container has ended, or whose address was released."""
         while True:
             for task, address in self._kept.items():
-                if not self._is_reserved(address):
+                if not self.is_reserved(address):
                     del self._kept[task]
                     return task
             with trio.move_on_after(RETRY_S if self._kept else float("inf")):
@@ -155,7 +155,7 @@ class Pauses:
                 if PAUSE not in each["Labels"] and await self._runs(each["Id"]):
                     return
             for interface in network_interfaces(await self._api.inspect(pause_name(task)) or {}):
-                if self._is_reserved(interface.private_ipv4_address):
+                if self.is_reserved(interface.private_ipv4_address):
                     self._kept[task] = interface.private_ipv4_address
                     return
             await self._api.stop(pause_name(task), 0)

@@ -74,15 +74,15 @@ class Pulls:
         self._wall, self._log = wall, log
         self._queues = WeakValueDictionary[str, _Queue]()
         """By image, for as long as a container waits for it."""
-        self._fetch_built = fetch_built
+        self.fetch_built = fetch_built
 
     async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
         spec.check_fit(container)
-        if self._fetch_built is not None and is_built(container.image):
+        if self.fetch_built is not None and is_built(container.image):
             self._notes.write(local.id, container.name, pullStartedAt=self._wall(), isLocalImage=True)
-            await self._fetch_built(container.image)
+            await self.fetch_built(container.image)
             self._notes.write(local.id, container.name, pullStoppedAt=self._wall())
             return container.image
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)

@@ -44,7 +44,7 @@ from agent.mesos import fetching
 from agent.net import probes
 from agent.net.namespaces import check_enforceable
 from agent.net.network import TaskNetwork, address_of
-from agent.task_hooks import STANDALONE, Link
+from agent.task_hooks import STANDALONE, Link, Linked
 from cluster.records import HealthCheck, NetworkBinding
 
 __all__ = ["EXIT_NOT_STARTED", "IMAGES_PULLED_MAX", "REFUSALS_MAX", "DockerRuntime", "Pull", "stop_all"]
@@ -55,7 +55,7 @@ EXIT_UNKNOWN = 255
 """What an engine that comes back says of a container whose end it has missed."""
 
 
-class DockerRuntime:
+class DockerRuntime(Linked):
     """Runs containers at the engine behind ``api``. ``folder`` is the agent's."""
 
     def __init__(
@@ -84,14 +84,17 @@ class DockerRuntime:
         self._folder = folder.resolve()
         self._cgroups = cgroups
         self._network = network
-        self._link = link
+        super().__init__(link)
+        self.is_over, self.on_trouble = link.is_over, link.on_trouble
         self.images = Images(api, self._folder, wall=wall, log=log)
         self.bridges = bridges or Bridges(api, "", instance)
         self.sandboxes = Sandboxes(api, cgroups)
         self._checks = Checks(wall)
         self.pauses = Pauses(api, instance, None if network is None else self._connect, link.is_reserved)
         self._notes = Notes(self._folder, wall)
-        self._events = Events(api, instance, self.pauses, on_trouble=link.on_trouble, wall=wall, log=log)
+        self._events = Events(
+            api, instance, self.pauses, on_trouble=lambda why: self.on_trouble(why), wall=wall, log=log
+        )
         self.pulls = Pulls(
             api,
             self._folder,
@@ -117,7 +120,7 @@ class DockerRuntime:
             logs=logs,
             is_confined=is_confined,
             gpus_total=gpus_total,
-            link=link,
+            link=replace(link, address=lambda: self.address, is_over=lambda task: self.is_over(task)),
         )
         self.starter = Starter(
             api=api,
@@ -239,7 +242,7 @@ class DockerRuntime:
         check = HealthCheck.from_map(told["check"])
         assert check.probe is not None
         own = (*(each.private_ipv4_address for each in known.network_interfaces), *known.addresses)
-        addresses = probes.of_machine(self._link.address()) if told["isOnHost"] else own[:1]
+        addresses = probes.of_machine(self.address) if told["isOnHost"] else own[:1]
         inside = partial(self.network_of, where[0]) if note.get("hasGroups") else None
         passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout, inside)
         while True:
@@ -290,13 +293,12 @@ class DockerRuntime:
         return open_network(pause) if pause else None
 
     async def _restrict(self, local: LocalTask, name: str) -> None:
-        restrict = self._link.restriction()
-        check_enforceable(local, is_able=restrict is not None)
-        assert restrict is not None
+        check_enforceable(local, is_able=self.restrict is not None)
+        assert self.restrict is not None
         if (namespace := await self.network_of(local.id)) is None:
             raise Unfit("security groups need the task's pause container, whose process the agent cannot see")
         try:
-            await restrict(local, namespace)
+            await self.restrict(local, namespace)
         finally:
             os.close(namespace)
         self._notes.write(local.id, name, hasGroups=True)
@@ -305,8 +307,8 @@ class DockerRuntime:
         if local.task.security_groups:
             await self._restrict(local, name)
         joins = has_own_network(local.definition) and not local.container(name).disable_networking
-        if joins and (pause := await self._api.inspect(spec.pause_name(local.id))):
-            await self._link.hooks.on_network(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
+        if joins and self.before_start and (pause := await self._api.inspect(spec.pause_name(local.id))):
+            await self.before_start(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
 
     def _task_folder(self, task: str) -> Path:
         return self._folder / "tasks" / task

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -47,7 +47,7 @@ from agent.supervision.container import SUPERVISOR_KILLED
 from agent.supervision.isolation import hold_variables
 from agent.supervision.state import put_text
 from agent.supervisor import boot_id, write_json
-from agent.task_hooks import STANDALONE, Link
+from agent.task_hooks import STANDALONE, Link, Linked
 from cluster.records import HealthCheck, NetworkBinding
 from journal.program.pidfd import open_pidfd, send_signal
 
@@ -56,7 +56,7 @@ RETRY_S = 1.0
 NOT_STARTED = ContainerState()
 
 
-class ProcessRuntime:
+class ProcessRuntime(Linked):
     """Runs containers as processes. ``folder`` is the agent's."""
 
     def __init__(
@@ -80,7 +80,7 @@ class ProcessRuntime:
         self._file_systems = dict(file_systems or {})
         self._network = network
         self._is_confined = is_confined
-        self._link = link
+        super().__init__(link)
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
@@ -88,6 +88,12 @@ class ProcessRuntime:
         self._checks = Checks(wall)
         self._fetching: dict[str, trio.CancelScope] = {}
         """By task: a stop interrupts it."""
+
+    @cached_property
+    def gives_resolvers(self) -> bool:
+        """Whether ``dnsServers`` hold in the machine's network, too. That takes the right to mount."""
+        resolvers = self._link.resolvers()
+        return bool((resolvers.of_processes or resolvers).machine)
 
     async def run(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -107,10 +113,10 @@ class ProcessRuntime:
         async with self._joining.setdefault(local.id, trio.Lock()):
             network = await self._join(local, self._network)
             try:
-                if network is not None:
-                    if local.task.security_groups and (restrict := self._link.restriction()):
-                        await restrict(local, network)
-                    await self._link.hooks.on_network(local, container, Path(f"/proc/self/fd/{network}"))
+                if network is not None and self.restrict is not None and local.task.security_groups:
+                    await self.restrict(local, network)
+                if network is not None and self.before_start is not None:
+                    await self.before_start(local, container, Path(f"/proc/self/fd/{network}"))
                 await self._start(local, container, attempt, network)
             finally:
                 if network is not None:
@@ -121,7 +127,7 @@ class ProcessRuntime:
         folder = base / f"{RESTART}{attempt}" if attempt else base
         folder.mkdir(parents=True, exist_ok=True)
         try:
-            check_enforceable(local, is_able=network is not None and self._link.restriction() is not None)
+            check_enforceable(local, is_able=network is not None and self.restrict is not None)
             if not attempt and fetching.has_downloads(local):
                 await self._fetch(local, container, base, network)
             spec = self._spec(local, container, base, has_network=network is not None)
@@ -217,7 +223,7 @@ class ProcessRuntime:
             if check is None or known.started_at is None:
                 await self._until_ended(folder)
                 continue
-            passes = partial(_passes, folder, check, known, self._link.address())
+            passes = partial(_passes, folder, check, known, self.address)
             checking = partial(self._checks.until_changed, (task, container), folder, check, known.started_at)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_first, nursery.cancel_scope, self._until_ended, folder)
@@ -284,7 +290,6 @@ class ProcessRuntime:
         told = tuple(NetworkBinding.from_map(each) for each in first.get("networkBindings", ()))
         group = self._cgroups.make(local, container) if self._cgroups is not None else None
         own = self._link.awsvpc_environment if has_network else {}
-        resolvers = self._link.resolvers()  # it has none for processes without the right to mount
         account, is_confined = None, self._is_confined or local.task.confined
         if local.task.confined:
             close_volumes(self._folder)
@@ -304,9 +309,9 @@ class ProcessRuntime:
             group=group,
             file_systems=self._file_systems,
             has_network=has_network,
-            has_resolver=bool((resolvers.of_processes or resolvers).machine and container.dns_servers),
+            has_resolver=self.gives_resolvers and bool(container.dns_servers),
             account=account,
-            address=self._link.address(),
+            address=self.address,
             is_confined=is_confined,
         )
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from agent.decide.volumes import Unfit
 from agent.docker import gpus
-from agent.task_hooks import STANDALONE
 from cluster.records import ResourceRequirement
 from tests.dockerd import Dockerd
 from tests.support.agent.docker import host
@@ -23,7 +21,8 @@ async def test_each_container_is_given_gpus_of_its_own(docker: Dockerd, tmp_path
     """The tests' machine has none, so the engine takes the request, and does not start the container."""
     over: set[str] = set()
     async with host(docker, tmp_path) as here:
-        runtime = here.agent(gpus_total=4, link=replace(STANDALONE, is_over=over.__contains__))
+        runtime = here.agent(gpus_total=4)
+        runtime.is_over = over.__contains__  # as released programs do
         given: dict[str, tuple[str, object]] = {}
         for name, value in (("one", "1"), ("two", "2"), ("rest", "ALL"), ("none", ""), ("again", "2")):
             local = here.task("true", **(needs(value) if value else {}))
