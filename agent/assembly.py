@@ -13,7 +13,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -40,7 +40,7 @@ from agent.logs.serve import listen_for_logs
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
 from agent.runtime import Runtime
-from agent.runtimes import open_runtimes
+from agent.runtimes import Opened, open_runtimes
 from agent.serve.introspection import OFF
 from agent.serve.listener import AUDIT
 from agent.serve.task_metadata import (
@@ -67,6 +67,7 @@ from cluster.network.aliases import FOR_CONTAINERS
 from cluster.peers import own_address
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
+from journal.client import Journal
 from journal.program.process import leaves
 from journal.program.skeleton import Program
 from journal.program.watched import version
@@ -91,55 +92,19 @@ async def assemble(
     journal = await stack.enter_async_context(program.connect(cluster))
     if options.task_subnet == AUTO:
         options = replace(options, task_subnet=await choose_subnet(journal, folder, has_collided, log))
-    network, sockets, awsvpc_environment = await _network(options, folder, lambda: context, log)
+    build = _Builder(program, options, folder, journal, engine, lambda: context)
+    network, sockets, awsvpc_environment = await build.network()
     metadata_sockets += sockets
 
     tenants = Tenants(folder, log)
     hooks: list[TaskHooks] = [tenants]
-    link = _link(options, HookRunner(hooks), awsvpc_environment, lambda: context)
+    link = build.link(HookRunner(hooks), awsvpc_environment)
     opened = await open_runtimes(options, folder, stack, log, environments, network, link)
     store = _volume_store(options, folder, engine)
-    runtime: Runtime = opened.each[0]
-    if opened.processes and opened.docker and isinstance(store, BothStores):
-        runtime = BothRuntimes(opened.processes, opened.docker, store, lambda: agent.local)
-
     known = opened.attributes | prepare(folder, options.confinement, log) | tenants.resume()
     port_sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
-    registration = replace(
-        registration_of(options, opened.size, known),
-        logs=address,
-        ec2_instance_id=f"i-{uuid_of(folder.identity.instance).replace('-', '')[:17]}",
-        address=await trio.to_thread.run_sync(own_address, options.endpoints),
-        task_subnet=network.subnet if network is not None else "",
-    ).with_host_attributes()
-    if registration.task_subnet and not registration.address:
-        why = "other machines have no route to its tasks: --endpoints has only loopback"
-        log.warning("network.unreachable", why=why)
-
-    by_engine = engine and partial(replace_with_file, engine, folder.identity.instance, log)
-    agent: Agent = Agent(
-        journal,
-        folder,
-        runtime,
-        registration,
-        hooks=link.hooks,
-        start_command=_commands(folder, engine, lambda: agent),
-        replace_with_file=partial(trio.from_thread.run, by_engine) if by_engine and os.geteuid() else None,
-        runtimes=options.runtime.each,
-        confinement=options.confinement,
-        confines=known.get(CONFINES, ""),
-        came_round=program.watched.rounds_of("tasks"),
-        measured=[name for name in ("cpu", "memory") if getattr(options, name) is None],
-        incarnation=uuid.uuid4().hex,
-        wall=program.watched.clock.now,
-        machine_wall=time.time,
-        is_time_certain=program.watched.clock.certain.is_set,
-        rng=random.Random(),
-        log=log,
-        lease_ttl_s=options.lease_ttl_s,
-        keep_stopped_s=options.keep_stopped_s,
-        file_systems=options.task_file_systems,
-    )
+    registration = await build.registration(opened.size, known, address, network)
+    agent = build.agent(opened, store, registration, link.hooks, known.get(CONFINES, ""))
 
     # Clean-up runs from here upwards. Background work ends first, or it would repair the network that is
     # being removed; the journal and the engine outlast all that uses them.
@@ -176,43 +141,102 @@ async def assemble(
     return context
 
 
-async def _network(
-    options: AgentOptions, folder: AgentFolder, context: Callable[[], Context], log: FilteringBoundLogger
-) -> tuple[TaskNetwork | None, list[trio.SocketListener], dict[str, str]]:
-    """Return the network for awsvpc, its metadata listeners, and the variables that name those."""
+@dataclass(frozen=True, slots=True)
+class _Builder:
+    """The steps of ``assemble`` once the journal is connected. ``context`` returns its result, later."""
 
-    def reserved() -> frozenset[str]:
-        return context().agent.traffic.addresses() | context().feature(SecurityGroups).groups.reserved()
+    program: Program
+    options: AgentOptions
+    folder: AgentFolder
+    journal: Journal
+    engine: DockerApi | None
+    context: Callable[[], Context]
 
-    subnet, network = options.task_subnet, None
-    if subnet != OFF and (subnet or PROCESS in options.runtime.each):  # else the engine gives addresses
-        network = await trio.to_thread.run_sync(open_network, folder, subnet, reserved, log)
-    if network is None:
-        return None, [], {}
-    sockets, environment = await listen_for_tasks(folder.path, network.gateway, log, OWN_PORT_FILE)
-    services = (ROUTED, FOR_CONTAINERS) if options.dns != OFF else ()
-    network.allow(sockets[0].socket.getsockname()[1] if sockets else 0, services)
-    return network, sockets, environment
+    async def network(self) -> tuple[TaskNetwork | None, list[trio.SocketListener], dict[str, str]]:
+        """Return the network for awsvpc, its metadata listeners, and the variables that name those."""
+        options, folder, context, log = self.options, self.folder, self.context, self.program.log
 
+        def reserved() -> frozenset[str]:
+            return context().agent.traffic.addresses() | context().feature(SecurityGroups).groups.reserved()
 
-def _link(
-    options: AgentOptions, hooks: HookRunner, environment: Mapping[str, str], context: Callable[[], Context]
-) -> Link:
-    has_processes = PROCESS in options.runtime.each
-    return Link(
-        hooks=hooks,
-        awsvpc_environment=environment,
-        address=lambda: context().registration.reached_at,
-        resolvers=lambda: Resolvers() if options.dns == OFF else context().feature(Dns).resolvers,
-        restriction=lambda: context().feature(SecurityGroups).restriction,
-        is_reserved=lambda ip: (
-            context().agent.traffic.may_reach(ip) or ip in context().feature(SecurityGroups).groups.reserved()
-        ),
-        is_over=lambda task: context().agent.is_unclaimed(task),
-        on_trouble=lambda why: context().agent.presence.set_trouble(why, takes_processes=has_processes),
-        fetch_built=lambda image: context().feature(BuiltImages).fetcher.fetch(image),
-        provide_volumes=lambda local, names: context().feature(Volumes).provide_for_image(local, names),
-    )
+        subnet, network = options.task_subnet, None
+        if subnet != OFF and (subnet or PROCESS in options.runtime.each):  # else the engine gives addresses
+            network = await trio.to_thread.run_sync(open_network, folder, subnet, reserved, log)
+        if network is None:
+            return None, [], {}
+        sockets, environment = await listen_for_tasks(folder.path, network.gateway, log, OWN_PORT_FILE)
+        services = (ROUTED, FOR_CONTAINERS) if options.dns != OFF else ()
+        network.allow(sockets[0].socket.getsockname()[1] if sockets else 0, services)
+        return network, sockets, environment
+
+    def link(self, hooks: HookRunner, environment: Mapping[str, str]) -> Link:
+        options, context = self.options, self.context
+        has_processes = PROCESS in options.runtime.each
+        return Link(
+            hooks=hooks,
+            awsvpc_environment=environment,
+            address=lambda: context().registration.reached_at,
+            resolvers=lambda: Resolvers() if options.dns == OFF else context().feature(Dns).resolvers,
+            restriction=lambda: context().feature(SecurityGroups).restriction,
+            is_reserved=lambda ip: (
+                context().agent.traffic.may_reach(ip)
+                or ip in context().feature(SecurityGroups).groups.reserved()
+            ),
+            is_over=lambda task: context().agent.is_unclaimed(task),
+            on_trouble=lambda why: context().agent.presence.set_trouble(why, takes_processes=has_processes),
+            fetch_built=lambda image: context().feature(BuiltImages).fetcher.fetch(image),
+            provide_volumes=lambda local, names: context().feature(Volumes).provide_for_image(local, names),
+        )
+
+    async def registration(
+        self, size: Size, known: Mapping[str, str], address: str, network: TaskNetwork | None
+    ) -> ContainerInstance:
+        registration = replace(
+            registration_of(self.options, size, known),
+            logs=address,
+            ec2_instance_id=f"i-{uuid_of(self.folder.identity.instance).replace('-', '')[:17]}",
+            address=await trio.to_thread.run_sync(own_address, self.options.endpoints),
+            task_subnet=network.subnet if network is not None else "",
+        ).with_host_attributes()
+        if registration.task_subnet and not registration.address:
+            why = "other machines have no route to its tasks: --endpoints has only loopback"
+            self.program.log.warning("network.unreachable", why=why)
+        return registration
+
+    def agent(
+        self, opened: Opened, store: Store, registration: ContainerInstance, hooks: HookRunner, confines: str
+    ) -> Agent:
+        program, options, folder, engine = self.program, self.options, self.folder, self.engine
+        runtime: Runtime = opened.each[0]
+        if opened.processes and opened.docker and isinstance(store, BothStores):
+            runtime = BothRuntimes(opened.processes, opened.docker, store, lambda: agent.local)
+        by_engine = None
+        if engine is not None and os.geteuid() != 0:  # containers leave files that only root can delete
+            by_engine = partial(replace_with_file, engine, folder.identity.instance, program.log)
+        agent: Agent = Agent(
+            self.journal,
+            folder,
+            runtime,
+            registration,
+            hooks=hooks,
+            start_command=_commands(folder, engine, lambda: agent),
+            replace_with_file=partial(trio.from_thread.run, by_engine) if by_engine else None,
+            runtimes=options.runtime.each,
+            confinement=options.confinement,
+            confines=confines,
+            came_round=program.watched.rounds_of("tasks"),
+            measured=[name for name in ("cpu", "memory") if getattr(options, name) is None],
+            incarnation=uuid.uuid4().hex,
+            wall=program.watched.clock.now,
+            machine_wall=time.time,
+            is_time_certain=program.watched.clock.certain.is_set,
+            rng=random.Random(),
+            log=program.log,
+            lease_ttl_s=options.lease_ttl_s,
+            keep_stopped_s=options.keep_stopped_s,
+            file_systems=options.task_file_systems,
+        )
+        return agent
 
 
 def _volume_store(options: AgentOptions, folder: AgentFolder, engine: DockerApi | None) -> Store:
