@@ -10,7 +10,7 @@ import errno
 import math
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -58,33 +58,26 @@ def why_unenforceable(network: TaskNetwork | None, *, has_processes: bool) -> st
     return ""
 
 
+@dataclass(eq=False)
 class Groups:
     """``network_of``: opens a task's network namespace; None if it has none now."""
 
-    def __init__(
-        self,
-        site: Site,
-        folder: Path,
-        tasks: Callable[[], Mapping[str, LocalTask]],
-        is_over: Callable[[str], bool],
-        network_of: Callable[[LocalTask], Awaitable[int | None]],
-        log: FilteringBoundLogger,
-        network: TaskNetwork | None = None,
-    ) -> None:
-        self._network = network
-        self._site = site
-        self._folder = folder / "tasks"
-        self._tasks = tasks
-        self._is_over = is_over
-        self._network_of = network_of
-        self._log = log
+    site: Site
+    folder: Path
+    tasks: Callable[[], Mapping[str, LocalTask]]
+    is_over: Callable[[str], bool]
+    network_of: Callable[[LocalTask], Awaitable[int | None]]
+    log: FilteringBoundLogger
+    network: TaskNetwork | None = None
+
+    def __post_init__(self) -> None:
         self._state = ClusterState()
         self._members = Members(self._state)
         self._is_needed, self._is_heard, self._changed = trio.Event(), trio.Event(), trio.Event()
         self._lock = trio.Lock()
         self._loaded: dict[str, str] = {}
         """By task, the script that is in force."""
-        self._compiler = Compiler(self._state, self._members, site)
+        self._compiler = Compiler(self._state, self._members, self.site)
         self._reserved: dict[tuple[str, str], float] = {}
         """By (task, address), until when others may take that address for a member's."""
 
@@ -92,9 +85,9 @@ class Groups:
         """Return the addresses that no new task may get. Threads may call it."""
         if self._is_heard.is_set():
             return frozenset(address for _, address in self._reserved.copy())
-        members = (local.id for local in list(self._tasks().values()) if local.task.membership)
+        members = (local.id for local in list(self.tasks().values()) if local.task.membership)
         return frozenset(
-            it.private_ipv4_address for task in members if (it := address_of(self._folder / task))
+            it.private_ipv4_address for task in members if (it := address_of(self.folder / "tasks" / task))
         )
 
     async def restrict(self, local: LocalTask, namespace: int) -> None:
@@ -111,11 +104,11 @@ class Groups:
 
     async def run(self, journal: Journal) -> None:
         """Keep the rules of running tasks up to date, until cancelled."""
-        while not (self._is_needed.is_set() or any(it.task.membership for it in self._tasks().values())):
+        while not (self._is_needed.is_set() or any(it.task.membership for it in self.tasks().values())):
             with trio.move_on_after(RETRY_S):
                 await self._is_needed.wait()
-        warn = partial(self._log.warning, "groups.not_followed")
-        refused = partial(self._log.error, "machine.refused", action="security groups")
+        warn = partial(self.log.warning, "groups.not_followed")
+        refused = partial(self.log.error, "machine.refused", action="security groups")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(repeat, partial(self._follow, journal), RETRY_S, JournalError, warn)
             await self._is_heard.wait()
@@ -133,7 +126,7 @@ class Groups:
     def _hear(self, commit: Commit | None) -> None:
         if commit is None:
             self._members = Members(self._state)
-            for task in self._tasks():
+            for task in self.tasks():
                 self._reserve(task)
             self._start_over()
             return
@@ -143,15 +136,15 @@ class Groups:
             elif parsed.kind in (Kind.TASK_MEMBER, Kind.BALANCER_MEMBER):
                 ids = self._members.update(self._state, (parsed.cluster, parsed.task or parsed.name))
                 self._reserve(parsed.task)
-                if self._compiler.forget(ids) or PROXIES in ids or parsed.task in self._tasks():
+                if self._compiler.forget(ids) or PROXIES in ids or parsed.task in self.tasks():
                     self._changed.set()
 
     def _start_over(self) -> None:
-        self._compiler = Compiler(self._state, self._members, self._site)
+        self._compiler = Compiler(self._state, self._members, self.site)
         self._changed.set()
 
     def _reserve(self, task: str) -> None:
-        if task in self._tasks() and (member := self._members.by_key.get((self._site.cluster, task))):
+        if task in self.tasks() and (member := self._members.by_key.get((self.site.cluster, task))):
             self._reserved[task, member.address] = math.inf
 
     async def _release(self) -> None:
@@ -160,7 +153,7 @@ class Groups:
         for (task, address), until in list(self._reserved.items()):
             if until <= now:
                 del self._reserved[task, address]
-            elif (self._site.cluster, task) not in self._members.by_key:
+            elif (self.site.cluster, task) not in self._members.by_key:
                 self._reserved[task, address] = min(until, now + QUARANTINE_S)
 
     async def _keep(self) -> None:
@@ -174,7 +167,7 @@ class Groups:
 
     async def _update(self) -> bool:
         """Load the rules that have changed; return False if a task had no namespace to be found."""
-        tasks = [it for it in self._tasks().values() if it.task.security_groups and not self._is_over(it.id)]
+        tasks = [it for it in self.tasks().values() if it.task.security_groups and not self.is_over(it.id)]
         self._loaded = {it.id: self._loaded[it.id] for it in tasks if it.id in self._loaded}
         if tasks:
             await self._locate()
@@ -193,11 +186,11 @@ class Groups:
         return is_complete
 
     async def _update_nat(self) -> None:
-        if self._network is not None:
-            await self._network.keep_sources(self._compiler.untranslated(self._tasks()))
+        if self.network is not None:
+            await self.network.keep_sources(self._compiler.untranslated(self.tasks()))
 
     async def _reload(self, local: LocalTask, rules: Compiled) -> bool:
-        if (namespace := await self._network_of(local)) is None:
+        if (namespace := await self.network_of(local)) is None:
             return False
         try:
             await self._load(local.id, namespace, rules)
@@ -209,9 +202,9 @@ class Groups:
         """The machine gains an address with each bridge."""
         present = await trio.to_thread.run_sync(links)
         addresses = (str(address.ip) for link in present.values() for address in link.addresses)
-        site = replace(self._site, addresses=frozenset(filter(ipv4_or_empty, addresses)))
-        if site != self._site:
-            self._site = site
+        site = replace(self.site, addresses=frozenset(filter(ipv4_or_empty, addresses)))
+        if site != self.site:
+            self.site = site
             self._start_over()
 
     def _compile(self, local: LocalTask) -> Compiled:
@@ -223,4 +216,4 @@ class Groups:
         self._loaded[task] = rules.script
         if rules.missing:
             why = "a group that is deleted or invalid allows nothing"
-            self._log.warning("groups.missing", task=task, groups=" ".join(rules.missing), why=why)
+            self.log.warning("groups.missing", task=task, groups=" ".join(rules.missing), why=why)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -33,28 +34,21 @@ OUTPUT_PAUSE_S = 0.01
 Where = tuple[str, str]
 
 
+@dataclass(eq=False)
 class Hooks:
     """Those of one agent. ``tasks``: what is written down there. ``wall``: the machine's clock."""
 
-    def __init__(
-        self,
-        folder: Path,
-        tasks: Mapping[str, LocalTask],
-        start: Start,
-        *,
-        look_at: Callable[[str], None],
-        wall: Callable[[], float],
-        log: FilteringBoundLogger,
-    ) -> None:
-        self._start = start
+    folder: Path
+    tasks: Mapping[str, LocalTask]
+    start: Start
+    look_at: Callable[[str], None]
+    wall: Callable[[], float]
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self.drained: set[Where] = set()
         """Running containers whose drain step is over, however it went."""
         self.idle: dict[Where, bool] = {}
-        self._folder = folder
-        self._tasks = tasks
-        self._look_at = look_at
-        self._wall = wall
-        self._log = log
         self._asked: dict[Where, trio.Event] = {}
 
     def drain(self, task: str, container: str) -> None:
@@ -63,7 +57,7 @@ class Hooks:
 
     async def attend(self, task: str, container: str, _state: ContainerState) -> None:
         """Run the hooks of a container. Cancelled when it ends."""
-        labels, where = self._tasks[task].container(container).docker_labels, (task, container)
+        labels, where = self.tasks[task].container(container).docker_labels, (task, container)
         step, probe = drain_step(labels), idle_probe(labels)
         if step is None and probe is None:
             return
@@ -76,7 +70,7 @@ class Hooks:
             if step is not None:
                 await self._drain(where, step)
             self.drained.add(where)
-            self._look_at(task)
+            self.look_at(task)
             await trio.sleep_forever()
         finally:
             self._asked.pop(where, None)
@@ -93,13 +87,13 @@ class Hooks:
             known = known.after(passed=code == 0)
             if known.is_idle is not None and known.is_idle is not self.idle.get(where):
                 self.idle[where] = known.is_idle
-                self._look_at(where[0])
+                self.look_at(where[0])
 
     async def _drain(self, where: Where, step: Hook) -> None:
-        if self._tasks[where[0]].task.stop_code is StopCode.TERMINATION_NOTICE:
+        if self.tasks[where[0]].task.stop_code is StopCode.TERMINATION_NOTICE:
             step = Hook(step.command, min(step.seconds, DRAIN_ON_NOTICE_S_MAX))
-        log = self._log.bind(task=where[0], container=where[1])
-        path, now = container_folder(self._folder, *where) / NOTE, self._wall()
+        log = self.log.bind(task=where[0], container=where[1])
+        path, now = container_folder(self.folder, *where) / NOTE, self.wall()
         note = {"startedAt": now}
         with suppress(OSError):
             note = read_json(path) or note
@@ -117,7 +111,7 @@ class Hooks:
                 except CannotRun as error:  # Docker is away, for one
                     why = str(error)
                     await trio.sleep(RETRY_S)
-        self._note(path, {**note, "endedAt": self._wall()})
+        self._note(path, {**note, "endedAt": self.wall()})
         if code == 0:
             log.info("container.drained")
         else:
@@ -137,7 +131,7 @@ class Hooks:
 
         try:
             wanted = Wanted(task=where[0], container=where[1], command=hook.command)
-            async with self._start(wanted) as command:
+            async with self.start(wanted) as command:
                 await command.hear(b"")
                 return await command.run(discard)
         except (OSError, ExceptionGroup) as error:  # whatever a task's command does, the agent goes on

@@ -8,7 +8,7 @@ Docker) is asked again; until it answers, a container counts as STARTING: someth
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -30,31 +30,23 @@ UnderWay = Callable[[str, str, Callable[[], Awaitable[None]]], None]
 """Runs (kind, what, act) in the background, unless that is under way; wakes the decision after it."""
 
 
+@dataclass(eq=False)
 class Machine:
     """The containers of one agent."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        hooks: HookRunner,
-        *,
-        attend: Callable[[str, str, ContainerState], Awaitable[None]],
-        under_way: UnderWay,
-        wake: Callable[[], None],
-        look_at: Callable[[str], None],
-        log: FilteringBoundLogger,
-    ) -> None:
-        """``look_at``: there is something new about a task that may have been settled."""
+    runtime: Runtime
+    hooks: HookRunner
+    attend: Callable[[str, str, ContainerState], Awaitable[None]]
+    """Runs the drain step and the idle probe of a container, until that ends."""
+    under_way: UnderWay
+    wake: Callable[[], None]
+    look_at: Callable[[str], None]
+    """Called when there is something new about a task that may have been settled."""
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self.containers: dict[tuple[str, str], ContainerState] = {}
         self.signalled: dict[tuple[str, str], Signalled] = {}
-        self.runtime = runtime
-        self._hooks = hooks
-        self._attend = attend
-        """Runs the drain step and the idle probe of a container, until that ends."""
-        self._under_way = under_way
-        self._wake = wake
-        self._look_at = look_at
-        self._log = log
         self.refused: dict[str, str] = {}
         """By task: why the machine does not do what it needs, until it answers again."""
         self._started: set[tuple[str, str]] = set()
@@ -63,7 +55,7 @@ class Machine:
         """Containers from before the agent's start that were not inspected yet."""
 
     def runtime_of(self, task: str) -> Runtime:
-        return self._hooks.runtime_for(task) or self.runtime
+        return self.hooks.runtime_for(task) or self.runtime
 
     def expect(self, tasks: Mapping[str, LocalTask]) -> None:
         """Take every container that was written down for one that may run, until it was looked at."""
@@ -96,8 +88,8 @@ class Machine:
         if where:
             known = filter(None, map(self.containers.get, where))  # some may be forgotten by now
             running = sum(each.phase is Phase.RUNNING for each in known)
-            self._log.info("containers.adopted", containers=len(where), running=running)
-        self._wake()
+            self.log.info("containers.adopted", containers=len(where), running=running)
+        self.wake()
 
     async def notice_starts(self) -> None:
         """Notice what runs again although it had stopped, for as long as the agent lives.
@@ -119,19 +111,19 @@ class Machine:
         """
         known = self.containers.get(where)
         if known is not None and known.phase is Phase.STOPPED and where in self._started:
-            self._under_way("revived", "/".join(where), partial(self._revived, where, known))
+            self.under_way("revived", "/".join(where), partial(self._revived, where, known))
 
     def start(self, local: LocalTask, container: str, attempt: int) -> None:
         """Begin to start a container."""
         # From here on something may be there, so nothing may say that there is not.
         self.containers[local.id, container] = ContainerState(phase=Phase.STARTING, attempt=attempt)
         what = f"{local.id}/{container}"
-        self._under_way("start", what, lambda: self._start(local, container, attempt))
+        self.under_way("start", what, lambda: self._start(local, container, attempt))
 
     def signal(self, task: str, container: str, *, kill: bool) -> None:
         """Begin to end a container."""
         what = f"{task}/{container}/{'kill' if kill else 'term'}"
-        self._under_way("signal", what, lambda: self._signal(task, container, kill=kill))
+        self.under_way("signal", what, lambda: self._signal(task, container, kill=kill))
 
     def forget(self, local: LocalTask) -> None:
         """Drop what is known of a task that is gone from this machine."""
@@ -155,31 +147,31 @@ class Machine:
     def _know(self, task: str, container: str, state: ContainerState) -> None:
         """Take in what there is of a container; wait for its end if it runs."""
         self.containers[task, container] = state
-        self._look_at(task)
+        self.look_at(task)
         if state.phase in WATCHED:
             self._started.discard((task, container))
-            self._under_way("watch", f"{task}/{container}", lambda: self._watch(task, container))
+            self.under_way("watch", f"{task}/{container}", lambda: self._watch(task, container))
         else:
-            self._hooks.on_not_running(task, container)
+            self.hooks.on_not_running(task, container)
             self._notice_start((task, container))
 
     async def _watch(self, task: str, container: str) -> None:
         known = self.containers[task, container]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._attend, task, container, known)
-            self._hooks.while_running(nursery, task, container, known)
+            nursery.start_soon(self.attend, task, container, known)
+            self.hooks.while_running(nursery, task, container, known)
             while known.phase in WATCHED:
                 state = await self.runtime_of(task).changed(task, container, known)
                 self.containers[task, container] = state
-                self._look_at(task)
+                self.look_at(task)
                 if state.phase is Phase.RUNNING and state.health is not known.health:
-                    self._log.info(
+                    self.log.info(
                         "container.health", task=task, container=container, health=str(state.health)
                     )
                 known = state
             nursery.cancel_scope.cancel()
         self._notice_start((task, container))
-        self._log.info(
+        self.log.info(
             "container.stopped",
             task=task,
             container=container,
@@ -197,16 +189,16 @@ class Machine:
                 return  # its restart policy had it started
             if state.phase is not Phase.RUNNING:
                 continue
-            self._log.warning(
+            self.log.warning(
                 "container.revived", task=task, container=container, why="it was started outside of the agent"
             )
             self.signalled.pop(where, None)
             self.containers[where] = replace(first, phase=Phase.REVIVED)
-            self._look_at(task)
+            self.look_at(task)
             while state.phase is Phase.RUNNING:
                 state = await self.runtime.changed(task, container, state)
             self.containers[where] = first
-            self._look_at(task)
+            self.look_at(task)
 
     async def _start(self, local: LocalTask, container: str, attempt: int) -> None:
         try:
@@ -218,7 +210,7 @@ class Machine:
             await trio.sleep(MACHINE_RETRY_S)  # before it is asked for again
             state = await self._inspect(local.id, container)
         self._know(local.id, container, state)
-        self._log.info(
+        self.log.info(
             "container.started" if state.phase in WATCHED else "container.not_running",
             task=local.id,
             container=container,
@@ -238,7 +230,7 @@ class Machine:
         now = trio.current_time()
         sent = self.signalled.get((task, container), Signalled(now))
         self.signalled[task, container] = replace(sent, killed_at=now) if kill else sent
-        self._log.info(
+        self.log.info(
             "container.signalled", task=task, container=container, signal="SIGKILL" if kill else "SIGTERM"
         )
 
@@ -246,7 +238,7 @@ class Machine:
         """Say it once for a task, and wait a little."""
         if task not in self.refused:
             self.refused[task] = why
-            self._log.error("machine.refused", action=what, task=task, reason=why)
-            self._look_at(task)
-            self._wake()
+            self.log.error("machine.refused", action=what, task=task, reason=why)
+            self.look_at(task)
+            self.wake()
         await trio.sleep(MACHINE_RETRY_S)

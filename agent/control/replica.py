@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TypeVar
 
 import trio
@@ -25,21 +26,21 @@ from journal.types import Revision
 R = TypeVar("R", bound=Record)
 
 
+@dataclass(eq=False)
 class InstanceReplica:
     """What the journal says of one instance's tasks."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        folder: AgentFolder,
-        presence: Presence,
-        traffic: Traffic,
-        *,
-        changed: Callable[[str], None],
-        reloaded: Callable[[], None],
-        log: FilteringBoundLogger,
-    ) -> None:
-        """``changed``: called with the task of each changed record. ``reloaded``: a snapshot replaces all."""
+    journal: Journal
+    folder: AgentFolder
+    presence: Presence
+    traffic: Traffic
+    changed: Callable[[str], None]
+    """Called with the task of each changed record."""
+    reloaded: Callable[[], None]
+    """Called when a snapshot replaces all records."""
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self.desired: dict[str, At[Task]] | None = None
         """None until the first snapshot has arrived."""
         self.unreadable: set[str] = set()
@@ -48,15 +49,8 @@ class InstanceReplica:
         self.gone: set[str] = set()
         """Tasks that a consistent read did not find, and that have not appeared since."""
         self.revision = Revision(0)
-        self._cluster, self._instance = folder.identity.cluster, folder.identity.instance
+        self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._statuses = keys.statuses_of(self._cluster, self._instance)
-        self._journal = journal
-        self._folder = folder
-        self._presence = presence
-        self._traffic = traffic
-        self._changed = changed
-        self._reloaded = reloaded
-        self._log = log
 
     async def follow(self) -> None:
         """Tail everything of this instance. Raises ``StaleState`` or ``TakenOver``."""
@@ -66,7 +60,7 @@ class InstanceReplica:
         ]
         items: list[tuple[bytes, bytes | None, Revision]] = []
         try:
-            async with self._journal.tail(None, tasks, keys=own, snapshot=True) as tail:
+            async with self.journal.tail(None, tasks, keys=own, snapshot=True) as tail:
                 async for message in tail:
                     if isinstance(message, SnapshotPage):
                         items = [] if message.first else items
@@ -86,7 +80,7 @@ class InstanceReplica:
         except RevisionInFuture as error:
             raise StaleState(f"the journal lost what this agent has seen: {error}") from error
         except WrongCluster as error:
-            raise self._presence.foreign(error) from error
+            raise self.presence.foreign(error) from error
 
     def _is_own_report(self, key: bytes, revision: Revision) -> bool:
         """Say whether a change only repeats what the response to a report has said."""
@@ -98,17 +92,17 @@ class InstanceReplica:
         is_told = False
         while True:
             try:
-                self._folder.update(seen=max(self._folder.identity.seen, revision))
+                self.folder.update(seen=max(self.folder.identity.seen, revision))
             except FolderError as error:
                 if not is_told:
-                    self._log.error("machine.refused", action="remember", reason=str(error))
+                    self.log.error("machine.refused", action="remember", reason=str(error))
                 is_told = True
                 await trio.sleep(MACHINE_RETRY_S)
             else:
                 return
 
     def _load(self, items: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
-        seen = max(self._folder.identity.seen, self.revision)
+        seen = max(self.folder.identity.seen, self.revision)
         if revision < seen:
             raise StaleState(
                 f"the journal is at revision {revision}, and this agent has acted on revision {seen}: it was"
@@ -116,10 +110,10 @@ class InstanceReplica:
             )
         self.desired, self.unreadable = {}, set()
         self.reported, self.unreadable_reports = {}, {}
-        self._traffic.clear()
-        self._reloaded()
+        self.traffic.clear()
+        self.reloaded()
         self._hear(items, revision)
-        self._log.info("journal.heard", revision=revision, tasks=len(self.desired))
+        self.log.info("journal.heard", revision=revision, tasks=len(self.desired))
 
     def _hear(self, changes: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
         """Take in what was committed up to ``revision``."""
@@ -127,14 +121,14 @@ class InstanceReplica:
             parsed = keys.parse(key)
             if parsed is None or parsed.instance != self._instance:
                 continue
-            self._changed(parsed.task)
+            self.changed(parsed.task)
             if parsed.kind is Kind.TASK:
                 self.hear_task(parsed.task, value, modified)
             elif parsed.kind is Kind.STATUS:
                 self.hear_status(parsed.task, value, modified)
             elif parsed.kind is Kind.SEEN_TARGETS:
                 hold = self.decode(SeenTargets, value, f"hold on task {parsed.task}") if value else None
-                self._traffic.hear_hold(parsed.task, parsed.name, hold)
+                self.traffic.hear_hold(parsed.task, parsed.name, hold)
             else:
                 self._hear_instance(parsed.kind, value, modified)
         self.revision = max(self.revision, revision)
@@ -159,14 +153,14 @@ class InstanceReplica:
         if known is not None and known.revision > revision:
             return  # our own report was answered before the tail brought its predecessor
         if known is not None and known.revision == revision and value is not None:
-            self._traffic.hear_status(task, known.record)  # that report itself: no need to decode it
+            self.traffic.hear_status(task, known.record)  # that report itself: no need to decode it
             return
         record = self.decode(TaskStatus, value, f"status of task {task}") if value is not None else None
         self.unreadable_reports.pop(task, None)
         if value is not None and record is None:
             self.unreadable_reports[task] = revision
         else:
-            self._traffic.hear_status(task, record)
+            self.traffic.hear_status(task, record)
         if record is None:
             self.reported.pop(task, None)
         else:
@@ -176,10 +170,10 @@ class InstanceReplica:
         if kind is Kind.INSTANCE and value is not None:
             own = self.decode(ContainerInstance, value, "registration")
             if own and own.attribute(MACHINE_ATTRIBUTE):
-                self._presence.is_leaving = own.status is not InstanceStatus.ACTIVE
+                self.presence.is_leaving = own.status is not InstanceStatus.ACTIVE
         if kind is Kind.ALIVE and value is not None:
             alive = self.decode(Alive, value, "liveness")
-            if alive is not None and self._presence.is_rival(alive, revision):
+            if alive is not None and self.presence.is_rival(alive, revision):
                 raise TakenOver(
                     f"another agent registered as container instance {self._instance}:"
                     " was its directory copied?"
@@ -190,5 +184,5 @@ class InstanceReplica:
         try:
             return kind.unpack(value)
         except RecordInvalid as error:
-            self._log.warning("record.invalid", what=what, reason=str(error))
+            self.log.warning("record.invalid", what=what, reason=str(error))
             return None

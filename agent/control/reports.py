@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -24,27 +25,21 @@ GATHER_S = 0.01
 REPAIR_S = 60.0
 
 
+@dataclass(eq=False)
 class Reporter:
     """Of one instance. A task has one report under way at most."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        cluster: str,
-        instance: str,
-        records: InstanceReplica,
-        *,
-        look_at: Callable[[str], None],
-        pause: Callable[[], Awaitable[None]],
-        log: FilteringBoundLogger,
-    ) -> None:
-        """``look_at``: a task may be reported again. ``pause``: waits before a retry."""
-        self._journal = journal
-        self._cluster, self._instance = cluster, instance
-        self._records = records
-        self._look_at = look_at
-        self._pause = pause
-        self._log = log
+    journal: Journal
+    cluster: str
+    instance: str
+    records: InstanceReplica
+    look_at: Callable[[str], None]
+    """Called when a task may be reported again."""
+    pause: Callable[[], Awaitable[None]]
+    """Waits before a retry."""
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self._under_way: set[str] = set()
         self._queued: list[Report] = []
         self.due_at = float("inf")
@@ -70,9 +65,9 @@ class Reporter:
     async def send(self, reports: Sequence[Report]) -> None:
         """Offer them together. If that fails, offer each alone at once, so that only the culprit waits."""
         parts = [self._offer(report) for report in reports]
-        label = f"agent {self._instance}: reports of {len(parts)} tasks"
+        label = f"agent {self.instance}: reports of {len(parts)} tasks"
         try:
-            revision = await self._journal.offer(
+            revision = await self.journal.offer(
                 parts[0] if len(parts) == 1 else offers.together(*parts, label=label)
             )
         except JournalError as error:
@@ -87,13 +82,13 @@ class Reporter:
                 self._accepted(report, revision)
         for report in reports:
             self._under_way.discard(report.task)
-            self._look_at(report.task)
+            self.look_at(report.task)
 
     def _offer(self, report: Report) -> Offer:
         before = report.before
         return offers.report(
-            self._cluster,
-            self._instance,
+            self.cluster,
+            self.instance,
             report.task,
             report.desired.record,
             report.desired.revision,
@@ -105,21 +100,21 @@ class Reporter:
     async def _failed(self, task: str, error: JournalError) -> None:
         if isinstance(error, OfferRejected):
             # The tail brings what was newer, and then there is something else to report, or nothing.
-            self._log.info("report.rejected", task=task, reason=str(error))
+            self.log.info("report.rejected", task=task, reason=str(error))
             if error.receipt.reason is not Reason.EXPECT:
                 await trio.sleep(REPAIR_S)  # the capacity record is invalid
         else:
-            delayed(self._log, self._journal, "report.delayed", error, task=task)
-        await self._pause()
+            delayed(self.log, self.journal, "report.delayed", error, task=task)
+        await self.pause()
 
     def _accepted(self, report: Report, revision: Revision) -> None:
-        records, task = self._records, report.task
+        records, task = self.records, report.task
         known = records.reported.get(task)
         if known is None or known.revision < revision:
             records.reported[task] = At(report.status, revision)
             if records.unreadable_reports.get(task, revision) < revision:
                 del records.unreadable_reports[task]
-        self._log.info(
+        self.log.info(
             "task.reported",
             task=task,
             status=str(report.status.last_status),

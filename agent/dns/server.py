@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 
 import trio
@@ -49,6 +50,7 @@ class Shares:
                 del self._held[client]
 
 
+@dataclass(eq=False)
 class DnsServer:
     """``names`` returns None until the journal was heard. ``local``: see ``Listening``.
 
@@ -56,21 +58,14 @@ class DnsServer:
     among them whose names are answered here.
     """
 
-    def __init__(
-        self,
-        names: Callable[[], NameTable | None],
-        cluster: str,
-        upstream: Upstream,
-        local: Sequence[IPv4Interface | IPv6Interface],
-        gateways: Callable[[], Iterable[IPv4Interface]] = tuple,
-        blocks: Callable[[], Iterable[Block]] = tuple,
-    ) -> None:
-        self._names = names
-        self._cluster = cluster
-        self._upstream = upstream
-        self._local = local
-        self._gateways = gateways
-        self._blocks = blocks
+    names: Callable[[], NameTable | None]
+    cluster: str
+    upstream: Upstream
+    local: Sequence[IPv4Interface | IPv6Interface]
+    gateways: Callable[[], Iterable[IPv4Interface]] = tuple
+    blocks: Callable[[], Iterable[Block]] = tuple
+
+    def __post_init__(self) -> None:
         self._rng = random.Random()
         self._forwards = Shares(allowed(FORWARDS_MAX, 0.2))
         self._connections = Shares(allowed(CONNECTIONS_MAX, 0.1))
@@ -108,8 +103,8 @@ class DnsServer:
     async def _member(self, block: Block, query: Query, client: str) -> Answer | None:
         """Return what the client's networks say to a query; None if it is for somebody else here."""
         with self._forwards.take(client) as may_wait, trio.move_on_after(STARTING_S_MAX):
-            while (names := self._names()) is not None:
-                members = members_called(names, self._cluster, block.networks, query)
+            while (names := self.names()) is not None:
+                members = members_called(names, self.cluster, block.networks, query)
                 if answer := answer_members(members, query, self._rng):
                     return answer
                 if not (members and may_wait):
@@ -123,19 +118,19 @@ class DnsServer:
         query = read_query(data)
         if query is None:
             return None
-        names, address = self._names(), ip_address(client)
-        own = next((each.ip for each in (*self._local, *self._gateways()) if address in each.network), None)
+        names, address = self.names(), ip_address(client)
+        own = next((each.ip for each in (*self.local, *self.gateways()) if address in each.network), None)
         is_local, here = own is not None, str(own) if own is not None and own.version == 4 else ""
         answer = Answer(query.problem) if query.problem else None
-        if answer is None and (block := next((it for it in self._blocks() if address in it.subnet), None)):
+        if answer is None and (block := next((it for it in self.blocks() if address in it.subnet), None)):
             answer = await self._member(block, query, client)
         if answer is None and names is not None:
             if is_local:
-                answer = answer_alias(names, self._cluster, query, on_loopback=address.is_loopback)
+                answer = answer_alias(names, self.cluster, query, on_loopback=address.is_loopback)
             answer = answer or answer_name(names, query, here, self._rng)
         if answer is None and is_local:
             with self._forwards.take(client) as has_place:
-                reply = await self._upstream.ask(query, data, by_tcp=by_tcp) if has_place else None
+                reply = await self.upstream.ask(query, data, by_tcp=by_tcp) if has_place else None
             # Until the cluster's names are known, nobody may remember that one of them does not exist.
             if reply and (names is not None or code_of(reply) != Code.NXDOMAIN):
                 return reply

@@ -53,52 +53,47 @@ class _Queue:
     """When the latest pull that succeeded had begun (monotonic)."""
 
 
+@dataclass(eq=False)
 class Pulls:
     """``folder`` is the agent's."""
 
-    def __init__(
-        self,
-        api: DockerApi,
-        folder: Path,
-        notes: Notes,
-        images: Images,
-        *,
-        behaviour: Pull,
-        credentials: Credentials | None,
-        fetch_built: Callable[[str], Awaitable[None]] | None,
-        wall: Callable[[], float],
-        log: FilteringBoundLogger,
-    ) -> None:
-        self._api, self._folder, self._notes, self._images = api, folder, notes, images
-        self._behaviour, self._credentials = behaviour, credentials
-        self._wall, self._log = wall, log
+    api: DockerApi
+    folder: Path
+    notes: Notes
+    images: Images
+    behaviour: Pull
+    credentials: Credentials | None
+    fetch_built: Callable[[str], Awaitable[None]] | None
+    wall: Callable[[], float]
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self._queues = WeakValueDictionary[str, _Queue]()
         """By image, for as long as a container waits for it."""
-        self.fetch_built = fetch_built
 
     async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
         spec.check_fit(container)
         if self.fetch_built is not None and is_built(container.image):
-            self._notes.write(local.id, container.name, pullStartedAt=self._wall(), isLocalImage=True)
+            self.notes.write(local.id, container.name, pullStartedAt=self.wall(), isLocalImage=True)
             await self.fetch_built(container.image)
-            self._notes.write(local.id, container.name, pullStoppedAt=self._wall())
+            self.notes.write(local.id, container.name, pullStoppedAt=self.wall())
             return container.image
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
         image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
-        queue, behaviour = self._queues.setdefault(str(image), _Queue()), self._behaviour
-        await held.enter_async_context(self._images.needed(str(image), str(tagged)))
-        if digest and behaviour is not Pull.ALWAYS and await self._api.image(str(image)) is None:
+        queue, behaviour = self._queues.setdefault(str(image), _Queue()), self.behaviour
+        await held.enter_async_context(self.images.needed(str(image), str(tagged)))
+        if digest and behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is None:
             # An image that was tagged here has its digest only under the name that it was pulled by.
-            found = await self._api.image(str(tagged)) or {}
+            found = await self.api.image(str(tagged)) or {}
             if digest_of(tagged, found) == digest:
-                await held.enter_async_context(self._images.needed(found["Id"]))
+                await held.enter_async_context(self.images.needed(found["Id"]))
                 return str(found["Id"])  # not its tag, which another pull may move
         async with queue.lock:
             if behaviour in (Pull.ONCE, Pull.PREFER_CACHED):
                 was_pulled = behaviour is Pull.PREFER_CACHED or str(image) in self._pulled()
-                if was_pulled and await self._api.image(str(image)) is not None:
+                if was_pulled and await self.api.image(str(image)) is not None:
                     return str(image)
             if queue.began_at <= asked_at:  # else it was pulled for another container while this one waited
                 await self._pull(local, container, image, queue)
@@ -108,30 +103,30 @@ class Pulls:
         self, local: LocalTask, container: ContainerDefinition, image: Image, queue: _Queue
     ) -> None:
         where = (local.id, container.name)
-        self._notes.write(*where, pullStartedAt=self._wall())
+        self.notes.write(*where, pullStartedAt=self.wall())
         began_at = trio.current_time()
         failed: DockerError | None = None
         try:
             auth = login_of(local, container)
             if auth is not None:
                 auth["serveraddress"] = image.registry
-            elif self._credentials is not None:
-                auth = await self._credentials.find(image.registry)
-            async with self._images.pulling(str(image)):
-                await self._api.pull(image.name, image.tag, auth)
+            elif self.credentials is not None:
+                auth = await self.credentials.find(image.registry)
+            async with self.images.pulling(str(image)):
+                await self.api.pull(image.name, image.tag, auth)
         except (DockerRefused, DockerTimeout) as error:
             failed = error
-        self._notes.write(*where, pullStoppedAt=self._wall())
+        self.notes.write(*where, pullStoppedAt=self.wall())
         if failed is None:
             queue.began_at = began_at
             self._remember_pulled(str(image))
-            self._log.info("image.pulled", image=str(image))
+            self.log.info("image.pulled", image=str(image))
             return
-        if self._behaviour is not Pull.ALWAYS and await self._api.image(str(image)) is not None:
-            self._log.warning("image.cached_used", image=str(image), reason=str(failed))
+        if self.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None:
+            self.log.warning("image.cached_used", image=str(image), reason=str(failed))
             # Built or tagged here: no other machine could pull the digest that the engine may have for it.
             is_local = "@" not in str(image) and str(image) not in self._pulled()
-            self._notes.write(*where, isLocalImage=is_local)
+            self.notes.write(*where, isLocalImage=is_local)
             return
         if isinstance(failed, DockerTimeout):
             raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
@@ -139,11 +134,11 @@ class Pulls:
 
     def _pulled(self) -> list[str]:
         try:
-            return list(json.loads((self._folder / "docker-images.json").read_text("utf-8"))["pulled"])
+            return list(json.loads((self.folder / "docker-images.json").read_text("utf-8"))["pulled"])
         except (OSError, ValueError, KeyError):
             return []
 
     def _remember_pulled(self, image: str) -> None:
         pulled = [each for each in self._pulled() if each != image]
         kept = [*pulled, image][-IMAGES_PULLED_MAX:]
-        write_json(str(self._folder / "docker-images.json"), {"pulled": kept})
+        write_json(str(self.folder / "docker-images.json"), {"pulled": kept})

@@ -8,7 +8,7 @@ import os
 import re
 import stat
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -41,27 +41,21 @@ METADATA_URI: Final = "ECS_CONTAINER_METADATA_URI_V4"
 _BUCKET: Final = "arn:aws:s3:::"
 
 
+@dataclass(eq=False)
 class Giver:
     """Of one agent. ``file_systems``: folders by name, among them those that stand for buckets."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        cluster: str,
-        instance: str,
-        file_systems: Mapping[str, str],
-        hooks: HookRunner,
-    ) -> None:
-        self._journal = journal
-        self._cluster, self._instance = cluster, instance
-        self._file_systems = file_systems
-        self._hooks = hooks
+    journal: Journal
+    cluster: str
+    instance: str
+    file_systems: Mapping[str, str]
+    hooks: HookRunner
 
     async def given(self, local: LocalTask) -> Given:
         """Return all that the containers of a task are given, or why they cannot have it. Raises
         ``JournalError`` where that is not known at present."""
         try:
-            if (given := await self._hooks.prepare(local)).problem:
+            if (given := await self.hooks.prepare(local)).problem:
                 return given
             return replace(given, texts={**await self._secrets(local), **await self._files(local)})
         except SecretMissing as missing:
@@ -72,15 +66,15 @@ class Giver:
     async def _secrets(self, local: LocalTask) -> dict[str, str]:
         wanted = list(needs(local.definition))
         places = list(dict.fromkeys(key for need in wanted for key in records_of(parse(need.value_from))))
-        records = (await self._journal.get_many(places)).records if places else []
+        records = (await self.journal.get_many(places)).records if places else []
         there = {key: at.value for key, at in zip(places, records, strict=True) if at is not None}
         found = find_all(wanted, there.get, REGION)
-        reason = keys.task(self._cluster, self._instance, local.id)
+        reason = keys.task(self.cluster, self.instance, local.id)
         texts = {}
         for value_from, place in found.items():
             if why := why_denied(place.record, there.get, from_task(local.id, local.task, local.definition)):
                 raise SecretMissing(why)  # nodes check it too, but only for an agent with a certificate
-            value = await store.read(self._journal, place.record, place.version, reason)
+            value = await store.read(self.journal, place.record, place.version, reason)
             if value is None:  # it was deleted since
                 raise SecretMissing(f"the secret {value_from} has no value any more")
             texts[value_from] = text_of(value_from, value)
@@ -92,7 +86,7 @@ class Giver:
     def _read(self, name: str) -> str:
         """Return a file of a bucket. Raises ``SecretMissing``."""
         bucket, slash, key = name.removeprefix(_BUCKET).partition("/")
-        folder = self._file_systems.get(bucket)
+        folder = self.file_systems.get(bucket)
         why = f"unable to download env file with key {key} from bucket {bucket}"
         if folder is None or not slash or not name.startswith(_BUCKET):
             raise SecretMissing(f"{why}: this agent has no directory of that name (--volume {bucket}=PATH)")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import trio
@@ -22,35 +23,29 @@ Source = Callable[[str, str], Awaitable[Batches | None]]
 """Opens the buffer of a (task, container); None if it has none. Raises ``OSError``."""
 
 
+@dataclass(eq=False)
 class Collector:
     """Of one stream. Its state in the store is [cursor, the event that is still open]."""
 
-    def __init__(
-        self,
-        store: Store,
-        about: About,
-        joiner: Joiner | None,
-        *,
-        threads: trio.CapacityLimiter,
-        stored: Callable[[], None],
-    ) -> None:
-        """``threads``: shared with other collectors, a batch at a time, so that a busy one starves none.
-        ``stored``: is called after each write, in its thread."""
-        self.about = about
-        self.joiner = joiner
-        self._store = store
-        self._key = about.task, about.container
-        self._threads = threads
-        self._stored = stored
+    store: Store
+    about: About
+    joiner: Joiner | None
+    threads: trio.CapacityLimiter
+    """Shared with other collectors, a batch at a time, so that a busy one starves none."""
+    stored: Callable[[], None]
+    """Is called after each write, in its thread."""
+
+    def __post_init__(self) -> None:
+        self._key = self.about.task, self.about.container
 
     async def copy(self, batches: Batches) -> bool:
         """Copy what is new; say whether there was anything. Raises ``OSError``."""
         pending, has_copied = batches(self._state()[0]), False
         try:
             while batch := await trio.to_thread.run_sync(
-                next, pending, None, limiter=self._threads, abandon_on_cancel=True
+                next, pending, None, limiter=self.threads, abandon_on_cancel=True
             ):
-                await trio.to_thread.run_sync(self._write, batch, limiter=self._threads)
+                await trio.to_thread.run_sync(self._write, batch, limiter=self.threads)
                 has_copied = True
         finally:
             with suppress(ValueError):  # an abandoned thread is still in it
@@ -61,27 +56,27 @@ class Collector:
         """Store the open event if no more lines can join it by ``now_ms``; None: in any case."""
         cursor, held = self._state()
         if held is not None and (now_ms is None or now_ms - Line(*held).at_ms >= OPEN_MS):
-            await trio.to_thread.run_sync(self._store.append, self._key, [Line(*held)], [cursor, None])
+            await trio.to_thread.run_sync(self.store.append, self._key, [Line(*held)], [cursor, None])
 
     def note_loss(self) -> None:
         """End the stream with a notice that its last lines found no room. Blocks, and raises ``OSError``."""
-        stream, (cursor, held) = self._store.create(self.about), self._state()
+        stream, (cursor, held) = self.store.create(self.about), self._state()
         lines = [Line(*held)] if held else []
         end = lines[-1].end if lines else stream.end
         lines.append(notice(end, end + 1, stream.last_ms or self.about.created_ms, NO_ROOM))
-        self._store.append(self._key, lines, [cursor, None])
+        self.store.append(self._key, lines, [cursor, None])
 
     def _state(self) -> tuple[Any, Any]:
-        stream = self._store.get(self._key)
+        stream = self.store.get(self._key)
         cursor, held = stream.state if stream and stream.state else (None, None)
         return cursor, held
 
     def _write(self, batch: Batch) -> None:
-        self._store.create(self.about)
+        self.store.create(self.about)
         lines, held = batch.lines, self._state()[1]
         if self.joiner is not None:
             lines, held = self.joiner.join(held, lines)
         if batch.lacks_start:
-            self._store.update(self._key, has_dropped=True)
-        self._store.append(self._key, lines, [batch.cursor, held])
-        self._stored()
+            self.store.update(self._key, has_dropped=True)
+        self.store.append(self._key, lines, [batch.cursor, held])
+        self.stored()

@@ -48,16 +48,16 @@ class Watched:
         return max(cpu_s - before, 0) / (now - since) * CPU_UNITS_A_CORE
 
 
+@dataclass(eq=False)
 class Sampler:
-    def __init__(
-        self, agent: Agent, cgroups: Cgroups | None, engine: DockerApi | None, interval_s: int
-    ) -> None:
+    agent: Agent
+    cgroups: Cgroups | None
+    engine: DockerApi | None
+    interval_s: int
+
+    def __post_init__(self) -> None:
         self.latest: Mapping[str, tuple[Labels, float, float]] = {}
         """By running task: its labels, its CPU seconds since its containers started, and its bytes."""
-        self._agent = agent
-        self._cgroups = cgroups
-        self._engine = engine
-        self._interval_s = interval_s
         self._watched: dict[Key, Watched] = {}
         self._before: tuple[float, float] | None = None
         """The previous round by the monotonic clock, and by the machine's, which dates containers."""
@@ -65,7 +65,7 @@ class Sampler:
     async def sample(self, at: int) -> list[Sample]:
         self._watch()
         counted = await self._count()
-        now, seconds = trio.current_time(), self._interval_s
+        now, seconds = trio.current_time(), self.interval_s
         self._before = now, time.time()
         by_task: dict[str, list[tuple[Counted, float | None]]] = {}
         for key, found in counted.items():
@@ -73,7 +73,7 @@ class Sampler:
         unread = {key[0] for key in self._watched.keys() - counted.keys()}
         samples, uses, latest = [], [], {}
         for task, parts in by_task.items():
-            if (local := self._agent.local.get(task)) is None or task in unread:
+            if (local := self.agent.local.get(task)) is None or task in unread:
                 continue
             labels, memory = labels_of(local), sum(found.memory_bytes for found, _ in parts)
             latest[task] = labels, sum(found.cpu_s for found, _ in parts), memory
@@ -81,13 +81,13 @@ class Sampler:
                 uses.append(use := Use.of(at, seconds, sum(rates), memory / MIB))
                 samples.append(Sample(f"{task}/{labels['cpu']}/{labels['memory']}", labels, use))
         self.latest = latest
-        if (latest and not uses) or not all(self._agent.presence.room):  # it has only just started
+        if (latest and not uses) or not all(self.agent.presence.room):  # it has only just started
             return samples
-        claims = [it.task for task, it in self._agent.local.items() if not self._agent.has_stopped(task)]
+        claims = [it.task for task, it in self.agent.local.items() if not self.agent.has_stopped(task)]
         totals = {
             USED: (sum(use.cpu for use in uses), sum(use.memory for use in uses)),
             RESERVED: (sum(claim.cpu for claim in claims), sum(claim.memory for claim in claims)),
-            OFFERED: self._agent.presence.room,
+            OFFERED: self.agent.presence.room,
         }
         return samples + [
             Sample(kind, {"kind": kind, **MACHINE}, Use.of(at, seconds, *total))
@@ -96,17 +96,17 @@ class Sampler:
 
     def _watch(self) -> None:
         watched = {}
-        for (task, container), state in self._agent.machine.containers.items():
+        for (task, container), state in self.agent.machine.containers.items():
             if state.phase is Phase.RUNNING and state.runtime_id:
                 key = task, container, state.runtime_id, state.started_at
                 watched[key] = self._watched.get(key) or self._new(task, container, state)
         self._watched = watched
 
     def _new(self, task: str, container: str, state: ContainerState) -> Watched:
-        counters = self._cgroups.counters(task, container) if self._cgroups else Counters()
+        counters = self.cgroups.counters(task, container) if self.cgroups else Counters()
         watched = Watched(state, counters if state.pid else None)
         # It may have started shortly before the previous round, and been seen running only after it.
-        if self._before and (early_s := self._before[1] - (state.started_at or 0)) <= self._interval_s:
+        if self._before and (early_s := self._before[1] - (state.started_at or 0)) <= self.interval_s:
             watched.cpu_s, watched.at = 0.0, self._before[0] - max(early_s, 0)
         return watched
 
@@ -131,11 +131,11 @@ class Sampler:
                     elif found := await engine.inspect(key[2]):
                         watched.counters = counters_of_process(found["State"]["Pid"], key[2])
 
-        if self._engine is not None and containers:
+        if self.engine is not None and containers:
             with trio.move_on_after(ENGINE_S):
                 async with trio.open_nursery() as nursery:
                     for _ in range(ENGINE_CALLS_MAX):
-                        nursery.start_soon(ask, self._engine)
+                        nursery.start_soon(ask, self.engine)
 
 
 def labels_of(local: LocalTask) -> dict[str, str]:

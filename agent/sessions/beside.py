@@ -9,6 +9,7 @@ import sys
 import termios
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
@@ -101,26 +102,22 @@ async def _on_terminal(
     return _Beside(process, terminal, {Kind.OUTPUT: terminal}, ours)
 
 
+@dataclass(eq=False)
 class _Beside:
     """See ``Command``."""
 
-    def __init__(
-        self,
-        process: trio.Process,
-        given: trio.abc.SendStream,
-        outputs: dict[Kind, trio.abc.ReceiveStream],
-        terminal: int | None = None,
-    ) -> None:
-        self.process = process
+    process: trio.Process
+    given: trio.abc.SendStream
+    outputs: dict[Kind, trio.abc.ReceiveStream]
+    terminal: int | None = None
+
+    def __post_init__(self) -> None:
         self.has_ended = False
-        self._given = given
-        self._outputs = outputs
-        self._terminal = terminal
-        self._waits = dict.fromkeys(outputs, trio.CancelScope())
+        self._waits = dict.fromkeys(self.outputs, trio.CancelScope())
 
     async def run(self, say: Say) -> int:
         async with trio.open_nursery() as nursery:
-            for kind in self._outputs:
+            for kind in self.outputs:
                 nursery.start_soon(self._hand_on, kind, say)
             code = await self.process.wait()
             self.has_ended = True
@@ -135,10 +132,10 @@ class _Beside:
             deadline = trio.current_time() + LINGER_S if self.has_ended else float("inf")
             # A terminal that nobody has open any more is broken.
             with trio.CancelScope(deadline=deadline) as self._waits[kind], suppress(trio.BrokenResourceError):
-                data = bytes(await self._outputs[kind].receive_some(DATA_MAX))
+                data = bytes(await self.outputs[kind].receive_some(DATA_MAX))
             if self._waits[kind].cancelled_caught:  # perhaps it was the agent that stalled
                 with suppress(OSError):
-                    data = os.read(cast("trio.lowlevel.FdStream", self._outputs[kind]).fileno(), DATA_MAX)
+                    data = os.read(cast("trio.lowlevel.FdStream", self.outputs[kind]).fileno(), DATA_MAX)
             if not data:
                 return
             if self.has_ended:
@@ -148,16 +145,16 @@ class _Beside:
     async def hear(self, data: bytes) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it reads no more
             if data:
-                await self._given.send_all(data)
-            elif self._terminal is None:
-                await self._given.aclose()
+                await self.given.send_all(data)
+            elif self.terminal is None:
+                await self.given.aclose()
             else:
-                await self._given.send_all(END_OF_INPUT)
+                await self.given.send_all(END_OF_INPUT)
 
     async def resize(self, rows: int, columns: int) -> None:
-        if self._terminal is not None:
-            termios.tcsetwinsize(self._terminal, (rows, columns))
+        if self.terminal is not None:
+            termios.tcsetwinsize(self.terminal, (rows, columns))
 
     async def interrupt(self) -> None:
-        if self._terminal is None and not self.has_ended:
+        if self.terminal is None and not self.has_ended:
             signal_process(-self.process.pid, signal.SIGINT)
