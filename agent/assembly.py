@@ -207,7 +207,8 @@ class _Builder:
         self, opened: Opened, store: Store, registration: ContainerInstance, hooks: HookRunner, confines: str
     ) -> Agent:
         program, options, folder, engine = self.program, self.options, self.folder, self.engine
-        runtime: Runtime = opened.each[0]
+        runtime: Runtime | None = opened.processes or opened.docker
+        assert runtime is not None
         if opened.processes and opened.docker and isinstance(store, BothStores):
             runtime = BothRuntimes(opened.processes, opened.docker, store, lambda: agent.local)
         by_engine = None

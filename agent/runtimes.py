@@ -50,10 +50,6 @@ class Opened:
     cgroups: Cgroups | None = None
 
     @property
-    def each(self) -> list[ProcessRuntime | DockerRuntime]:
-        return [it for it in (self.processes, self.docker) if it is not None]
-
-    @property
     def routed_bridges(self) -> RoutedBridges | None:
         return self.docker.bridges if self.docker and isinstance(self.docker.bridges, RoutedBridges) else None
 
@@ -89,12 +85,12 @@ async def open_runtimes(
     opened: dict[str, Opened] = {}
     for name in runtimes:
         environment = {"SYNOD_CLUSTER": options.cluster, "SYNOD_INSTANCE": instance, **told.get(name, {})}
+        opener = _Opener(options, folder, environment, cgroups, network, link)
         if name == PROCESS:
-            opened[name] = await _processes(options, folder, environment, cgroups, network, link)
+            opened[name] = await opener.processes()
         else:
             api = await stack.enter_async_context(DockerApi(options.docker_socket))
-            own = network if options.task_subnet else None  # else the engine gives addresses
-            opened[name] = await _docker(options, folder, environment, cgroups, own, link, api, log)
+            opened[name] = await opener.docker(api, log)
     first = opened[runtimes[0]]
     if len(opened) == 1:
         return replace(first, cgroups=cgroups)
@@ -118,114 +114,102 @@ def _log_limits(options: AgentOptions) -> LogLimits:
     return LogLimits(options.log_bytes_max, options.log_files_max, options.log_buffer_bytes_max)
 
 
-async def _processes(
-    options: AgentOptions,
-    folder: AgentFolder,
-    environment: Mapping[str, str],
-    cgroups: Cgroups | None,
-    network: TaskNetwork | None,
-    link: Link,
-) -> Opened:
-    logs = _log_limits(options)
-    runtime = ProcessRuntime(
-        folder.path,
-        environment=environment,
-        # What is collected is deleted from a spool, so it can be as large as the store at no cost.
-        logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
-        cgroups=cgroups,
-        file_systems=options.task_file_systems,
-        network=network,
-        link=link,
-        is_confined=options.confine,
-    )
-    able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
-    known = {
-        **machine_attributes(),
-        **dict.fromkeys(able, ""),
-        **await trio.to_thread.run_sync(probe, cgroups),
-    }
-    return Opened(measure(own_group=cgroups is None or cgroups.is_delegated), known, processes=runtime)
+@dataclass(frozen=True, slots=True)
+class _Opener:
+    options: AgentOptions
+    folder: AgentFolder
+    environment: Mapping[str, str]
+    cgroups: Cgroups | None
+    network: TaskNetwork | None
+    link: Link
 
+    async def processes(self) -> Opened:
+        options, cgroups, network = self.options, self.cgroups, self.network
+        logs = _log_limits(options)
+        runtime = ProcessRuntime(
+            self.folder.path,
+            environment=self.environment,
+            # What is collected is deleted from a spool, so it can be as large as the store at no cost.
+            logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
+            cgroups=cgroups,
+            file_systems=options.task_file_systems,
+            network=network,
+            link=self.link,
+            is_confined=options.confine,
+        )
+        able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
+        known = {
+            **machine_attributes(),
+            **dict.fromkeys(able, ""),
+            **await trio.to_thread.run_sync(probe, cgroups),
+        }
+        return Opened(measure(own_group=cgroups is None or cgroups.is_delegated), known, processes=runtime)
 
-async def _bridges(
-    options: AgentOptions,
-    folder: AgentFolder,
-    network: TaskNetwork | None,
-    link: Link,
-    api: DockerApi,
-    info: Mapping[str, Any],
-) -> Bridges:
-    """Return what provides containers' networks: across machines, if this one has all that it takes."""
-    instance = folder.identity.instance
-    address = await trio.to_thread.run_sync(own_address, options.endpoints) if network else ""
-    if network is None or not (has_room(network.subnet) and options.dns != OFF and address):
-        return Bridges(
+    async def _bridges(self, api: DockerApi, info: Mapping[str, Any], network: TaskNetwork | None) -> Bridges:
+        """Return what provides containers' networks: across machines, if this one has all that it takes."""
+        options, instance = self.options, self.folder.identity.instance
+        address = await trio.to_thread.run_sync(own_address, options.endpoints) if network else ""
+        if network is None or not (has_room(network.subnet) and options.dns != OFF and address):
+            return Bridges(
+                api,
+                options.cluster,
+                instance,
+                engine_id(info),
+                lambda: self.folder.identity.history or self.folder.identity.journal,
+            )
+        try:
+            await network.open_blocks()
+        except OSError as error:
+            raise AgentError(f"task subnet {network.subnet} is unavailable: {error.strerror}") from None
+        return RoutedBridges(
+            api, options.cluster, instance, network, info.get("ServerVersion", ""), self.link
+        )
+
+    async def docker(self, api: DockerApi, log: FilteringBoundLogger) -> Opened:
+        options, instance, logs = self.options, self.folder.identity.instance, _log_limits(self.options)
+        network = self.network if options.task_subnet else None  # else the engine gives addresses
+        try:
+            engine, info = await api.version(), await api.info()
+        except DockerError as error:
+            raise AgentError(f"--runtime {options.runtime} needs a Docker engine: {error}") from error
+        driver = info["CgroupDriver"]
+        log.info("docker.found", version=engine["Version"], cgroup_driver=driver)
+        if not info.get("LiveRestoreEnabled"):
+            log.warning(
+                "docker.no_live_restore",
+                why="restarting or upgrading the engine stops every task on this machine",
+                action='set "live-restore": true in /etc/docker/daemon.json, then systemctl reload docker',
+            )
+        at_docker = DockerRuntime(
             api,
-            options.cluster,
+            self.folder.path,
             instance,
-            engine_id(info),
-            lambda: folder.identity.history or folder.identity.journal,
+            wall=time.time,
+            log=log,
+            pull=options.pull,
+            environment=self.environment,
+            # systemd's driver wants slices, which are systemd's to make: then limits are each container's.
+            cgroups=self.cgroups if driver == "cgroupfs" else None,
+            credentials=Credentials(log),
+            file_systems=options.task_file_systems,
+            network=network,
+            link=self.link,
+            bridges=await self._bridges(api, info, network),
+            gpus_total=options.resources.get(GPU, 0),
+            is_confined=options.confine,
+            logs=LogDefaults(
+                logs, info.get("LoggingDriver", ""), LOCAL in ((info.get("Plugins") or {}).get("Log") or ())
+            ),
         )
-    try:
-        await network.open_blocks()
-    except OSError as error:
-        raise AgentError(f"task subnet {network.subnet} is unavailable: {error.strerror}") from None
-    return RoutedBridges(api, options.cluster, instance, network, info.get("ServerVersion", ""), link)
-
-
-async def _docker(
-    options: AgentOptions,
-    folder: AgentFolder,
-    environment: Mapping[str, str],
-    cgroups: Cgroups | None,
-    network: TaskNetwork | None,
-    link: Link,
-    api: DockerApi,
-    log: FilteringBoundLogger,
-) -> Opened:
-    instance, logs = folder.identity.instance, _log_limits(options)
-    try:
-        engine, info = await api.version(), await api.info()
-    except DockerError as error:
-        raise AgentError(f"--runtime {options.runtime} needs a Docker engine: {error}") from error
-    driver = info["CgroupDriver"]
-    log.info("docker.found", version=engine["Version"], cgroup_driver=driver)
-    if not info.get("LiveRestoreEnabled"):
-        log.warning(
-            "docker.no_live_restore",
-            why="restarting or upgrading the engine stops every task on this machine",
-            action='set "live-restore": true in /etc/docker/daemon.json, then systemctl reload docker',
+        # The engine's machine, which need not be where the agent runs.
+        size = Size(info["NCPU"] * CPU_UNITS_A_CORE, info["MemTotal"] >> 20)
+        known = machine_attributes(info.get("Architecture", ""), info.get("OSType", LINUX))
+        able = docker_capabilities(
+            engine, info, has_file_systems=bool(options.task_file_systems), is_confined=options.confine
         )
-    at_docker = DockerRuntime(
-        api,
-        folder.path,
-        instance,
-        wall=time.time,
-        log=log,
-        pull=options.pull,
-        environment=environment,
-        # systemd's driver wants slices, which are systemd's to make: then limits are each container's.
-        cgroups=cgroups if driver == "cgroupfs" else None,
-        credentials=Credentials(log),
-        file_systems=options.task_file_systems,
-        network=network,
-        link=link,
-        bridges=await _bridges(options, folder, network, link, api, info),
-        gpus_total=options.resources.get(GPU, 0),
-        is_confined=options.confine,
-        logs=LogDefaults(
-            logs, info.get("LoggingDriver", ""), LOCAL in ((info.get("Plugins") or {}).get("Log") or ())
-        ),
-    )
-    # The engine's machine, which need not be where the agent runs.
-    size = Size(info["NCPU"] * CPU_UNITS_A_CORE, info["MemTotal"] >> 20)
-    known = machine_attributes(info.get("Architecture", ""), info.get("OSType", LINUX))
-    able = docker_capabilities(
-        engine, info, has_file_systems=bool(options.task_file_systems), is_confined=options.confine
-    )
-    known[SECURITY_GROUPS.attribute] = escape_by_engine(info.get("DefaultRuntime", ""))
-    known[REACH] = at_docker.bridges.reach
-    known |= await at_docker.sandboxes.probe(info, instance)
-    if reason := at_docker.sandboxes.gvisor_error:
-        log.warning("sandbox.no_gvisor", reason=reason, why="sandboxes use the engine's default runtime")
-    return Opened(size, {**known, **dict.fromkeys(able, "")}, docker=at_docker)
+        known[SECURITY_GROUPS.attribute] = escape_by_engine(info.get("DefaultRuntime", ""))
+        known[REACH] = at_docker.bridges.reach
+        known |= await at_docker.sandboxes.probe(info, instance)
+        if reason := at_docker.sandboxes.gvisor_error:
+            log.warning("sandbox.no_gvisor", reason=reason, why="sandboxes use the engine's default runtime")
+        return Opened(size, {**known, **dict.fromkeys(able, "")}, docker=at_docker)

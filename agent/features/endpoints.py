@@ -13,15 +13,17 @@ from agent.mesos import sandbox
 from agent.serve.files import PATHS, Files
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Route
-from agent.serve.task_metadata import serve_tasks
+from agent.serve.task_metadata import LIMITS, answering
+from journal.http import HttpServer
 from journal.program.watched import version
 
 
 class TaskMetadata(Feature):
     async def run(self) -> None:
         context, names = self.context, self.context.options.names
-        zone = context.registration.attribute(ZONE)
-        await serve_tasks(context.metadata_sockets, context.agent, names, context.stats, zone, context.log)
+        if context.metadata_sockets:
+            respond = answering(context.agent, names, context.stats, context.registration.attribute(ZONE))
+            await HttpServer(respond, context.log, LIMITS).serve(context.metadata_sockets)
 
 
 class MesosSandboxes(Feature):

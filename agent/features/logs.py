@@ -53,10 +53,9 @@ class Logs(Feature):
             plain_bytes_max=options.log_bytes_max * options.log_files_max,
         )
         source = None if context.engine is None else with_preface(folder, of_engine(context.engine))
-        create = partial(LogKeeper, folder, source, lambda: agent.local, agent.machine.containers, limits)
-        keeper = await trio.to_thread.run_sync(
-            lambda: create(agent.machine.adopted, wall=context.watched.clock.earliest, log=context.log)
-        )
+        states, adopted, log = agent.machine.containers, agent.machine.adopted, context.log
+        create = partial(LogKeeper, folder, source, lambda: agent.local, states, limits, adopted, log=log)
+        keeper = await trio.to_thread.run_sync(partial(create, wall=context.watched.clock.earliest))
         await context.nursery.start(keeper.run, partial(_rules, context))  # reads and removals need it
         return cls(context, keeper)
 

@@ -16,7 +16,6 @@ from structlog.typing import FilteringBoundLogger
 from agent.control.groups import Groups, why_unenforceable
 from agent.control.loop import Agent
 from agent.control.presence import AgentError
-from agent.control.surroundings import Surroundings
 from agent.decide.groups import Site
 from agent.decide.model import LEFT
 from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
@@ -58,7 +57,21 @@ class Network(Feature):
         if context.engine and (bridge := await engine_bridge(context.engine)):  # forwarding is the engine's
             context.nursery.start_soon(report_blocks, bridge, ("input",), log)
         if network is not None and network.subnet:
-            await keep_routes(context.surroundings, context.agent.instance, network, log)
+            await self._keep_routes(network)
+
+    async def _keep_routes(self, network: TaskNetwork) -> None:
+        """Have a route to each other machine's tasks, until cancelled."""
+        surroundings, instance = self.context.surroundings, self.context.agent.instance
+        while True:
+            machines, pause_s = surroundings.machines(), LOOK_AGAIN_S
+            if instance in machines and machines[instance].task_subnet == network.subnet:
+                try:
+                    await network.reach(ways(machines, instance))
+                except OSError as error:
+                    self.context.log.error("machine.refused", action="routes", reason=str(error))
+                    pause_s = RETRY_S
+            with trio.move_on_after(pause_s):
+                await surroundings.machines_changed.wait()
 
 
 class SecurityGroups(Feature):
@@ -142,19 +155,3 @@ async def leave_network(agent: Agent, log: FilteringBoundLogger) -> None:
             await trio.to_thread.run_sync(clear, agent.instance, ENDED_S_MAX)
         except OSError as error:
             log.warning("network.left", reason=str(error))
-
-
-async def keep_routes(
-    surroundings: Surroundings, instance: str, network: TaskNetwork, log: FilteringBoundLogger
-) -> None:
-    """Have a route to each other machine's tasks, until cancelled."""
-    while True:
-        found, pause_s = surroundings.machines(), LOOK_AGAIN_S
-        if instance in found and found[instance].task_subnet == network.subnet:
-            try:
-                await network.reach(ways(found, instance))
-            except OSError as error:
-                log.error("machine.refused", action="routes", reason=str(error))
-                pause_s = RETRY_S
-        with trio.move_on_after(pause_s):
-            await surroundings.machines_changed.wait()

@@ -31,7 +31,7 @@ from agent.supervisor import write_json
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, NetworkMode, TaskStatus
 from cluster.records.logs import group_of, stream_name
-from journal.http import HttpServer, Limits, Reply, Request, Respond, text
+from journal.http import Limits, Reply, Request, Respond, text
 
 ROOT = "v4"
 PORT_FILE, OWN_PORT_FILE = "metadata.json", "metadata-own.json"
@@ -95,21 +95,9 @@ async def listen_at(host: str, port: int) -> trio.SocketListener:
     return trio.SocketListener(made)
 
 
-async def serve_tasks(
-    sockets: list[trio.SocketListener],
-    agent: Agent,
-    names: Names,
-    stats: Stats,
-    zone: str | None,
-    log: FilteringBoundLogger,
-) -> None:
-    """Serve until cancelled."""
-    if sockets:
-        await HttpServer(answering(agent, names, _with_previous(stats), zone), log, LIMITS).serve(sockets)
-
-
 def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Respond:
     """Return what answers the containers of an agent."""
+    stats = _with_previous(stats)
 
     async def respond(request: Request) -> Reply:
         if request.method not in ("GET", "HEAD"):
