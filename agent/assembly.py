@@ -207,8 +207,7 @@ class _Builder:
         self, opened: Opened, store: Store, registration: ContainerInstance, hooks: HookRunner, confines: str
     ) -> Agent:
         program, options, folder, engine = self.program, self.options, self.folder, self.engine
-        runtime: Runtime | None = opened.processes or opened.docker
-        assert runtime is not None
+        runtime: Runtime = opened.each[0]
         if opened.processes and opened.docker and isinstance(store, BothStores):
             runtime = BothRuntimes(opened.processes, opened.docker, store, lambda: agent.local)
         by_engine = None

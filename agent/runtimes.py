@@ -31,7 +31,7 @@ from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.sandbox.process import probe
 from agent.serve.introspection import OFF
-from agent.task_hooks import Link
+from agent.task_hooks import STANDALONE, Link
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
@@ -48,6 +48,10 @@ class Opened:
     processes: ProcessRuntime | None = None
     docker: DockerRuntime | None = None
     cgroups: Cgroups | None = None
+
+    @property
+    def each(self) -> list[ProcessRuntime | DockerRuntime]:
+        return [runtime for runtime in (self.processes, self.docker) if runtime is not None]
 
     @property
     def routed_bridges(self) -> RoutedBridges | None:
@@ -67,7 +71,7 @@ async def open_runtimes(
     log: FilteringBoundLogger,
     told: Mapping[str, Mapping[str, str]],
     network: TaskNetwork | None,
-    link: Link,
+    link: Link = STANDALONE,
 ) -> Opened:
     """``told``: by runtime, what the environment of each container has besides.
 

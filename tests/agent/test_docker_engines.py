@@ -18,7 +18,6 @@ from agent.docker.api import DockerApi, DockerRefused
 from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind
 from agent.runtimes import open_runtimes
-from agent.task_hooks import STANDALONE
 from journal.program.logs import get_logger
 from tests.support.agent.docker import of_task
 from tests.support.agent.processes import local_task
@@ -91,5 +90,5 @@ async def test_an_engine_without_live_restore_is_warned_of(tmp_path: Path, is_on
         folder = AgentFolder.open(tmp_path, "default", "i", "docker")
         stack.callback(folder.close)
         with capture_logs() as logs:
-            await open_runtimes(options, folder, stack, get_logger(), {}, None, STANDALONE)
+            await open_runtimes(options, folder, stack, get_logger(), {}, None)
     assert ("docker.no_live_restore" in [each["event"] for each in logs]) is not is_on
