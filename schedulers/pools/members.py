@@ -8,8 +8,10 @@ from functools import cached_property
 from math import inf
 
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
+from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
 from cluster.pools import PoolView, pool_names, pool_view
+from cluster.pools.fargate import could_use_pool, fargate_settings
 from cluster.pools.new_machines import NewMachine, new_machine
 from cluster.pools.providers import provider_of
 from cluster.records import DesiredStatus, InstanceStatus
@@ -56,6 +58,10 @@ class Pool:
         self.view, self.name, self.status = view, view.name, view.status
         self.is_deleted = view.desired is None
         self.record = view.desired.record if view.desired else CapacityProvider(name=view.name, size=0)
+        self.idle_s = self.record.idle_s if self.record.size is None else 0.0
+        if self.is_deleted and self.name == FARGATE and could_use_pool(census.state, census.cluster):
+            # Only its provider is missing, as it is for a moment when the schedulers restart.
+            self.idle_s = fargate_settings(census.state).record.idle_s
         self.provider = provider_of(census.state, census.cluster, view.name)
         self.new: NewMachine | None = (
             new_machine(census.state, view, self.provider) if self.provider else None

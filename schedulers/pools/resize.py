@@ -114,9 +114,8 @@ class Resize:
         outlook, pool, changes = self._outlook, self._pool, self._changes
         away = sum(not member.is_connected for member in pool.running)
         times = self._note_surplus(min(pool.size - away - outlook.desired, len(outlook.removable)))
-        idle_s = pool.record.idle_s if pool.record.size is None else 0.0
-        ripe = min(changes.room, sum(since + idle_s <= self._now for since in times))
-        self.wake_at = min([self.wake_at, *(since + idle_s for since in times[ripe:])])
+        ripe = min(changes.room, sum(since + pool.idle_s <= self._now for since in times))
+        self.wake_at = min([self.wake_at, *(since + pool.idle_s for since in times[ripe:])])
         changes.status = replace(changes.status, surplus_times=times[ripe:])
         leaving = outlook.removable[:ripe]
         if unjoined := [it for it in leaving if it.is_in(MachineState.REQUESTED)]:

@@ -11,6 +11,7 @@ from cluster.pools import pool_names
 from cluster.pools.fargate import FARGATE_IDLE_S
 from cluster.records import Cluster
 from cluster.records.providers import Provider
+from journal.offers import Delete, Offer
 from tests.support.schedulers.jobs import SLOT, C
 from tests.support.schedulers.pools import BOOT_S, MEMORY, PoolWorld, items
 
@@ -85,3 +86,16 @@ def test_the_event_says_why_no_machine_comes(provider: Provider | None, said: st
     w.service("web", 1, launch_type=FARGATE)
     w.run(BOOT_S)
     assert not w.requests and said in w.state.service(C, "web").rollout.events[0].message
+
+
+def test_an_empty_machine_keeps_its_idle_time_while_a_scheduler_restarts() -> None:
+    w = new_cluster()
+    w.service("web", 1, launch_type=FARGATE)
+    w.run(BOOT_S + 10)
+    w.service("web", 0)
+    w.must(Offer((Delete(Kind.PROVIDER.key(FARGATE, "s")),)))  # its lease has expired
+    w.run(FARGATE_IDLE_S / 2)
+    w.put(Kind.PROVIDER.key(FARGATE, "s"), WORKS)
+    w.service("web", 1)
+    w.run(5)
+    assert len(w.requests) == 1 and w.state.counts(C).live == 1
