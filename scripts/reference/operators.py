@@ -98,9 +98,9 @@ def _options() -> Iterator[str]:
         " rounded to the nearest MiB; an option that counts whole seconds or days refuses a fraction.\n"
     )
     yield (
-        "A repeatable option takes effect each time, and lists with commas (`--endpoints`, `--members`,"
-        " `--roles`, `--runtime`) are joined. Of any other option, and of one NAME in `NAME=VALUE`, only the"
-        " last counts, with a warning.\n"
+        "A repeatable option takes effect each time, and lists with commas (`--members`,"
+        " `--roles`, `--runtime`) are joined. Of `--endpoints`, of any other option, and of one NAME in"
+        " `NAME=VALUE`, only the last counts, with a warning.\n"
     )
     yield "`synod COMMAND --help` has examples. Many commands share these:\n"
     yield from _table(("option", "default", "what"), shared)

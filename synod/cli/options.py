@@ -283,8 +283,7 @@ def address_option(*names: str, help: str) -> Decorator:
 def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
     return option(
         "--endpoints",
-        type=parse_endpoints,
-        is_list=True,
+        type=parse_endpoints,  # not joined: scripts append it to aim a command at another cluster
         required=required,
         envvar="SYNOD_ENDPOINTS",
         metavar="HOST:PORT,…",
