@@ -23,9 +23,9 @@ from cluster.access.roles import (
 )
 from cluster.codec import Record, RecordInvalid
 from cluster.messages.records import SQS
-from cluster.offers.succession import TAKEN_IN
 from cluster.records import Cluster, ContainerInstance, DefinitionStatus, ServiceTask, Task, TaskDefinition
 from cluster.records.pools import MACHINE_ATTRIBUTE
+from cluster.records.tasks import TAKEN_IN
 from cluster.secrets import access
 from journal.offers import (
     ADJUST,
@@ -262,10 +262,17 @@ def _who_writes(how: str, key: bytes) -> Iterator[str]:
     parsed = keys.parse(key)
     instance = (parsed.name or parsed.instance) if parsed else ""
     for role, writes in WRITES.items():
-        usual = (each for each in writes if CONDITIONS.get(each.only) is not is_providers)
-        found = [each for each in usual if how in each.how and Keys([each.keys], instance).has(key)]
-        if found:
-            yield f"{role}/{instance}" if "{self}" in found[0].keys else str(role)
+        usual = (rule for rule in writes if how in rule.how and CONDITIONS.get(rule.only) is not is_providers)
+        for rule in usual:
+            is_own = "{self}" in rule.keys
+            if _keys_of(rule.keys, instance if is_own else "").has(key):
+                yield f"{role}/{instance}" if is_own else str(role)
+                break
+
+
+@lru_cache(maxsize=1024)
+def _keys_of(pattern: str, name: str) -> Keys:
+    return Keys([pattern], name)
 
 
 def _kind(key: bytes) -> str:

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
-from cluster.offers.succession import TAKEN_IN
 from cluster.records import Listener, Task, TaskDefinition
+from cluster.records.tasks import TAKEN_IN
 from cluster.secrets.policies import BALANCER, from_task, why_denied
 from cluster.secrets.references import SecretMissing, find, needs, parse
 from cluster.secrets.task_keys import role_secret_key, task_role

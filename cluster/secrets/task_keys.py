@@ -15,8 +15,8 @@ import hmac
 import re
 from typing import NamedTuple
 
-from cluster.offers.succession import TAKEN_IN
 from cluster.records import Task, TaskDefinition
+from cluster.records.tasks import TAKEN_IN
 
 USERS = b"identity/user/"
 """Users of the API, and roles of tasks, by name."""
