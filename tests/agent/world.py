@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from trio.testing import MockClock
 
 from agent.control.loop import Agent
 from agent.host.folder import AgentFolder
@@ -20,6 +21,7 @@ from cluster.records import ContainerDefinition, ContainerInstance, TaskDefiniti
 from cluster.state import ClusterState, InstanceView, TaskView
 from journal.client import Journal, connect
 from journal.connection_local import LocalConnector
+from journal.node.turns import IDLE_TICK_S
 from journal.program.logs import get_logger
 from schedulers.run_task import RunRequest, RunResult, run_tasks
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
@@ -203,7 +205,10 @@ class World:
 
 @asynccontextmanager
 async def world(path: Path, nodes: int = 1) -> AsyncIterator[World]:
-    async with running(nodes) as cluster, trio.open_nursery() as nursery:
+    # A lone node has nobody to answer in time, and its ticks are most of what a virtual minute costs.
+    is_virtual = isinstance(trio.lowlevel.current_clock(), MockClock)
+    settings = {"tick_interval_s": IDLE_TICK_S} if nodes == 1 and is_virtual else {}
+    async with running(nodes, **settings) as cluster, trio.open_nursery() as nursery:
         made = World(nursery, cluster, path)
         async with made.client() as journal, follow(journal) as feed:
             made.journal, made.feed = journal, feed

@@ -67,7 +67,7 @@ async def whys(w):
     return [it["why"] for it in (await w.command("DescribePool", name="p"))["machines"]]
 
 
-async def test_a_size_by_hand_and_the_way_back_with_the_reason_for_each_machine(w):
+async def test_a_size_by_hand_and_the_way_back_with_the_reason_for_each_machine(autojump_clock, w):
     await w.command("ScalePool", name="p", size=4)
     w.run(1)
     assert await whys(w) == ["its agent has not joined yet"] * 4
@@ -88,7 +88,7 @@ async def test_a_size_by_hand_and_the_way_back_with_the_reason_for_each_machine(
     assert "its agent is disconnected; it is given up in 500 s" in await whys(w)
 
 
-async def test_it_says_what_keeps_a_pool_from_growing(w):
+async def test_it_says_what_keeps_a_pool_from_growing(autojump_clock, w):
     async def obstacles():
         return (await w.command("ListPools"))["pools"][0]["obstacles"]
 
@@ -106,7 +106,7 @@ async def test_it_says_what_keeps_a_pool_from_growing(w):
     assert "no scheduler has a provider" in (await obstacles())[0]
 
 
-async def test_an_operator_releases_a_machine_that_is_kept(w):
+async def test_an_operator_releases_a_machine_that_is_kept(autojump_clock, w):
     w.lists("m")
     [obstacle] = (await w.command("DescribePool", name="p"))["obstacles"]
     assert "`synod pool release p MACHINE`" in obstacle and "had no record" in (await whys(w))[0]
@@ -126,7 +126,7 @@ async def test_an_operator_releases_a_machine_that_is_kept(w):
     assert w.record("m").has_ended and w.acts() == ["KEEP", "JOIN", "RELEASE"]
 
 
-async def test_an_operator_limits_the_pool_fargate(w):
+async def test_an_operator_limits_the_pool_fargate(autojump_clock, w):
     await w.command("ScalePool", name="FARGATE", settings={"maximum": 1})
     with pytest.raises(Rejected, match="only --max"):
         await w.command("ScalePool", name="FARGATE", size=1)
@@ -136,7 +136,7 @@ async def test_an_operator_limits_the_pool_fargate(w):
     assert len(w.machines(pool="FARGATE")) == len(w.requests) == 1
 
 
-async def test_adding_a_pool_to_a_cluster_conflicts_with_its_deletion_and_has_a_limit(w):
+async def test_adding_a_pool_to_a_cluster_conflicts_with_its_deletion_and_has_a_limit(autojump_clock, w):
     deletion = delete_if(Kind.POOL.key("p"), w.state.records(Kind.POOL)["p"].revision)
     await w.command("CreatePool", cluster="default", name="p")
     assert not isinstance(w.offer(deletion), int)
@@ -145,7 +145,7 @@ async def test_adding_a_pool_to_a_cluster_conflicts_with_its_deletion_and_has_a_
         await w.command("CreatePool", name="q")
 
 
-async def test_creating_and_deleting_keep_the_clusters_strategy_right(w):
+async def test_creating_and_deleting_keep_the_clusters_strategy_right(autojump_clock, w):
     def listed(cluster):
         record = w.state.cluster(cluster).record
         return record.capacity_providers, [
@@ -184,13 +184,13 @@ async def test_creating_and_deleting_keep_the_clusters_strategy_right(w):
         ({"settings": {"maximun": 1}}, "did you mean maximum"),
     ],
 )
-async def test_bad_settings_are_refused(w, params, error):
+async def test_bad_settings_are_refused(autojump_clock, w, params, error):
     with pytest.raises(Misused, match=error):
         await w.command("CreatePool", **{"name": "q", **params})
     assert "q" not in w.state.records(Kind.POOL)
 
 
-async def test_decisions_are_events_and_the_reservation_has_a_history(w):
+async def test_decisions_are_events_and_the_reservation_has_a_history(autojump_clock, w):
     start = w.now
     w.service("web", 8)
     w.run(200)

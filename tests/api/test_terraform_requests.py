@@ -36,7 +36,7 @@ async def aws(tmp_path, autojump_clock):
         yield partial(Client, app)
 
 
-async def test_a_capacity_provider_is_described_as_updated(aws):
+async def test_a_capacity_provider_is_described_as_updated(autojump_clock, aws):
     ecs = aws("ecs")
     await ecs("CreateCapacityProvider", name="gpu", autoScalingGroupProvider={"autoScalingGroupArn": "any"})
     await ecs("UpdateCapacityProvider", name="gpu", autoScalingGroupProvider={"managedDraining": "DISABLED"})
@@ -44,14 +44,14 @@ async def test_a_capacity_provider_is_described_as_updated(aws):
     assert provider["updateStatus"] == "UPDATE_COMPLETE"
 
 
-async def test_a_share_without_a_weight_is_sent_with_zero(aws):
+async def test_a_share_without_a_weight_is_sent_with_zero(autojump_clock, aws):
     policy = {"shareDistribution": [{"shareIdentifier": "web", "weightFactor": 0}]}
     created = await aws("batch")("CreateSchedulingPolicy", name="fair", fairsharePolicy=policy)
     described = await aws("batch")("DescribeSchedulingPolicies", arns=[created["arn"]])
     assert described["schedulingPolicies"][0]["fairsharePolicy"] == policy
 
 
-async def test_dns_records_keep_their_order(aws):
+async def test_dns_records_keep_their_order(autojump_clock, aws):
     names = aws("servicediscovery")
     await names("CreatePrivateDnsNamespace", Name="internal", Vpc="any")
     [namespace] = (await names("ListNamespaces"))["Namespaces"]
@@ -61,7 +61,7 @@ async def test_dns_records_keep_their_order(aws):
     assert service["DnsConfig"]["DnsRecords"] == records
 
 
-async def test_stickiness_that_is_off_keeps_its_duration(aws):
+async def test_stickiness_that_is_off_keeps_its_duration(autojump_clock, aws):
     elb = aws("elbv2")
     [balancer] = (await elb("CreateLoadBalancer", Name="web"))["LoadBalancers"]
     [group] = (await elb("CreateTargetGroup", Name="web", Protocol="HTTP", Port=80))["TargetGroups"]
@@ -75,7 +75,7 @@ async def test_stickiness_that_is_off_keeps_its_duration(aws):
     assert listener["DefaultActions"][0]["ForwardConfig"] == forward
 
 
-async def test_a_disabled_service_connect_shows_until_its_block_is_removed(aws):
+async def test_a_disabled_service_connect_shows_until_its_block_is_removed(autojump_clock, aws):
     ecs, off, named = aws("ecs"), {"enabled": False}, {"enabled": False, "namespace": "n"}
     await ecs("CreateCluster", clusterName="c")
     container = {"name": "main", "image": "any", "memory": 8}

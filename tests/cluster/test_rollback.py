@@ -14,8 +14,6 @@ from cluster.state import ServiceView
 from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER, World, world
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 GOOD: dict[str, Any] = {"rollout_state": RolloutState.COMPLETED}
 RAN: dict[str, Any] = {"was_running": True}
 HEALTHY: dict[str, Any] = {"was_healthy": True}
@@ -60,13 +58,15 @@ async def record(
         ),
     ],
 )
-async def test_the_previous_release(tmp_path, history: list[dict[str, Any]], expected: str) -> None:
+async def test_the_previous_release(
+    autojump_clock, tmp_path, history: list[dict[str, Any]], expected: str
+) -> None:
     async with world(tmp_path) as here:
         views = [await record(here, version) for version in history]
         assert (await previous_release(here.journal, views[-1])).id == expected
 
 
-async def test_a_named_release_is_found_with_and_without_history(tmp_path) -> None:
+async def test_a_named_release_is_found_with_and_without_history(autojump_clock, tmp_path) -> None:
     async with world(tmp_path) as here:
         for name in "12":
             await record(here, {name: GOOD})
@@ -78,7 +78,7 @@ async def test_a_named_release_is_found_with_and_without_history(tmp_path) -> No
             await release_of(here.journal, view, "web:7")
 
 
-async def test_a_service_does_not_return_to_a_deleted_one_of_its_name(tmp_path) -> None:
+async def test_a_service_does_not_return_to_a_deleted_one_of_its_name(autojump_clock, tmp_path) -> None:
     async with world(tmp_path) as here:
         await record(here, {"1": GOOD})
         await record(here, {"1": GOOD}, status=ServiceStatus.INACTIVE)

@@ -41,8 +41,6 @@ EXECUTION = "arn:aws:iam::aws:policy/service-role/AmazonECSTaskExecutionRolePoli
 OWN, FOREIGN = (allow(["sqs:SendMessage"], arn("sqs", name)) for name in ("web-jobs", "db-jobs"))
 LACKS = "permissions that the caller lacks"
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 def document(*statements):
     return json.dumps({"Version": "2012-10-17", "Statement": statements})
@@ -114,7 +112,7 @@ def test_every_service_that_checks_permissions_can_be_granted():
     }
 
 
-async def test_a_policy_of_another_account_is_not_attached_under_a_different_arn(callers):
+async def test_a_policy_of_another_account_is_not_attached_under_a_different_arn(autojump_clock, callers):
     async with callers() as (boss, _):
         parts = (await boss.policy(OWN)).split(":")
         foreign = ":".join([*parts[:4], "111122223333", parts[5]])
@@ -123,7 +121,7 @@ async def test_a_policy_of_another_account_is_not_attached_under_a_different_arn
         await boss("AttachRolePolicy", "the account here is", RoleName="web", PolicyArn=foreign)
 
 
-async def test_the_life_of_a_role(callers):
+async def test_the_life_of_a_role(autojump_clock, callers):
     async with callers() as (boss, team):
         created = await team.role(Path="/a/", Description="d", Tags=[{"Key": "k", "Value": ""}])
         on_role = partial(team, RoleName="web")
@@ -153,7 +151,7 @@ async def test_the_life_of_a_role(callers):
         assert await team.journal.get(role_secret_key("web")) is None
 
 
-async def test_the_default_version_of_a_policy_is_in_effect(callers):
+async def test_the_default_version_of_a_policy_is_in_effect(autojump_clock, callers):
     async with callers() as (_, team):
         await team.role()
         on_policy = partial(team, PolicyArn=await team.policy(OWN, Path="/a/"))
@@ -184,7 +182,7 @@ async def test_the_default_version_of_a_policy_is_in_effect(callers):
         await on_policy("GetPolicy", "NoSuchEntity")
 
 
-async def test_the_policies_of_aws_apply_as_written_and_cannot_be_changed(callers):
+async def test_the_policies_of_aws_apply_as_written_and_cannot_be_changed(autojump_clock, callers):
     async with callers() as (boss, _):
         listed = (await boss("ListPolicies", Scope="AWS"))["Policies"]
         assert len(listed) == len(AWS_POLICIES)
@@ -205,7 +203,7 @@ async def test_the_policies_of_aws_apply_as_written_and_cannot_be_changed(caller
         (allow(["iam:GetPolicy"], EXECUTION), False),
     ],
 )
-async def test_an_allow_in_another_account_is_noted(callers, statement, is_noted):
+async def test_an_allow_in_another_account_is_noted(autojump_clock, callers, statement, is_noted):
     async with callers() as (boss, _):
         await boss.role(PermissionsBoundary=await boss.policy(statement))
         await boss.put(statement)
@@ -214,7 +212,7 @@ async def test_an_allow_in_another_account_is_noted(callers, statement, is_noted
         assert all("account 999999999999 grants nothing: this account is 123456789012" in it for it in notes)
 
 
-async def test_errors_name_what_is_wrong_with_a_policy(callers):
+async def test_errors_name_what_is_wrong_with_a_policy(autojump_clock, callers):
     async with callers() as (boss, _):
         await boss.role()
         without_path = EXECUTION.replace("service-role/", "")
@@ -222,7 +220,7 @@ async def test_errors_name_what_is_wrong_with_a_policy(callers):
         await boss.put(allow(["sqs:*"], "*", "jobs"), fails="or an ARN, got jobs")
 
 
-async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
+async def test_no_change_gives_a_role_what_the_caller_lacks(autojump_clock, callers):
     async with callers() as (boss, team):
         await team.role()
         on_role = partial(team, RoleName="web")
@@ -243,7 +241,7 @@ async def test_no_change_gives_a_role_what_the_caller_lacks(callers):
         assert not await team.role_may("sqs:SendMessage", "db-jobs")
 
 
-async def test_a_role_that_tasks_cannot_assume_has_no_keys_and_no_permissions(callers):
+async def test_a_role_that_tasks_cannot_assume_has_no_keys_and_no_permissions(autojump_clock, callers):
     async with callers() as (boss, team):
         await team.role()
         assert await team.journal.get(role_secret_key("web"))
@@ -255,7 +253,7 @@ async def test_a_role_that_tasks_cannot_assume_has_no_keys_and_no_permissions(ca
         assert await team.journal.get(role_secret_key("web"))
 
 
-async def test_restoring_a_roles_trust_gives_it_nothing_that_a_team_added_meanwhile(callers):
+async def test_restoring_a_roles_trust_gives_it_nothing_that_a_team_added_meanwhile(autojump_clock, callers):
     async with callers() as (boss, team):
         await boss.role()
         await boss.put(FOREIGN)
@@ -273,7 +271,9 @@ async def test_restoring_a_roles_trust_gives_it_nothing_that_a_team_added_meanwh
 
 
 @pytest.mark.parametrize("temporary", [FOREIGN, deny(allow(["*"]))])
-async def test_a_policy_cannot_rest_on_another_that_an_administrator_will_remove(callers, temporary):
+async def test_a_policy_cannot_rest_on_another_that_an_administrator_will_remove(
+    autojump_clock, callers, temporary
+):
     async with callers(deny(OWN)) as (boss, team):
         await boss.role()
         await boss.put(temporary)
@@ -282,7 +282,7 @@ async def test_a_policy_cannot_rest_on_another_that_an_administrator_will_remove
         await team.put(allow(["sqs:*"], arn("sqs", "web-*")), name="own")
 
 
-async def test_removing_a_deny_does_not_uncover_a_parameter_in_a_path(callers):
+async def test_removing_a_deny_does_not_uncover_a_parameter_in_a_path(autojump_clock, callers):
     async with callers() as (boss, team):
         await boss.role()
         await boss.put(allow(["ssm:GetParametersByPath"], arn("ssm", "parameter/db")))
@@ -291,7 +291,7 @@ async def test_removing_a_deny_does_not_uncover_a_parameter_in_a_path(callers):
         await team("DeleteRolePolicy", LACKS, RoleName="web", PolicyName="guard")
 
 
-async def test_a_deny_cannot_be_removed_under_a_broader_one(callers):
+async def test_a_deny_cannot_be_removed_under_a_broader_one(autojump_clock, callers):
     async with callers() as (boss, team):
         await boss.role()
         await boss.put(FOREIGN, OWN)
@@ -302,7 +302,7 @@ async def test_a_deny_cannot_be_removed_under_a_broader_one(callers):
         await team.put(deny(FOREIGN), name="guard")
 
 
-async def test_a_role_can_be_allowed_some_streams(callers):
+async def test_a_role_can_be_allowed_some_streams(autojump_clock, callers):
     async with callers() as (_, team):
         await team.role()
         write = "logs:PutLogEvents"
@@ -312,7 +312,7 @@ async def test_a_role_can_be_allowed_some_streams(callers):
             assert await team.role_may(write, f"log-group:/ecs/web:log-stream:{stream}") == may
 
 
-async def test_a_deny_applies_to_a_log_group_as_terraform_names_it(callers):
+async def test_a_deny_applies_to_a_log_group_as_terraform_names_it(autojump_clock, callers):
     async with callers() as (boss, _):
         await boss.role()
         await boss.put(allow(["logs:*"]), deny(allow(["logs:*"], arn("logs", "log-group:audit"))))
@@ -320,7 +320,7 @@ async def test_a_deny_applies_to_a_log_group_as_terraform_names_it(callers):
         assert await boss.role_may("logs:DeleteLogGroup", "log-group:audit2:log-stream:")
 
 
-async def test_a_role_is_passed_only_by_those_who_have_its_permissions(callers):
+async def test_a_role_is_passed_only_by_those_who_have_its_permissions(autojump_clock, callers):
     async with callers() as (boss, team):
         await boss.role()
         await boss.put(FOREIGN)
@@ -331,7 +331,9 @@ async def test_a_role_is_passed_only_by_those_who_have_its_permissions(callers):
         await team.passes()
 
 
-async def test_an_operators_role_is_shown_and_delegated_and_only_administrators_change_it(callers):
+async def test_an_operators_role_is_shown_and_delegated_and_only_administrators_change_it(
+    autojump_clock, callers
+):
     async with callers() as (boss, team):
         files = [Attached(name="a b.json", document={"Statement": [it]}) for it in (FOREIGN, deny(OWN))]
         await operator.create(boss.journal, "web", [TEAM, *files], is_role=True)
@@ -344,7 +346,7 @@ async def test_an_operators_role_is_shown_and_delegated_and_only_administrators_
             await boss("DeleteRolePolicy", RoleName="web", PolicyName=name)
 
 
-async def test_a_team_applies_ordinary_policies(callers):
+async def test_a_team_applies_ordinary_policies(autojump_clock, callers):
     async with callers() as (_, team):
         await team.role()
         await team("AttachRolePolicy", RoleName="web", PolicyArn=EXECUTION)
@@ -373,7 +375,7 @@ def test_a_member_of_many_teams_can_give_an_execution_role_their_log_groups():
     assert not any(granting.refusals(role, replace(role, policies=(policy,)), held, BUILTIN))
 
 
-async def test_a_role_does_not_shed_its_authors_restrictions(callers):
+async def test_a_role_does_not_shed_its_authors_restrictions(autojump_clock, callers):
     hidden, run = deny(allow(["ssm:GetParameter"], arn("ssm", "parameter/web/a"))), allow(["ecs:RunTask"])
     async with callers(deny(OWN), hidden, run) as (_, team):
         await team.role()
@@ -387,7 +389,7 @@ async def test_a_role_does_not_shed_its_authors_restrictions(callers):
         await team.put(run, fails=LACKS)
 
 
-async def test_racing_changes_that_are_each_allowed_do_not_add_up(callers):
+async def test_racing_changes_that_are_each_allowed_do_not_add_up(autojump_clock, callers):
     async with callers() as (_, team):
         await team.role()
         on_policy = partial(team, fails=None, PolicyArn=await team.policy(OWN))
@@ -401,7 +403,7 @@ async def test_racing_changes_that_are_each_allowed_do_not_add_up(callers):
         assert (policy["AttachmentCount"], policy["DefaultVersionId"]) in ((1, "v1"), (0, "v2"))
 
 
-async def test_limits(callers, monkeypatch):
+async def test_limits(autojump_clock, callers, monkeypatch):
     for name in ("roles.ROLES_MAX", "policies.POLICIES_MAX"):
         monkeypatch.setattr(f"api.iam.{name}", 2)
     monkeypatch.setattr("api.iam.role_policies.ATTACHED_MAX", 1)
@@ -416,7 +418,7 @@ async def test_limits(callers, monkeypatch):
         await team("CreatePolicy", "6144 characters", PolicyName="web-2", PolicyDocument=document(large))
 
 
-async def test_a_short_policy_cannot_make_a_huge_role(callers, monkeypatch):
+async def test_a_short_policy_cannot_make_a_huge_role(autojump_clock, callers, monkeypatch):
     async with callers() as (_, team):
         await team.role()
         writes = [allow(["logs:PutLogEvents"])]
@@ -425,12 +427,12 @@ async def test_a_short_policy_cannot_make_a_huge_role(callers, monkeypatch):
         await team.put(*writes * 10, fails="5000 bytes")
 
 
-async def test_a_policy_needs_a_name_that_an_arn_can_hold(callers):
+async def test_a_policy_needs_a_name_that_an_arn_can_hold(autojump_clock, callers):
     async with callers() as (_, team):
         await team("CreatePolicy", "PolicyName: ", PolicyName="web-é", PolicyDocument=document(OWN))
 
 
-async def test_policies_that_each_repeat_their_authors_deny_go_in_any_order(callers):
+async def test_policies_that_each_repeat_their_authors_deny_go_in_any_order(autojump_clock, callers):
     async with callers(deny(OWN)) as (_, team):
         await team.role()
         for name in "ab":
@@ -441,7 +443,9 @@ async def test_policies_that_each_repeat_their_authors_deny_go_in_any_order(call
 
 
 @pytest.mark.parametrize("resources", [["*"], ["*", arn("sqs", "a")], [arn("ecs", "*")]])
-async def test_a_wildcard_does_not_give_a_role_what_is_filtered_for_its_author(callers, resources):
+async def test_a_wildcard_does_not_give_a_role_what_is_filtered_for_its_author(
+    autojump_clock, callers, resources
+):
     async with callers(wide := allow(["ecs:Describe*"], *resources)) as (_, team):
         await team.role()
         await team.put(wide, fails=LACKS)
@@ -468,7 +472,7 @@ def test_only_an_operators_pass_role_is_enough_for_an_operators_role(text):
     assert who.may(Need("iam:PassRole", arn("iam", "role/boss"))) is (not text)
 
 
-async def test_a_team_attaches_the_policy_of_batchs_service_role(callers):
+async def test_a_team_attaches_the_policy_of_batchs_service_role(autojump_clock, callers):
     async with callers() as (_, team):
         await team.role()
         policy = "arn:aws:iam::aws:policy/service-role/AWSBatchServiceRole"
@@ -477,7 +481,7 @@ async def test_a_team_attaches_the_policy_of_batchs_service_role(callers):
         assert not await team.role_may("logs:PutLogEvents", "log-group:/aws/batch/job:log-stream:s")
 
 
-async def test_a_boundary_limits_a_role_and_grants_nothing(callers):
+async def test_a_boundary_limits_a_role_and_grants_nothing(autojump_clock, callers):
     async with callers(allow(["iam:GetPolicy"], "arn:aws:iam::*:policy/limit")) as (boss, team):
         limit = await boss.policy(allow(["sqs:*"], arn("sqs", "*-jobs")), deny(FOREIGN), name="limit")
         on_role, on_policy = partial(team, RoleName="web"), partial(boss, PolicyArn=limit)
@@ -507,7 +511,7 @@ async def test_a_boundary_limits_a_role_and_grants_nothing(callers):
         assert await queues() == ["web-mail"]
 
 
-async def test_a_boundary_is_not_an_attachment(callers):
+async def test_a_boundary_is_not_an_attachment(autojump_clock, callers):
     async with callers() as (boss, team):
         await operator.create(boss.journal, "dba", [replace(TEAM, clusters=("db",))], is_role=False)
         await trio.sleep(1)  # until the gate's replica has the team
@@ -530,7 +534,7 @@ async def test_a_boundary_is_not_an_attachment(callers):
         await on_policy("DeletePolicy")
 
 
-async def test_a_simulation_decides_as_calls_are_decided(callers):
+async def test_a_simulation_decides_as_calls_are_decided(autojump_clock, callers):
     async with callers() as (boss, team):
         role = (await boss.role(Path="/a/", PermissionsBoundary=await boss.policy(OWN)))["Role"]["Arn"]
         await boss.put(allow(["sqs:*"]), deny(FOREIGN))

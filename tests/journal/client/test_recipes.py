@@ -20,8 +20,6 @@ from tests.journal.node.cluster import ByEndpoint, Cluster, running
 
 from .wire import Wire
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 @asynccontextmanager
 async def client(cluster: Cluster, seed: int = 1, wire: Wire | None = None) -> AsyncIterator[Journal]:
@@ -43,7 +41,7 @@ async def two() -> AsyncIterator[tuple[Journal, Journal, Wire]]:
 # -- locks ---------------------------------------------------------------------------------
 
 
-async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time() -> None:
+async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time(autojump_clock) -> None:
     order: list[int] = []
     tokens: list[int] = []
     inside = 0
@@ -68,7 +66,7 @@ async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time() -> None:
     assert tokens == sorted(tokens)
 
 
-async def test_who_waits_wakes_only_for_the_one_before_it() -> None:
+async def test_who_waits_wakes_only_for_the_one_before_it(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         scans: list[bytes] = []
         scan = journal.scan
@@ -91,7 +89,7 @@ async def test_who_waits_wakes_only_for_the_one_before_it() -> None:
     assert len(scans) == 21, "and once more when its turn came"
 
 
-async def test_one_who_gives_up_waiting_lets_the_others_move_up() -> None:
+async def test_one_who_gives_up_waiting_lets_the_others_move_up(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         entered = trio.Event()
 
@@ -114,7 +112,7 @@ async def test_one_who_gives_up_waiting_lets_the_others_move_up() -> None:
         await entered.wait()
 
 
-async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the_lock() -> None:
+async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the_lock(autojump_clock) -> None:
     events: list[str] = []
 
     async def holder(journal: Journal, held: trio.Event) -> None:
@@ -138,7 +136,7 @@ async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the
     assert events == ["cancelled", "next"]
 
 
-async def test_what_a_former_holder_offers_late_is_refused() -> None:
+async def test_what_a_former_holder_offers_late_is_refused(autojump_clock) -> None:
     async with two() as (one, other, _wire):
         with pytest.raises(LeaseLost):
             async with recipes.lock(one, b"job") as old:
@@ -154,7 +152,7 @@ async def test_what_a_former_holder_offers_late_is_refused() -> None:
         assert record is not None and record.value == b"new"
 
 
-async def test_a_waiter_whose_place_is_gone_is_told() -> None:
+async def test_a_waiter_whose_place_is_gone_is_told(autojump_clock) -> None:
     async def wait(journal: Journal) -> None:
         with pytest.raises(LeaseLost):
             async with recipes.lock(journal, b"job"):
@@ -173,7 +171,7 @@ async def test_a_waiter_whose_place_is_gone_is_told() -> None:
                 await journal.delete(key)
 
 
-async def test_who_leads_can_be_followed() -> None:
+async def test_who_leads_can_be_followed(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         seen: list[bytes] = []
 
@@ -194,7 +192,7 @@ async def test_who_leads_can_be_followed() -> None:
             await recipes.leader(journal, b"boss", timeout_s=1)
 
 
-async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order() -> None:
+async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order(autojump_clock) -> None:
     inside = most = 0
     order: list[int] = []
 
@@ -226,7 +224,7 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order() ->
 # -- meetings ------------------------------------------------------------------------------
 
 
-async def test_a_condition_is_asked_about_every_value_however_short_it_lived() -> None:
+async def test_a_condition_is_asked_about_every_value_however_short_it_lived(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
 
         async def change() -> None:
@@ -243,7 +241,7 @@ async def test_a_condition_is_asked_about_every_value_however_short_it_lived() -
             await recipes.wait_for(journal, b"level", recipes.is_absent, timeout_s=1)
 
 
-async def test_a_barrier_holds_all_back_until_it_falls() -> None:
+async def test_a_barrier_holds_all_back_until_it_falls(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         passed: list[float] = []
 
@@ -261,7 +259,7 @@ async def test_a_barrier_holds_all_back_until_it_falls() -> None:
         assert len(passed) == 3
 
 
-async def test_parties_begin_together_and_end_together_round_after_round() -> None:
+async def test_parties_begin_together_and_end_together_round_after_round(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         rng = random.Random(7)
         spans: list[tuple[float, float]] = []
@@ -286,7 +284,7 @@ async def test_parties_begin_together_and_end_together_round_after_round() -> No
         assert not (await journal.scan(b"race", b"race0")).items
 
 
-async def test_more_parties_than_a_barrier_needs_form_groups() -> None:
+async def test_more_parties_than_a_barrier_needs_form_groups(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         began: list[float] = []
 
@@ -302,7 +300,7 @@ async def test_more_parties_than_a_barrier_needs_form_groups() -> None:
         assert len(began) == 12
 
 
-async def test_a_party_that_dies_is_not_waited_for() -> None:
+async def test_a_party_that_dies_is_not_waited_for(autojump_clock) -> None:
     async with two() as (one, other, wire), trio.open_nursery() as nursery:
 
         async def dies() -> None:
@@ -321,7 +319,7 @@ async def test_a_party_that_dies_is_not_waited_for() -> None:
 # -- work ------------------------------------------------------------------------------------
 
 
-async def test_each_item_is_done_once_in_order_whoever_fails() -> None:
+async def test_each_item_is_done_once_in_order_whoever_fails(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         rng = random.Random(3)
         begun: list[bytes] = []
@@ -353,7 +351,7 @@ async def test_each_item_is_done_once_in_order_whoever_fails() -> None:
         assert not (await journal.scan(b"jobs", b"jobs0")).items
 
 
-async def test_what_a_consumer_that_was_cut_off_had_goes_to_another() -> None:
+async def test_what_a_consumer_that_was_cut_off_had_goes_to_another(autojump_clock) -> None:
     async with two() as (one, other, wire), trio.open_nursery() as nursery:
         taken = trio.Event()
 
@@ -379,7 +377,7 @@ async def test_what_a_consumer_that_was_cut_off_had_goes_to_another() -> None:
                 pass
 
 
-async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count() -> None:
+async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         await recipes.enqueue(journal, b"jobs", b"x")
         with pytest.raises(LeaseLost):
@@ -391,7 +389,7 @@ async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count() -> Non
             assert again.held.revision > job.held.revision
 
 
-async def test_a_counter_gives_each_its_own_number() -> None:
+async def test_a_counter_gives_each_its_own_number(autojump_clock) -> None:
     async with two() as (one, other, _wire):
         found: list[int] = []
 

@@ -20,8 +20,6 @@ from synod.history.kinds import Recipes
 from tests.journal.client.wire import Wire
 from tests.journal.node.cluster import Cluster, running
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 CLIENTS = 4
 ROUNDS = 3
 
@@ -76,14 +74,14 @@ async def judged(folder: Path, seed: int) -> Invariants:
     return Invariants().fold(commits)
 
 
-async def test_nothing_is_held_done_or_counted_twice(tmp_path: Path) -> None:
+async def test_nothing_is_held_done_or_counted_twice(autojump_clock, tmp_path: Path) -> None:
     found = await judged(tmp_path, 1)
     assert found.violations == []
     assert found.judged > 100
 
 
 async def test_without_fences_the_judge_sees_former_holders(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    autojump_clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unfenced(_held: Held, *mutations: Mutation, label: str = "") -> Offer:
         return Offer(mutations, label=label)
