@@ -15,6 +15,7 @@ import json
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -89,11 +90,16 @@ def hunt(name: str, *, seeds: int | None = None, first: int = 1) -> Catch:
             result: Result = simulate(planted.options(seed))
         if not result.ok:
             cpu_s = time.process_time() - began
-            honest = simulate(planted.options(seed))
-            if not honest.ok:
-                return Catch(name, 0, "FAILS WITHOUT IT, TOO", cpu_s, f"seed {seed}: {honest.violations[0]}")
+            if violation := _without_bug(planted.options(seed)):
+                return Catch(name, 0, "FAILS WITHOUT IT, TOO", cpu_s, f"seed {seed}: {violation}")
             return Catch(name, seed - first + 1, result.rule, cpu_s, str(result.violations[0]))
     return Catch(name, 0, "", time.process_time() - began)
+
+
+@cache
+def _without_bug(options: Options) -> str:
+    """Return the first violation of a run with nothing planted. Many mutants are caught by the same run."""
+    return next(map(str, simulate(options).violations), "")
 
 
 def witnesses() -> dict[str, int]:
