@@ -3,7 +3,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo needs-root test test-quick test-providers conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo needs-root test test-quick test-system test-providers conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -16,7 +16,7 @@ MINUTES ?= 5
 SEED ?=
 CASE ?=
 RUNS ?= 200
-WORKERS ?= 3
+WORKERS ?= 4
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -48,19 +48,24 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance pyspark
 	@sh tests/worker $(BIN)/python -m scripts.demo_shared $(ARGS)
 
-setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
+setup-tests: ## Install what test-system needs: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests $(STAMP)
 
 needs-root:
 	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) needs root, for Docker, FUSE and network namespaces." \
-	  "make test-quick does not." >&2; exit 1; }
+	  "make test does not." >&2; exit 1; }
 
-test: needs-root setup-tests ## Run all tests, as root; a skipped test is a failure: WORKERS=3
+PYTEST = $(BIN)/pytest --times=build/$@.json --dist loadgroup --no-loadscope-reorder \
+  --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python'
+
+test: $(STAMP) ## Run the tests that need only Python, as any user: WORKERS=4 ARGS=tests/journal
+	@$(PYTEST) --set=user $(ARGS)
+
+test-quick: test
+
+test-system: needs-root setup-tests ## Run the other tests, as root: Docker, namespaces, FUSE, a browser, long runs
 	@$(MAKE) -s --no-print-directory $(STAMP)
-	@$(BIN)/pytest --dist loadgroup --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python' $(ARGS)
-
-test-quick: $(STAMP) ## Run the quick tests that need no root, in under three minutes
-	@$(BIN)/pytest --dist loadgroup -n $(WORKERS) @tests/quick.txt $(ARGS)
+	@$(PYTEST) --set=system $(ARGS)
 
 test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of namespaces, with and without a provider
 	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)

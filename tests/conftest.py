@@ -7,18 +7,21 @@ its test would hold a port or a data folder and break a later one.
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
+from structlog.dev import ConsoleRenderer, plain_traceback
 
 from tests.dockerd import Dockerd, dockerd
 
+pytest_plugins = [f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks")]
 pytest.register_assert_rewrite("tests.support")
 
 # Property tests draw the same examples every time, and do not fail because the machine is busy.
@@ -26,24 +29,27 @@ settings.register_profile(
     "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("seeded")
+# Hypothesis also draws the constants of every module that is loaded. A test would then get other examples
+# alone than in a whole run, and after any change to the source.
+providers.is_local_module_file = lambda _path: False
+
+# With rich installed, structlog highlights the source of a logged traceback, in a tenth of a second.
+ConsoleRenderer.get_active().exception_formatter = plain_traceback
 
 _skipped: list[str] = []
 _left_running: list[str] = []
 
-TOGETHER = ("api/", "synod/cli/", "journal/client/", "released/")
-"""Directories whose tests share a cluster: one worker runs each, in the order of its files. The cluster's
-fixture has the scope ``package``: an idle one would use a tenth of a core for the rest of the run."""
-APART = ("api/console/", "api/events/")
-"""Directories within those whose tests do not."""
+
+def pytest_runtest_setup(item: pytest.Function) -> None:
+    """pytest-trio uses a clock only if the test itself takes it. Otherwise the test waits in real time."""
+    if inspect.iscoroutinefunction(item.function):
+        clocks = {"autojump_clock", "mock_clock"}.intersection(item.fixturenames)
+        for clock in clocks.difference(inspect.signature(item.function).parameters):
+            pytest.fail(f"{clock} has no effect unless it is an argument of the test", pytrace=False)
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Say which tests ``--dist loadgroup`` keeps together: a directory of ``TOGETHER``, else a file."""
-    here = Path(__file__).parent
-    for item in items:
-        file = item.path.relative_to(here).as_posix()
-        shared = [name for name in TOGETHER if file.startswith(name) and not file.startswith(APART)]
-        item.add_marker(pytest.mark.xdist_group(shared[0] if shared else file))
+def pytest_collectstart() -> None:
+    gc.disable()  # what is imported stays
 
 
 def pytest_collection_finish() -> None:
@@ -51,6 +57,7 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(5_000)
+    gc.enable()
 
 
 def pytest_sessionstart() -> None:

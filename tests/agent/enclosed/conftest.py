@@ -1,4 +1,4 @@
-"""A machine that nobody else sees, and one outside of it. ``tests/agent/test_enclosed.py`` runs this."""
+"""A machine that nobody else sees, and one outside of it. ``tests/harness/enclosure.py`` runs this."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.support.waiting import until
+
+collect_ignore = ["conftest.py"]
 
 OUTSIDE, MACHINE = "192.0.2.9", "192.0.2.1"
 PORT = 28080

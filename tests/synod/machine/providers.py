@@ -1,6 +1,6 @@
 """FARGATE in new clusters on machines made of namespaces, in each of the ways of docs/pools.md.
 
-``make test-providers`` and ``make conformance`` run this file; ``make test`` has no time for it.
+``make test-providers`` and ``make conformance`` run this file; ``make test-system`` has no time for it.
 """
 
 from __future__ import annotations

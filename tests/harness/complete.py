@@ -1,0 +1,40 @@
+"""Fail if a test ran in neither set: ``python -m tests.harness.complete COLLECTED TIMES...``.
+
+COLLECTED is the output of ``pytest --collect-only -q``, and TIMES are the files that the runs wrote.
+"""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+CONFORMANCE = ("tests/conformance/", "tests/synod/machine/providers.py")
+"""``make conformance`` runs these."""
+
+
+def defined(root):
+    """Yield the test functions in the source, including those in files that pytest does not collect."""
+    for file in sorted(root.glob("tests/**/*.py")):
+        path = file.relative_to(root).as_posix()
+        if not path.startswith(CONFORMANCE) and "node_modules" not in file.parts:
+            for name in re.findall(r"^(?:async )?def (test_\w+)", file.read_text(), re.MULTILINE):
+                yield f"{path}::{name}"
+
+
+def not_run(root, collected, ran):
+    functions = {test.partition("[")[0] for test in collected}
+    return sorted((set(collected) - set(ran)) | (set(defined(root)) - functions))
+
+
+def main(listing, *times):
+    collected = [line for line in Path(listing).read_text().split("\n") if "::" in line]
+    ran = [test for file in times for test in json.loads(Path(file).read_text())]
+    missing = not_run(Path.cwd(), collected, ran)
+    for test in missing:
+        print(f"ran in neither `make test` nor `make test-system`: {test}")
+    print(f"{len(ran)} tests ran, {len(missing)} did not")
+    return 1 if missing else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,65 @@
+"""Imports what one of Synod's programs needs, once, and forks a process for each request: see ``forks``.
+
+``python fork_server.py synod PROGRAM MODULE...`` reads requests from its standard input, a Unix socket.
+"""
+
+import json
+import os
+import socket
+import sys
+from importlib import import_module
+
+from journal.collector import load_calmly
+from synod.cli import main
+from synod.cli.lean import import_libraries
+
+REQUEST_BYTES_MAX = 1 << 20
+
+
+def serve():
+    """Return only in a new process, which is then set up as its request says."""
+    with socket.socket(fileno=os.dup(0)) as requests:
+        requests.send(b"ready")
+        while True:
+            request, descriptors, *_ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
+            if not request:
+                os._exit(0)
+            if (middle := os.fork()) == 0:
+                if os.fork():
+                    os._exit(0)  # the orphan becomes a child of the test
+                become(descriptors, **json.loads(request))
+                requests.send(b"%d" % os.getpid())
+                return
+            os.waitpid(middle, 0)
+            for descriptor in descriptors:
+                os.close(descriptor)
+            requests.send(b"0")  # it is adopted
+
+
+def become(descriptors, arguments, directory, environment, new_session):
+    if new_session:
+        os.setsid()
+    os.chdir(directory)
+    grpc_settings = {name: value for name, value in os.environ.items() if name.startswith("GRPC_")}
+    os.environ.clear()
+    os.environ.update(grpc_settings | environment)
+    sys.argv[1:] = arguments
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        os.dup2(descriptors[number], number)
+        os.close(descriptors[number])
+        old = getattr(sys, name)  # it remembers what kind of file it was opened on
+        stream = os.fdopen(
+            number, old.mode, encoding=old.encoding, errors=old.errors, newline="\n", closefd=False
+        )
+        stream.reconfigure(line_buffering=name == "stderr" or stream.isatty())
+        setattr(sys, name, stream)
+        setattr(sys, f"__{name}__", stream)
+
+
+if __name__ == "__main__":
+    load_calmly()
+    import_libraries(sys.argv[2:3])
+    for module in sys.argv[3:]:
+        import_module(module)
+    serve()
+    main()

@@ -1,0 +1,57 @@
+"""What lets several workers run tests side by side."""
+
+from collections import defaultdict
+
+import pytest
+
+from synod.local import state
+
+FIXED_PORTS = "tests/released/"
+"""The addresses of a released cluster are part of its data, so one worker runs all of these."""
+NEIGHBOURS_MAX = 10
+"""So many consecutive ports of a worker stay clear of the next worker's."""
+
+
+def first_ports(worker, workers):
+    """Return where a worker's free ports may begin.
+
+    Without root, workers share a network, and a port that was found free, or whose node is killed for a
+    moment, must not be taken by another worker. A node's other ports are whole hundreds above its first, so
+    each worker gets its own part of every hundred.
+    """
+    width = 100 // workers
+    own = range(worker * width, worker * width + max(1, width - NEIGHBOURS_MAX))
+    return [hundred + port for hundred in range(15_000, 30_000, 100) for port in own]
+
+
+def pytest_configure(config):
+    if worker := getattr(config, "workerinput", None):
+        number, count = int(worker["workerid"].removeprefix("gw")), worker["workercount"]
+        state._FREE_PORTS = first_ports(number % count, count)
+
+
+def _shared_cluster(item):
+    """Return the directory whose cluster a test uses: that of a fixture with the scope ``package``."""
+    if item.nodeid.startswith(FIXED_PORTS):
+        return FIXED_PORTS
+    fixtures = (definitions[-1] for definitions in item._fixtureinfo.name2fixturedefs.values())
+    return next((fixture.baseid for fixture in fixtures if fixture.scope == "package"), None)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config, items):
+    """One worker runs a whole file, and all files that share a cluster. Long groups start first, so that the
+    workers end together."""
+    if not hasattr(config, "workerinput"):
+        return
+    clusters = {item.path: directory for item in items if (directory := _shared_cluster(item))}
+    groups = defaultdict(list)
+    for item in items:
+        name = clusters.get(item.path) or item.nodeid.partition("::")[0]
+        item.add_marker(pytest.mark.xdist_group(name))
+        groups[name].append(item)
+
+    def length(group):
+        return group[0].path in clusters, any(item.get_closest_marker("slow") for item in group)
+
+    items[:] = [item for group in sorted(groups.values(), key=length, reverse=True) for item in group]
