@@ -54,6 +54,9 @@ from tests.support.agent.processes import Machine, ended, local_task, machine, s
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, Done, synod_alone
 
+pytestmark = pytest.mark.system
+
+
 __all__ = ["machine"]
 
 

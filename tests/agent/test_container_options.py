@@ -38,6 +38,7 @@ def with_(**options: Any) -> dict[str, Any]:
     return {"docker_labels": {OPTIONS_LABEL: ContainerOptions(**options).label()}}
 
 
+@pytest.mark.system
 async def test_limits_addresses_and_signals_reach_the_engine(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine:
         options = with_(
@@ -127,6 +128,7 @@ async def test_an_option_of_a_later_release_is_not_ignored(engine: Dockerd, tmp_
         assert "does not know the option 'x'" in str(state.reason)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "label",
     [

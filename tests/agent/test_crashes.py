@@ -112,6 +112,7 @@ async def crashing_story(here: World, lives: list[int]) -> int:
     return deaths
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("life", range(1, 36))
 async def test_a_crash_after_any_action_loses_and_doubles_nothing(
     tmp_path: Path, autojump_clock: MockClock, life: int
@@ -130,6 +131,7 @@ async def test_the_crashes_above_reach_the_end_of_the_story(
         assert await crashing_story(here, [36]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 async def test_many_crashes_in_a_row_lose_and_double_nothing(
     tmp_path: Path, autojump_clock: MockClock, seed: int

@@ -20,6 +20,9 @@ from synod.local.state import free_ports
 from tests.journal.security.identities import made
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
+
 DEADLINE_S = 120.0
 ELSEWHERE = ["unshare", "--uts", "sh", "-c", 'hostname elsewhere && exec "$@"', "-"]
 """What a command runs behind on a machine of another name. A task is looked for by that."""

@@ -513,6 +513,7 @@ class Story:
         self.desired = At(task, Revision(4))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(definitions(), st.integers(0, 2**32), st.integers(0, 40))
 def test_whatever_happens_the_order_is_kept_and_the_task_ends(

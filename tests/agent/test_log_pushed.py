@@ -29,6 +29,7 @@ def paged(parts, wanted):
     return [(line.at_ms, line.data) for line in found]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_pages_agree_with_a_sorted_list_after_a_restart(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(pushed, "ZONE_BYTES", 500)

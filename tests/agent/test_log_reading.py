@@ -88,6 +88,7 @@ class Agents:
         return [piece.data.decode()[:-1] for piece in pieces if piece.data]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 30, 10_000, 10_001, 25_000, 99_999])
 async def test_the_last_lines_of_each_container_span_pages(tmp_path: Path, count: int) -> None:
     agents = Agents(tmp_path)

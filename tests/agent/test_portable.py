@@ -81,6 +81,7 @@ def test_no_other_module_uses_what_such_builds_lack() -> None:
     assert using == {"journal/program/pidfd.py"}
 
 
+@pytest.mark.slow
 def test_an_agent_on_ipv6_serves_logs_and_names(tmp_path: Path) -> None:
     node_port, dns_port = free_ports(2)
     node = f"[::1]:{node_port}"

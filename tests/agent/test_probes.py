@@ -69,6 +69,7 @@ async def test_silence_fails_a_request_and_not_a_connection() -> None:
     assert not await passes(Probe("TCP", "web"), [], 1, 30)
 
 
+@pytest.mark.system
 async def test_https_takes_any_certificate(tmp_path: Path) -> None:
     pem = str(tmp_path / "pem")
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", pem)

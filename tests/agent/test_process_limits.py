@@ -51,6 +51,9 @@ from tests.support.agent.processes import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
+
 __all__ = ["machine"]
 
 HOG = "import time\nprint('ready', flush=True)\nkept = []\nwhile True: kept.append(bytearray(1 << 20))"

@@ -30,6 +30,9 @@ from schedulers.run_task import RunResult, run_command
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 
+pytestmark = pytest.mark.system
+
+
 CLUSTER = "default"
 DEADLINE_S = 40.0
 FAST = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")

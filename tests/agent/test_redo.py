@@ -51,6 +51,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
         yield Disk(tmp_path, stack)
 
 
+@pytest.mark.system
 async def test_a_start_and_an_exit_survive_a_power_loss(disk: Disk, tmp_path: Path) -> None:
     runs = tmp_path / "runs"
     local = local_task("sh", "-c", f"echo ran >>{runs}; exec sleep 600")
@@ -72,6 +73,7 @@ async def test_a_start_and_an_exit_survive_a_power_loss(disk: Disk, tmp_path: Pa
     assert runs.read_text() == "ran\n"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("count", [2, redo.SYNCED_SINGLY_MAX + 1])
 def test_a_checkpoint_empties_the_log_and_loses_nothing(disk: Disk, count: int) -> None:
     folder = disk.open()
@@ -84,6 +86,7 @@ def test_a_checkpoint_empties_the_log_and_loses_nothing(disk: Disk, count: int) 
     assert (after.tasks(), after.identity.seen) == (tasks, 9)
 
 
+@pytest.mark.system
 async def test_a_removed_task_does_not_come_back(disk: Disk) -> None:
     folder, runtime = disk.open(), ProcessRuntime(disk.agent)
     folder.write(local_task("true"))
@@ -93,6 +96,7 @@ async def test_a_removed_task_does_not_come_back(disk: Disk) -> None:
     assert not list((disk.after_power_loss().path / "tasks").iterdir())
 
 
+@pytest.mark.system
 def test_an_agent_that_was_killed_starts_on_a_full_disk(disk: Disk) -> None:
     folder = disk.open()
     folder.update(seen=7)

@@ -24,6 +24,9 @@ from tests.dockerd import Dockerd
 from tests.support.agent.processes import DEADLINE_S
 from tests.support.agent.runtimes import docker, local, processes
 
+pytestmark = pytest.mark.system
+
+
 Open = Callable[[Path, str], AbstractAsyncContextManager[Runtime]]
 """Opens a runtime on an agent's folder; the task's name is one that no other test has."""
 

@@ -37,6 +37,9 @@ from tests.journal.rpc.harness import Log
 from tests.journal.security.identities import made
 from tests.support.agent.runtimes import docker, local, processes
 
+pytestmark = pytest.mark.system
+
+
 DEADLINE_S = 60.0
 
 

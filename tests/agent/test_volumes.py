@@ -159,6 +159,7 @@ async def test_a_shared_volume_that_is_not_to_be_made_must_be_there(docker: Dock
 # -- as processes ----------------------------------------------------------------------------
 
 
+@pytest.mark.system
 async def test_processes_have_shared_file_systems_and_keep_off_what_is_read_only(tmp_path: Path) -> None:
     shared = tmp_path / "shared it"
     (shared / "below").mkdir(parents=True)

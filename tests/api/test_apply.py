@@ -15,6 +15,9 @@ from synod.cli.failures import CommandFailed
 from synod.cli.service import service
 from tests.api.world import Ecs, Served, define
 
+pytestmark = pytest.mark.slow
+
+
 COMPOSE = """
 services:
   web: {image: busybox, command: sleep 900, depends_on: [db], environment: {NAME: "\\e[31mred"}}

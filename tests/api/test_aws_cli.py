@@ -11,7 +11,7 @@ import pytest
 
 from tests.api.world import Ecs, Served, aws, define
 
-pytestmark = pytest.mark.client("awscli")
+pytestmark = [pytest.mark.slow, pytest.mark.client("awscli")]
 
 SLEEP = {"command": ["sleep", "600"], "stopTimeout": 2, "memory": 256, "cpu": 128}
 

@@ -13,6 +13,9 @@ import pytest
 
 from tests.api.world import DEADLINE_S, KEYS, Ecs, Served, define
 
+pytestmark = pytest.mark.system
+
+
 NODE = Path(__file__).parent / "node"
 CLUSTER = "default"
 SLEEP = {"command": ["sleep", "600"], "stopTimeout": 2}

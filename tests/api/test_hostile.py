@@ -413,6 +413,7 @@ async def faults_of(app: App, service: Any, operations: Any, task: str) -> dict[
     return faults
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
 async def test_no_value_in_any_operation_gives_a_500(service, tmp_path, monkeypatch, autojump_clock):
     async with served(tmp_path, monkeypatch) as (app, task):
@@ -480,6 +481,7 @@ def variations(method: str, path: str, query: str, body: bytes, rng: random.Rand
             yield replace(good, body=json.dumps({**json.loads(body), name: value}).encode())
 
 
+@pytest.mark.slow
 async def test_no_value_in_any_route_gives_a_500(tmp_path, monkeypatch, autojump_clock):
     rng, faults = random.Random(1), {}
     async with served(tmp_path, monkeypatch) as (plain, task), trio.open_nursery() as nursery:

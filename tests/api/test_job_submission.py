@@ -105,6 +105,7 @@ async def test_a_definition_with_every_key_is_reused_and_can_be_described(tmp_pa
         assert shown["taskDefinition"]["memory"] == "1536" and "jobDigest" not in shown["taskDefinition"]
 
 
+@pytest.mark.slow
 async def test_a_job_of_the_most_steps_that_all_differ(tmp_path, autojump_clock):
     async with operator(tmp_path) as it:
         tasks = {f"t{n}": {"command": f"echo {n}"} for n in range(STEPS_MAX)}

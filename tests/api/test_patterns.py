@@ -45,6 +45,7 @@ def some_pattern(rng: random.Random, depth: int) -> str:
     return rng.choice(FORMS) % (some_pattern(rng, depth - 1), some_pattern(rng, depth - 1))
 
 
+@pytest.mark.slow
 def test_an_allowed_pattern_means_what_it_does_to_python() -> None:
     rng, matched = random.Random(1), 0
     for _ in range(1_500):
@@ -142,6 +143,7 @@ def long_values(count: int) -> list[str]:
     return ["".join(rng.choices("ab", k=128)) for _ in range(count)]
 
 
+@pytest.mark.slow
 def test_a_placement_has_one_budget_which_ordinary_patterns_do_not_use_up() -> None:
     state = state_of(**{f"i{n}": {"attributes": {"long": it}} for n, it in enumerate(long_values(5_000))})
     ordinary = plan(state, request(1, "", " or ".join(f"attribute:long =~ '[ab]+{n}'" for n in range(5))))
@@ -151,6 +153,7 @@ def test_a_placement_has_one_budget_which_ordinary_patterns_do_not_use_up() -> N
     assert sum("use simpler patterns" in refusal.reason for refusal in costly.refused.values()) > 4_990
 
 
+@pytest.mark.slow
 async def test_a_request_past_its_budget_gets_a_400(tmp_path, monkeypatch):
     async with served(tmp_path, monkeypatch) as (app, _):
         ecs, ssm = Client(app, "ecs"), Client(app, "ssm")

@@ -64,6 +64,7 @@ async def site(path):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "region"),
     [

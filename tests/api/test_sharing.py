@@ -614,6 +614,7 @@ async def test_a_tenant_is_pointed_to_the_full_name_of_its_schedule(tmp_path, au
             await it.command("zebra", "ListRuns", name="tick")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", [{}, {"to": "data-g:1"}])
 @pytest.mark.parametrize("privileged", [False, True])
 async def test_a_members_rollback_starts_nothing_unconfined(tmp_path, autojump_clock, to, privileged):

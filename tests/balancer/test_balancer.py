@@ -12,6 +12,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
+import pytest
 
 from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
@@ -20,6 +21,9 @@ from synod.chaos.traffic import Load, Route, web_command
 from synod.local.api import health, trusted_by
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, ask, ask_on, certificate, connection_to, fixed, forward, until
+
+pytestmark = pytest.mark.system
+
 
 NASTY = "a'b\"c\\d$HOME${x}%[env(x)]#no{}(|)"
 

@@ -17,6 +17,9 @@ from journal.errors import PermissionDenied
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, ask, certificate, fixed, forward, until
 
+pytestmark = pytest.mark.system
+
+
 PATH = [{"Field": "path-pattern", "Values": ["/a"]}]
 
 

@@ -6,6 +6,7 @@ import os
 import random
 from collections import Counter
 
+import pytest
 import trio
 
 from api.elbv2 import attributes
@@ -19,6 +20,9 @@ from cluster.records.balancing import RESPONSE_HEADERS
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.balancer.world import certificate, fixed, forward
+
+pytestmark = pytest.mark.system
+
 
 LISTENERS = int(os.environ.get("SYNOD_FUZZ_LISTENERS", "24"))
 PIECES = (

@@ -21,6 +21,9 @@ from synod.local.state import free_ports
 from tests.balancer import grpc_target
 from tests.balancer.world import WITHIN_S, ask, certificate, fixed, forward, until
 
+pytestmark = pytest.mark.system
+
+
 OFTEN = {"HealthCheckIntervalSeconds": 5, "HealthCheckTimeoutSeconds": 4, "HealthyThresholdCount": 2}
 
 

@@ -18,6 +18,8 @@ from cluster.records.balancing import (
 )
 from tests.balancer.world import WITHIN_S, ask, fixed, forward, until
 
+pytestmark = pytest.mark.system
+
 
 def send(port, target, *headers, host="h", method="GET"):
     """Return the status, the headers and the body of the response to a request that is sent as it is."""

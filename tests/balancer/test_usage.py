@@ -19,6 +19,9 @@ from journal.security.access import find_access, terms
 from journal.security.identity import Role
 from tests.balancer.world import ask, forward, until
 
+pytestmark = pytest.mark.system
+
+
 HUNGRY = "held = b'x' * (32 << 20)\nwhile True: pass"
 
 

@@ -19,6 +19,8 @@ from scripts.bench.placement import DEFINITION, SCHEDULERS, Work, accepted, chec
 from scripts.bench.scheduler import Mode
 from synod.local import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def one_node(folder: Path, seconds: float) -> AsyncIterator[tuple[Bench, Journal]]:

@@ -241,6 +241,7 @@ async def every_controller(path):
         yield here, {each.name: each for each in (*controllers(), *of_api, replays.Sweep())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["denied", "raises", "conflicts"])
 @pytest.mark.parametrize("name", WITHIN_S)
 async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
@@ -282,6 +283,7 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         assert journal.has_done("faulty") and runtime.errors() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["raises", "conflicts"])
 async def test_a_failing_run_delays_no_other_of_its_queue(fault, tmp_path, autojump_clock, monkeypatch):
     def need(run, definition, team, real=runs.need_of_run):
@@ -345,6 +347,7 @@ async def test_no_bug_in_listing_keys_ends_it_and_timers_follow_the_wall_clock(t
         assert await here.journal.get(b"rang") and count(runtimes, "accepted") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "result"),
     [

@@ -175,6 +175,7 @@ def test_the_examples_are_valid_and_of_every_kind() -> None:
     ), labels
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [*REPLICATED, *READ_BY_CONTROLLERS])
 def test_no_record_ends_a_process_or_stops_traffic(kind: Kind) -> None:
     before, _ = run_balancer(state_of({}), Wanted((), {}, {}, ()))

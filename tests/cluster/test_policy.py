@@ -374,6 +374,7 @@ HOLES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hole", HOLES)
 def test_planted_holes_are_found(hole, monkeypatch):
     role, write = HOLES[hole]

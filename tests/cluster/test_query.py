@@ -268,6 +268,7 @@ def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng
     assert parse("".join(pieces)) == expression
 
 
+@pytest.mark.slow
 @given(EXPRESSIONS, SOME_FACTS)
 @settings(max_examples=600, deadline=None)
 def test_against_a_naive_reader(expression: Expression, facts: InstanceFacts) -> None:

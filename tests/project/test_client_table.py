@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
+
 ROOT = Path(__file__).parents[2]
 TESTS = (
     "import pytest\npytestmark = pytest.mark.client('pytest')\ndef test_a(): assert 0\ndef test_b(): pass\n"

@@ -23,6 +23,7 @@ def _names(path: Path) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_every_test_that_a_document_names_exists() -> None:
     tests = set().union(*(_names(path) for path in (ROOT / "tests").rglob("*.py")))
     for path in sorted((ROOT / "docs").glob("*.md")):

@@ -35,6 +35,7 @@ def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
         assert not anchor or anchor in anchors(there), f"{page.name} links to {target}"
 
 
+@pytest.mark.system
 def test_every_page_that_the_code_names_exists() -> None:
     found = subprocess.run(
         ["git", "grep", "-hoE", r"docs/[a-z-]+\.md", "--", "*.py", "*.proto", "*.js", "*.json", "Makefile"],

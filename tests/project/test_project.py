@@ -51,6 +51,7 @@ BROKEN = {
 }
 
 
+@pytest.mark.slow
 def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
     for package in CONFIG["tool"]["importlinter"]["root_packages"]:
         shutil.copytree(

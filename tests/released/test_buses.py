@@ -6,6 +6,8 @@ import sys
 import time
 from contextlib import ExitStack
 
+import pytest
+
 from cluster.messages.offers import put_queue, start_counting
 from cluster.messages.records import BODIES, Message, Queue
 from cluster.records.events import (
@@ -23,6 +25,8 @@ from journal.offers import prefix_range
 from synod.local import LocalCluster
 from tests.released.conftest import READY_S
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 def test_an_old_dispatcher_leaves_rules_events_and_deliveries_alone(second, tmp_path):

@@ -17,6 +17,9 @@ from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
 from tests.volumes.world import Site, local_cluster, rows
 
+pytestmark = pytest.mark.system
+
+
 __all__ = ["synod"]
 
 SHOP = """

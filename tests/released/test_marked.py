@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 from journal.once import statuses
@@ -72,6 +73,7 @@ def running(tmp_path: Path, node: str, endpoint: str, *more: str) -> Iterator[No
             process.kill()
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_or_rejoins_gets_the_mark(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     mark, others = restored(tmp_path, first), f"1={first}"

@@ -5,6 +5,7 @@ import sys
 from contextlib import ExitStack, closing
 
 import boto3
+import pytest
 
 from cluster import offers
 from cluster.kinds import Kind
@@ -16,6 +17,8 @@ from synod.local.state import free_ports
 from tests.api.world import KEYS
 from tests.released.conftest import READY_S
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 def test_warnings_a_cluster_of_batch_and_a_log_handover_survive(second, tmp_path):

@@ -15,6 +15,8 @@ from synod.local.api import wait_api
 from tests.released.conftest import READY_S, Released, records
 from tests.support.mixed_cluster import Mixed
 
+pytestmark = pytest.mark.slow
+
 
 def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: Path) -> None:
     """The cluster of the release takes offers all the time; each kind of node leads the other one."""

@@ -7,6 +7,8 @@ import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
+import pytest
+
 from cluster import keys, offers
 from cluster.records import ContainerDefinition, QueuedRun, RunState, Schedule, ScheduledRun, TaskDefinition
 from journal import sync
@@ -14,6 +16,8 @@ from schedulers.job.runs import job_of_run
 from synod.local import LocalCluster
 from tests.released.conftest import HERE, READY_S
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 
 @contextmanager

@@ -7,6 +7,8 @@ import signal
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
+
 from journal import sync
 from synod.local import LocalCluster
 from tests.journal.security.load import Load
@@ -14,6 +16,8 @@ from tests.released.conftest import READY_S, Released, records
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
+
+pytestmark = pytest.mark.slow
 
 
 class Restarted(Mixed):

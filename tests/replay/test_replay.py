@@ -48,6 +48,7 @@ def replayed(path, capsys, text, *options):
     return main([str(path), "--sample", "1", *options]), capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_generated_trace_keeps_every_promise(path, capsys):
     picture = path.with_suffix(".svg")
     code, out = replayed(path, capsys, generated(1, 30, 600, 900), "--load", "2", "--plot", str(picture))
@@ -71,6 +72,7 @@ def in_order(simulation, seed):
     return real.Real(simulation, seed, preemptible=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_scheduler_and_its_twin_give_the_same_turns(path, seed):
     assert starts(path, seed, in_order) == starts(path, seed, Twin) != starts(path, seed, Fifo)

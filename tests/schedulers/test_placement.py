@@ -419,6 +419,7 @@ class Twin:
         fields["ports"] = (*fields["ports"], *claim.ports)
 
 
+@pytest.mark.slow
 @given(INSTANCES, REQUESTS, st.integers(0, 1000))
 @settings(max_examples=500, deadline=None)
 def test_each_choice_is_one_that_a_naive_twin_could_make(
@@ -532,6 +533,7 @@ class ComparedInPython(random.Random):
         return Tiebreak(super().expovariate(rate))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [

@@ -26,6 +26,7 @@ def moment(text, zone=UTC):
     return datetime.fromisoformat(text).replace(tzinfo=zone).timestamp()
 
 
+@pytest.mark.slow
 def test_ten_years_of_runs_are_run_once_each_or_said_to_be_missed():
     """Two schedulers that lag and are away for days, beside a calendar."""
     zone, rng = ZoneInfo("Europe/Berlin"), random.Random(7)

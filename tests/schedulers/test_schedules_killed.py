@@ -7,6 +7,7 @@ import signal
 import time
 from contextlib import ExitStack, closing
 
+import pytest
 import trio
 
 from cluster.feed import follow
@@ -17,6 +18,9 @@ from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, until
 from tests.support.api.schedules import to_queue, wanted
+
+pytestmark = pytest.mark.slow
+
 
 ROUNDS, MESSAGES, TASKS = 3, 12, 3
 

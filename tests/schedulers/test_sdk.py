@@ -204,6 +204,7 @@ def racks(tmp_path: Path) -> Iterator[LocalCluster]:
         cluster.stop()
 
 
+@pytest.mark.slow
 def test_the_example_runs_twice_at_once_on_a_real_cluster(racks: LocalCluster, tmp_path: Path) -> None:
     """One task on each of the two instances of rack r1; the one that is stopped comes back."""
     copies: list[subprocess.Popen[bytes]] = []

@@ -44,6 +44,7 @@ def test_a_release_right_after_creation_is_rolled_back(desired: int, daemon: boo
     assert daemon or {view.id for view in here.running()} == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [5, 120])
 @pytest.mark.parametrize("breaker", [None, (True, False)])
 @pytest.mark.parametrize(("desired", "minimum", "maximum"), [(1, 100, 200), (4, 50, 200), (1, 0, 200)])

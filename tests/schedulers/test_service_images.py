@@ -35,6 +35,7 @@ def first_starts(here: ServiceWorld) -> int:
     return len(next(step.starts for step in here.steps if step.starts))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("daemon", [False, True])
 def test_all_tasks_run_the_first_digest_until_a_new_deployment(daemon: bool, seed: int) -> None:

@@ -43,6 +43,7 @@ def lacks_room(world, name="web"):
     return bool(ServiceDraft(world.truth, world.truth.service(CLUSTER, name), world.now, 0.0).requests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_each_replica_runs_once_although_schedulers_lag_and_crash(seed):
     world = world_where({"web:1": (3, [0] * 99)}, seed, copies=3)

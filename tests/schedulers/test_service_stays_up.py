@@ -245,6 +245,7 @@ def test_what_is_lost_while_a_bad_release_is_tried_is_made_up_for_from_the_last_
     assert len(started) <= 10, "what was started in place of others was stopped again"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "planted"),
     [("lacking", lambda *_args: 0), ("_stand_in", lambda *_args: set())],

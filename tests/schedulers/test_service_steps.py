@@ -420,6 +420,7 @@ def test_daemons_are_looked_at_when_a_draining_instance_has_one_task_less() -> N
     assert due == [(CLUSTER, "watch"), (CLUSTER, "web")]
 
 
+@pytest.mark.slow
 def test_a_large_service_fits_into_the_journals_offers_whatever_becomes_of_it() -> None:
     """``take`` counts the operations of every offer."""
     here = world(2, zones="", cpu=60_000, memory=60_000)

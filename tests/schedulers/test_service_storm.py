@@ -117,6 +117,7 @@ def _act(here: ServiceWorld, rng: random.Random, checked: bool) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int) -> None:
     here = storm(seed)

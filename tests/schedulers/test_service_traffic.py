@@ -44,6 +44,7 @@ def told(here, what):
     return sum(int(count) for event in here.events() for count in re.findall(rf"\) {what} (\d+) ", event))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_nothing_is_lost_in_a_storm_and_calm_leaves_only_what_runs(seed):
     here = storm(seed)

@@ -8,6 +8,7 @@ from tests.sim.hunt import MUTANTS, Mutant, confirm, witnesses
 from tests.sim.mutants import main
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(MUTANTS))
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = confirm(name)

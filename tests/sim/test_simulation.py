@@ -37,6 +37,7 @@ def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
     assert result.ok, failure(result, replay=replay_command(result.options, settings))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND)
 def test_a_seed_that_found_a_bug_holds(seed: int) -> None:
     result = simulate(draw(seed))
@@ -49,6 +50,7 @@ EVERYTHING = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seeds", [("1", "2")])
 def test_the_same_seed_is_the_same_run_whatever_the_hash_seed(hash_seeds: tuple[str, ...]) -> None:
     """With faults of every kind: what is remembered of members, snapshots and damage is in order, too."""
@@ -71,6 +73,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed(hash_seeds: tuple[
     assert digests[0] == digests[1]
 
 
+@pytest.mark.slow
 def test_the_same_seed_is_the_same_run_wherever_objects_lie() -> None:
     """A client dies in this one, and trio cancelled what it was at in the order of addresses."""
     options = draw(145).with_settings(["pause_node_s=1", "down_s=0.1"])

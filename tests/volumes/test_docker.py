@@ -27,6 +27,8 @@ from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
+pytestmark = pytest.mark.system
+
 
 @dataclass
 class Machines(Site):

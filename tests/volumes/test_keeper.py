@@ -154,6 +154,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("is_linked", [False, True])
 def test_the_directory_below_an_unmounted_disk_is_another_volume(tmp_path: Path, is_linked: bool) -> None:
     folder = tmp_path / "an agent"

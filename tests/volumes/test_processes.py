@@ -29,6 +29,8 @@ from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod, schedule_soon
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
+pytestmark = pytest.mark.slow
+
 
 class Machines(Site):
     def data(self, instance: str, name: str) -> Path:

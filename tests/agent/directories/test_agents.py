@@ -39,6 +39,9 @@ from tests.agent.directories.driven import (
 )
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
+
 LIMITED = ("--job-directory-mib", "8", "--job-data-wait", "0")
 
 

@@ -17,6 +17,9 @@ from tests.support.restored_nodes import started
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod, synod_process
 
+pytestmark = pytest.mark.system
+
+
 __all__ = ["submit", "synod"]
 
 RESUMES = """

@@ -20,6 +20,9 @@ from tests.agent.directories.driven import connected, machines
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import synod
 
+pytestmark = pytest.mark.slow
+
+
 __all__ = ["synod"]
 
 SHARING, ALSO_SHARING, ALONE = 1, 2, 3

@@ -29,6 +29,9 @@ from tests.agent.executors.puppets import FRAMEWORK, Events, Puppet, eventually,
 from tests.dockerd import Dockerd
 from tests.support.agent.cluster import CLUSTER, DEADLINE_S, Console, console
 
+pytestmark = pytest.mark.system
+
+
 both = pytest.mark.parametrize("runtime", ["process", "docker"])
 AGENTS = {"process": 1, "docker": 2}
 

@@ -67,6 +67,7 @@ def server() -> Iterator[Server]:
         yield made
 
 
+@pytest.mark.slow
 @both
 async def test_files_are_fetched_in_order_as_the_task(
     request: pytest.FixtureRequest, runtime: str, server: Server
@@ -113,6 +114,7 @@ async def test_a_container_without_a_network_fetches_nothing(
         assert str(state.reason).startswith("ResourceInitializationError") and not server.heard
 
 
+@pytest.mark.system
 @both
 async def test_https_needs_a_certificate_that_the_task_trusts(
     request: pytest.FixtureRequest,
@@ -142,6 +144,7 @@ async def test_https_needs_a_certificate_that_the_task_trusts(
             assert await here.output(local) == ["zip"]
 
 
+@pytest.mark.slow
 async def test_a_failure_names_the_uri_without_its_credentials(
     request: pytest.FixtureRequest, server: Server
 ) -> None:
@@ -188,6 +191,7 @@ async def test_a_stop_interrupts_it(request: pytest.FixtureRequest, runtime: str
         await happened(server.left)
 
 
+@pytest.mark.slow
 @both
 async def test_the_next_agent_fetches_into_a_new_sandbox(
     request: pytest.FixtureRequest, runtime: str, server: Server

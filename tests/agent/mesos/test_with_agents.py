@@ -38,6 +38,9 @@ from tests.support.agent.cluster import CLUSTER, DEADLINE_S, Console, console, c
 from tests.support.agent.downloads import happened, serving
 from tests.support.agent.mesos import RUNTIMES
 
+pytestmark = pytest.mark.system
+
+
 _revisions = itertools.count(1)
 Served = tuple[LocalCluster, str]
 

@@ -14,6 +14,9 @@ from cluster.records import KeyValue, MountPoint, Volume
 from cluster.records.tasks import JobTask
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
+
 READ_ONLY = {
     "definition": {"volumes": (Volume(name="d", efs_volume_configuration={"fileSystemId": "fs-1"}),)},
     "container": {"mount_points": (MountPoint(source_volume="d", container_path="/data", read_only=True),)},

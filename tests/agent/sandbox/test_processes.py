@@ -22,6 +22,9 @@ from cluster.containers.sandbox import UNAVAILABLE
 from cluster.records import KeyValue, Secret
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
+
 RUNS = 1_000
 
 

@@ -86,6 +86,7 @@ async def deviations(service: Service[Any], operations: Iterable[str]) -> list[s
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
 async def test_every_operation_by_everybody(service: Service[Any]) -> None:
     assert set(service.rights) == set(service.handlers)

@@ -118,6 +118,7 @@ async def who_gets_at(it, method, pattern, callers):
     return found
 
 
+@pytest.mark.slow
 async def test_every_call_by_everybody_and_a_planted_hole(tmp_path, autojump_clock, monkeypatch):
     callers = ("zebra", "stranger", "reader", "data", "owner")
     async with marathon(tmp_path) as it:

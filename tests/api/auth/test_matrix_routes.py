@@ -12,6 +12,7 @@ from dataclasses import replace
 from inspect import signature
 from urllib.parse import quote
 
+import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
@@ -35,6 +36,9 @@ from tests.support.api.callers import CALLERS, USERS, guarded, signed_by
 from tests.support.api.console import console
 from tests.support.api.projects import member, spec
 from tests.support.api.signed import basic
+
+pytestmark = pytest.mark.slow
+
 
 WRITERS = {"admin", "team"}
 READERS = {*WRITERS, "reader"}

@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote
 
+import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
@@ -204,6 +205,7 @@ async def trespasses(it, others):
     return found
 
 
+@pytest.mark.slow
 async def test_a_tenant_sees_and_touches_nothing_of_others(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path) as it:
         await it.define("ops-f")
@@ -228,6 +230,7 @@ async def test_the_console_shows_a_tenant_no_definition_of_another(tmp_path, aut
             assert "no such task definition" in await said(f"definition?{query}")
 
 
+@pytest.mark.slow
 async def test_planted_holes_are_caught(tmp_path, autojump_clock, monkeypatch):
     async with shared_cluster(tmp_path) as it:
         work = await work_of(it, "zebra", "zebra")
@@ -239,6 +242,7 @@ async def test_planted_holes_are_caught(tmp_path, autojump_clock, monkeypatch):
         assert {f"ecs:ListTasks shows {work.task}", "ecs:ListTagsForResource shows of-zebra"} < found
 
 
+@pytest.mark.slow
 async def test_a_tenant_may_use_its_own_work_and_not_the_cluster(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path) as it:
         work, wrong, shown = await work_of(it, "data", "data"), set(), {}

@@ -32,6 +32,7 @@ TEXTS = ("a", "web-1", "a b", "größe 𝄞", "<&>\"'", " x\r\n\ty ", "a=b&c;d+e
 PLAIN = ("a", "web-1", "a b", "x/y:z=%20&?")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SERVICES)
 def test_parameters_and_answers_are_what_a_client_means(name: str) -> None:
     rng = random.Random(name)

@@ -114,6 +114,7 @@ async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_c
         assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("ACTIVE", 2)
 
 
+@pytest.mark.slow
 async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(tmp_path, autojump_clock):
     given = {
         "tags": [{"key": "a", "value": "1"}],

@@ -11,6 +11,9 @@ from tests.api.world import aws
 from tests.support.api.batch import client_of, definition, resources
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
+
 SHELL = {"command": ["sh", "-c", "Ref::script"]}
 
 

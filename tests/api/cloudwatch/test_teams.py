@@ -25,6 +25,7 @@ def tasks(name="RunningTaskCount"):
     return metric(INSIGHTS, name, ClusterName=CLUSTER, ServiceName="data")
 
 
+@pytest.mark.slow
 async def test_a_team_scales_by_its_backlog_for_each_running_task(tmp_path, autojump_clock):
     async def counts(caller, name):
         asked = {"StartTime": 0, "EndTime": 3_600, "Period": 5, "Statistics": ["Sum"], **tasks(name)}

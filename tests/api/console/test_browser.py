@@ -23,6 +23,9 @@ from tests.support.api.browser import Person, check_fit_and_axe
 from tests.support.api.browser import browser as browser
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
+
 MARKUP = "<img src=x><b>bold</b>"
 
 

@@ -21,6 +21,8 @@ from tests.support.api.browser import (
 )
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):

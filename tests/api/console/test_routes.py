@@ -42,6 +42,7 @@ async def history(journal):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("recent", "distance"), [(10_000, 10_000), (5, 20)])
 async def test_any_walk_through_time_shows_what_was(tmp_path, autojump_clock, monkeypatch, recent, distance):
     monkeypatch.setattr(past, "RECENT_KEYS_MAX", recent)

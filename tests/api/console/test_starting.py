@@ -14,6 +14,9 @@ from tests.dockerd import IMAGE
 from tests.support.api.browser import Person, check_fit_and_axe
 from tests.support.api.browser import browser as browser
 
+pytestmark = pytest.mark.system
+
+
 SERVER = "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait"
 COMPOSE = """
 name: shop

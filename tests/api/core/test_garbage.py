@@ -56,6 +56,7 @@ def test_errors_have_ecs_form(served: Served) -> None:
         assert answer.json()["message"]
 
 
+@pytest.mark.slow
 def test_every_operation_of_the_model_is_served_or_refused(served: Served) -> None:
     """With nothing but its required members; a fault of ours would be an answer of 500."""
     post(served, f"{TARGET}.CreateCluster", json.dumps({"clusterName": HERE}).encode())
@@ -143,6 +144,7 @@ def _garbage(rng: random.Random) -> bytes:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_parameters_that_make_no_sense(served: Served, seed: int) -> None:
     """Values of the right types and of wrong ones, for all operations: 200 or 400, never 500."""
@@ -212,6 +214,7 @@ def test_reset_is_refused_unless_it_is_allowed(served: Served) -> None:
     assert (answer.status_code, answer.json()["__type"]) == (400, "AccessDeniedException")
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_does_not_hold_up_the_end(served: Served, tmp_path: Path) -> None:
     process: subprocess.Popen[bytes] = start_api(served.cluster, tmp_path, "api")
     try:

@@ -8,9 +8,13 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.api.world import DEADLINE_S, Ecs, Served, address_of, client_of, define, register, start_api
+
+pytestmark = pytest.mark.slow
+
 
 ROUNDS_MAX = 8
 CALLS = 12

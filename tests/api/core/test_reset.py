@@ -5,9 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import httpx
+import pytest
 
 from synod.local import LocalCluster
 from tests.api.world import DEADLINE_S, address_of, client_of, define, register, start_api
+
+pytestmark = pytest.mark.slow
 
 
 def test_where_it_is_allowed_everything_is_gone_and_may_be_made_again(tmp_path: Path) -> None:

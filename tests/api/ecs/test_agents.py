@@ -167,6 +167,7 @@ def impatient(served: Served, tmp_path: Path) -> Iterator[Ecs]:
         assert stop_process(process) == 0
 
 
+@pytest.mark.slow
 def test_an_instance_is_connected_until_it_misses_a_heartbeat(impatient: Ecs, fails: Fails) -> None:
     impatient.create_cluster(clusterName="pulse")
     arn = register(impatient, "pulse")

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.api.world import Served, aws
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_load_balancer_is_provisioning_until_a_balancer_runs(served: Served) -> None:

@@ -69,6 +69,7 @@ async def mortal(here, rng):
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_event_arrives_once_and_in_order_whatever_dispatchers_run_and_die(
     autojump_clock, tmp_path, monkeypatch, seed

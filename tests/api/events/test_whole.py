@@ -23,6 +23,9 @@ from tests.api.events.receiver import receiver
 from tests.api.world import DEADLINE_S, ROOT, define
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
+
 EXAMPLE = ROOT / "docs/examples/chat.py"
 LOOPBACK = ("--network", "127.0.0.1/32")
 

@@ -23,6 +23,9 @@ from cluster import keys
 from tests.api.world import KEYS, Ecs, Served, aws, define
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
+
 GROUP = "/ecs/web"
 
 

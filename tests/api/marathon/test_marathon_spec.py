@@ -257,6 +257,7 @@ def places(value):
         yield from places(value[key])
 
 
+@pytest.mark.slow
 def test_any_json_is_refused_or_can_be_stored_and_sent_back():
     rng, accepted = random.Random(30), 0
     samples = [DOCKER, OF_MARATHON_1_4, read_app(DOCKER), read_app({**PLAIN, "healthChecks": [{}]})]

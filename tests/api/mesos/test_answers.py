@@ -178,6 +178,7 @@ def test_offers_of_one_agent_are_added_up():
     assert not world.state.room_held(C)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

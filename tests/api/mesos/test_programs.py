@@ -183,6 +183,7 @@ def mutated(message, rng):
     return changed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_damaged_task_is_launched_or_refused_and_nothing_else(seed):
     rng, launched = random.Random(seed), 0

@@ -22,6 +22,9 @@ from tests.dockerd import IMAGE
 from tests.support.api.mesos import PATH, Client, accept, executor_info, task_info, value
 from tests.support.waiting import DEADLINE_S, until
 
+pytestmark = pytest.mark.system
+
+
 HERE = Path(__file__).parent
 
 

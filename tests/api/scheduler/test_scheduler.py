@@ -27,6 +27,7 @@ async def serving(path):
         yield here, Client(app, "scheduler")
 
 
+@pytest.mark.slow
 async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment_it_is_due(
     tmp_path, autojump_clock
 ):

@@ -22,6 +22,9 @@ from tests.api.virtual import Failed, api_process, call_with
 from tests.api.world import KEYS, ROOT, Ecs, Served, aws, define
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
+
 MARKER = "tulip-4711-marker"
 """In every secret's value here, and nowhere else."""
 

@@ -67,6 +67,7 @@ def test_everything_else_is_refused_with_the_form(text: str) -> None:
     assert not is_endpoint(text)
 
 
+@pytest.mark.slow
 @given(st.text(alphabet="a1:[]/.%,; \n=@") | st.text())
 def test_any_text_is_taken_or_refused(text: str) -> None:
     try:

@@ -34,6 +34,7 @@ def test_an_example_is_short(name: str) -> None:
     assert len((FOLDER / name).read_text().splitlines()) <= 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(SAID))
 def test_an_example_runs(name: str, processes: LocalCluster) -> None:
     done = subprocess.run(

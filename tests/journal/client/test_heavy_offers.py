@@ -13,6 +13,9 @@ from journal.client import connect, run
 from journal.offers import DeleteRange, Offer, Put, SetAdd, SetRemove
 from synod.local import LocalCluster
 
+pytestmark = pytest.mark.slow
+
+
 KEYS = [b"x/%04d" % number for number in range(4_000)]
 
 

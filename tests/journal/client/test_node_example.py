@@ -22,6 +22,9 @@ from synod.local import LocalCluster
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
 
+pytestmark = pytest.mark.system
+
+
 ROOT = Path(__file__).resolve().parents[3]
 FOLDER = ROOT / "scripts" / "examples" / "node"
 

@@ -145,6 +145,7 @@ async def test_an_open_offer_is_not_decided_a_second_time(autojump_clock: object
             assert await of_new.get(b"open") is None
 
 
+@pytest.mark.slow
 async def test_one_node_of_another_cluster_is_left_alone_as_long_as_others_answer(
     autojump_clock: object,
 ) -> None:

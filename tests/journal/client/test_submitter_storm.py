@@ -85,6 +85,7 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
     return cluster, tally
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 async def test_storm(autojump_clock: object, seed: int) -> None:
     _cluster, tally = await storm(seed * 1000)

@@ -51,6 +51,7 @@ async def secretly(port: int, context: ssl.SSLContext, name: str = host_name_of(
         return (await stream.receive_some(4096)).decode()
 
 
+@pytest.mark.system
 async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
     authority = Authority.new("prod")
     server = made(tmp_path / "api", authority, "api", hosts=["127.0.0.1"])

@@ -340,6 +340,7 @@ class Lossy:
         cluster.network.post = some  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 async def test_lost_and_repeated_messages_cost_time_only(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         count = 0
@@ -531,6 +532,7 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
     cluster.storages[number] = storage.crashed(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True], ids=["killed", "power lost"])
 async def test_the_receiver_may_crash_at_every_step(autojump_clock: MockClock, power: bool) -> None:
     """Before each batch of the whole course it crashes once; each time it goes on, in the end it is there."""
@@ -582,6 +584,7 @@ async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) ->
             await cluster.kill(3)
 
 
+@pytest.mark.slow
 async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump_clock: MockClock) -> None:
     """In the middle of a long installation the others fail: it must not lead, nor block who does."""
     async with one_behind() as (cluster, _revisions):

@@ -107,6 +107,7 @@ async def test_the_leader_compacts_by_number_of_revisions(autojump_clock: MockCl
         await trimmed(cluster)
 
 
+@pytest.mark.slow
 async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
     async with running(3, SMALL, retain_s=60.0) as cluster:
         old = await load(cluster, 30)

@@ -101,6 +101,7 @@ def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> 
     assert cores[1].waits_for == (None if whole == len(ENTRIES) else Slot(whole + 1))
 
 
+@pytest.mark.slow
 def test_every_combination_of_damaged_entries() -> None:
     """Protocol-aware recovery's own test: 4,096 cases, of which 2,401 keep a copy of each entry."""
     patterns = list(itertools.product((WHOLE, VALUE), repeat=4))
@@ -113,6 +114,7 @@ def test_every_combination_of_damaged_entries() -> None:
     assert (cases, recoverable) == (4_096, 2_401)
 
 
+@pytest.mark.slow
 def test_every_combination_where_identifiers_are_damaged_too() -> None:
     """Two entries, four kinds of damage each: 4,096 cases again. All have promised no more than the
     ballot that a whole copy has, so even without identifiers one whole copy is enough."""
@@ -136,6 +138,7 @@ HISTORIES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promisers", [(1, 2, 3), (1, 2), (1, 3), (2, 3)], ids=str)
 def test_every_history_of_a_slot_and_every_damage_to_it(promisers: tuple[int, ...]) -> None:
     """Whatever was chosen, or may have been, is chosen again, or the slot waits: never anything else."""
@@ -187,6 +190,7 @@ WEATHERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weather", sorted(WEATHERS))
 def test_storms_that_damage_a_minority(weather: str) -> None:
     """Thousands of flipped bits, lost and swapped records: no divergence, and progress afterwards."""

@@ -261,6 +261,7 @@ class SnapshotStorm(Storm):
     ODDS = (*Storm.ODDS, (trim, 8), (install, 25))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 @pytest.mark.parametrize("memberships", [False, True], ids=["fixed", "changing"])
 def test_storms_with_snapshots(seed: int, memberships: bool) -> None:

@@ -23,6 +23,9 @@ from journal.types import NodeId
 from tests.journal.paxos.harness import Cluster, Host, members
 from tests.journal.paxos.storm import Storm
 
+pytestmark = pytest.mark.slow
+
+
 ANY = st.integers(0, 10_000)
 
 

@@ -100,6 +100,7 @@ def talk_to(endpoint: str, talk: Any) -> Any:
     return trio.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_it_gracefully_and_what_it_said_is_kept(
     tmp_path: Path, number: signal.Signals
@@ -148,6 +149,7 @@ def test_an_empty_folder_without_create(tmp_path: Path) -> None:
     assert "holds no data" in refused(options(tmp_path, create=False))
 
 
+@pytest.mark.slow
 def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
     told = options(tmp_path)
     with node_process(told) as process:
@@ -160,6 +162,7 @@ def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
     assert "belongs to node 1, not to node 2" in refused({**told, "node": 2, "members": members})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "why"),
     [
@@ -192,6 +195,7 @@ def test_options_give_a_valid_configuration(tmp_path: Path) -> None:
             told(node, **more).membership()
 
 
+@pytest.mark.slow
 def test_later_members_do_not_change_history(tmp_path: Path) -> None:
     """The folder keeps the first membership: another one is warned about, and none is needed."""
     told = options(tmp_path)

@@ -20,6 +20,9 @@ from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 
+pytestmark = pytest.mark.slow
+
+
 READY_S = 120.0
 SOFT, HARD = 128, 256
 FIRST_WORDS = (

@@ -28,6 +28,9 @@ from tests.support.waiting import until
 from tests.synod.chaos.conftest import Chaos
 from tests.synod.cli.conftest import FAST, Synod
 
+pytestmark = pytest.mark.slow
+
+
 PATIENT = ClientConfig(timeout_s=40.0)
 VOTES_UNDER_ITS_OLD_NUMBER = """
 import sys

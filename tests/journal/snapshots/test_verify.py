@@ -107,6 +107,7 @@ async def test_an_empty_node_is_whole() -> None:
     assert (await looked(storage)).findings == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reach", [1, 1_000])
 async def test_every_single_flipped_bit_is_noticed(reach: int) -> None:
     storage = MemoryStorage()

@@ -115,6 +115,7 @@ def play_with_a_move(story: list[tuple[str, Any]], cut: int, move: Move, **twin:
     playing.compare_history()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(story: list[tuple[str, Any]]) -> None:
     for cut in range(len(story) + 1):
@@ -127,6 +128,7 @@ def test_a_sent_space_goes_on_like_the_one_it_came_from(story: list[tuple[str, A
     play_with_a_move(story, cut, move_by_messages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 def test_so_does_one_of_which_the_log_had_a_part_directed(story: list[tuple[str, Any]]) -> None:
     for cut in range(len(story) + 1):

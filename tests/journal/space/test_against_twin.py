@@ -31,6 +31,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     take_small_steps(monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("recent_bytes", [200, 1 << 20])
 def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
@@ -48,6 +49,7 @@ def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
     agrees()
 
 
+@pytest.mark.slow
 def test_the_fold_agrees_with_the_naive_twin_on_every_node() -> None:
     tally: Counter[str] = Counter()
 
@@ -64,6 +66,7 @@ def test_the_fold_agrees_with_the_naive_twin_on_every_node() -> None:
     assert not missing, tally
 
 
+@pytest.mark.slow
 def test_forgotten_clients_are_refused_like_the_twin_refuses_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)
     monkeypatch.setattr(sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
@@ -80,6 +83,7 @@ def test_forgotten_clients_are_refused_like_the_twin_refuses_them(monkeypatch: p
     assert tally["Expired"], tally
 
 
+@pytest.mark.slow
 def test_ranges_of_an_old_read_are_scanned_exactly(monkeypatch: pytest.MonkeyPatch) -> None:
     """With room for the keys of two or three slots, most range conditions fall to the scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
@@ -92,6 +96,7 @@ def test_ranges_of_an_old_read_are_scanned_exactly(monkeypatch: pytest.MonkeyPat
     agrees()
 
 
+@pytest.mark.slow
 def test_ranges_are_exact_when_runs_of_recent_keys_are_merged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", 1)
 

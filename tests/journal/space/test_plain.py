@@ -52,6 +52,7 @@ def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: P
     check_compiled(tmp_path)  # as where a package was installed
 
 
+@pytest.mark.slow
 @settings(max_examples=1_000, deadline=None)
 @given(st.data())
 def test_both_check_alike(as_read: ModuleType, data: st.DataObject) -> None:
@@ -93,6 +94,7 @@ def history(length: int, *, deleted: bool, lease: int) -> Stored:
     return record
 
 
+@pytest.mark.slow
 @settings(max_examples=1_000, deadline=None)
 @given(
     st.lists(offers(), min_size=1, max_size=8).map(tuple),
@@ -131,6 +133,7 @@ def test_a_version_without_all_of_its_trail_is_damaged() -> None:
             decode(key, seal(key, HEAD.pack(1, 5, 3, 0, ordinal)))
 
 
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
 def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:

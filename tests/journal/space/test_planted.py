@@ -11,6 +11,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 from tests.journal.space import stories as telling
 from tests.journal.space.planted import BUGS, Bug
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("bug", BUGS, ids=str)
 def test_a_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:

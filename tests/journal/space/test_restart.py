@@ -82,6 +82,7 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
     return Offer((mutation,))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_restart_at_every_point(seed: int) -> None:
     """Fold some, write a prefix of the batches, die, load, fold again: the chain is the same."""

@@ -189,6 +189,7 @@ def test_a_new_database_does_not_heed_the_mark_of_an_old_one(whole: Path, tmp_pa
     storage.close()
 
 
+@pytest.mark.slow
 def test_a_sector_of_any_file_that_is_damaged_is_noticed(whole: Path, tmp_path: Path) -> None:
     """Lost, filled with something else, or taken from another place of the file: a thousand of them."""
     rng = random.Random("sectors")

@@ -38,6 +38,8 @@ from tests.schedulers.mesos import test_competition as rivals
 from tests.schedulers.mesos import test_lives as lives
 from tests.schedulers.mesos import test_resource_offers as offered
 
+pytestmark = pytest.mark.slow
+
 
 def storm():
     for seed in range(4):  # which seed shows a bug changes with every change of the scheduler

@@ -229,6 +229,7 @@ def test_a_job_waits_for_its_definition():
     assert world.running("j")
 
 
+@pytest.mark.slow
 def test_the_largest_jobs_fit_into_offers():
     world = World(*[1] * GANG_TASKS_MAX, 600)
     world.share("a")

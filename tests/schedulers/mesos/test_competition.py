@@ -306,6 +306,7 @@ def test_an_idle_framework_preempts_once_and_ever_more_rarely_if_it_keeps_revivi
     assert len(world.preempted()) == 4 and world.by_team() == {"b": 8}
 
 
+@pytest.mark.slow
 def test_an_idle_framework_recalls_loans_ever_more_rarely_too():
     world = MesosWorld(8)
     world.share("a", maximum={"cpu": 2 * SLOT})

@@ -231,6 +231,7 @@ def test_an_idle_framework_is_paced_and_still_sees_every_instance(monkeypatch):
     assert len(looks) < 10, "filtered instances are not looked at again"
 
 
+@pytest.mark.slow
 def test_a_framework_that_uses_its_offers_does_not_wait_for_the_pace():
     world = MesosWorld(*[1] * 150)
     world.script = lambda _task: (0.1, 0)

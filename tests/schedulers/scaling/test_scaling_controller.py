@@ -406,6 +406,7 @@ async def test_a_rollback_without_quota_keeps_the_minimum_and_says_what_to_do(tm
         assert it.shared.state.counts(CLUSTER, started_by=good).running == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "maximum", "baking", "afterwards"),
     [

@@ -33,6 +33,9 @@ from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.client.connection import GrpcConnector
 from journal.types import Revision
 
+pytestmark = pytest.mark.slow
+
+
 Chaos = Any  # tests/synod/chaos/conftest.py
 
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

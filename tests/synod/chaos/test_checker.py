@@ -567,6 +567,7 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize(("fault", "rule"), FAULTS, ids=[f"{f.__name__}-{r.name}" for f, r in FAULTS])
 def test_planted_fault_is_caught(

@@ -29,6 +29,7 @@ def has_seen_enough(report: Report) -> bool:
     return report.updates >= 4 and harm.total() >= 10 and has_harmed_mesos
 
 
+@pytest.mark.slow
 def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
     chaos = ControlChaos(tmp_path, seed=3)
     try:

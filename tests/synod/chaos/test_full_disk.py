@@ -28,6 +28,9 @@ from journal.sync import SyncJournal, connect
 from tests.support.small_disk import VALUE, churn, free_mib, is_filled, is_taken, small_disk
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
+
 ROOT = Path(__file__).parents[3]
 DEADLINE_S = 60.0
 PATIENT = ClientConfig(timeout_s=DEADLINE_S)

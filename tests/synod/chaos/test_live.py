@@ -25,6 +25,7 @@ ROOT = Path(__file__).resolve().parents[3]
 BOUND_S = 150.0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "synod", "up", "--chaos", "--seed", "1", "--agents", "0"]

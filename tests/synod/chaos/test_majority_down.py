@@ -14,6 +14,9 @@ from journal.errors import Unavailable
 from journal.offers import Offer, Put
 from synod.history.client import RecordingClient
 
+pytestmark = pytest.mark.slow
+
+
 Chaos = Any  # tests/synod/chaos/conftest.py
 
 

@@ -13,6 +13,9 @@ from tests.support.members import Chaos, synod, view, voters
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Done, synod_alone
 
+pytestmark = pytest.mark.slow
+
+
 WAIT_S = 30.0
 
 

@@ -8,6 +8,9 @@ from typing import Any
 
 import pytest
 
+pytestmark = pytest.mark.unforked
+
+
 Chaos = Any  # tests/synod/chaos/conftest.py
 
 

@@ -50,6 +50,7 @@ def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
 # -- the whole ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
     """Where this machine has no network namespaces it fails, with the words of ``require``."""
@@ -158,6 +159,7 @@ def test_machine_without_the_commands_is_told_what_to_install(monkeypatch: pytes
         require()
 
 
+@pytest.mark.system
 def test_machine_that_forbids_namespaces_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.chaos.network.PROBE", "echo 'not here' >&2; false")
     with pytest.raises(ChaosImpossible, match=r"run it as root.*\n.*not here"):
@@ -195,6 +197,7 @@ print("healed", heard_by(1), heard_by(2))
 """
 
 
+@pytest.mark.system
 def test_cuts_stop_exactly_what_they_name() -> None:
     done = enclosed_python(CUTS)
     assert done.returncode == 0, done.stderr
@@ -206,6 +209,7 @@ def test_cuts_stop_exactly_what_they_name() -> None:
     ]
 
 
+@pytest.mark.system
 def test_everything_ends_when_the_run_is_killed_and_nothing_was_visible_outside() -> None:
     program = (
         "import subprocess, sys; from synod.chaos.network import *\n"
@@ -234,6 +238,7 @@ def test_everything_ends_when_the_run_is_killed_and_nothing_was_visible_outside(
     outer.stdout.close()
 
 
+@pytest.mark.system
 def test_small_disk_fills_and_empties(tmp_path: Path) -> None:
     program = (
         f"from pathlib import Path; from synod.chaos.disk import *\n"
@@ -420,6 +425,7 @@ def test_wrong_arguments_are_named(
     assert words in capsys.readouterr().err
 
 
+@pytest.mark.system
 def test_folder_with_something_in_it_is_left_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from cluster import offers
@@ -19,6 +20,9 @@ from synod.local.state import free_ports
 from tests.support.restored_nodes import started
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_process
+
+pytestmark = pytest.mark.slow
+
 
 WITHIN_S = 90.0
 SERVICE = 3

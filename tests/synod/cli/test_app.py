@@ -206,6 +206,7 @@ def test_groups_of_one_are_unwrapped() -> None:
     assert unwrap(BaseExceptionGroup("", [inner, interrupt])) is interrupt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("program", "module"), [("scheduler", "schedulers.main"), ("api", "api.main")])
 def test_a_program_loads_no_library_that_it_never_uses(program, module):
     script = (

@@ -252,6 +252,7 @@ def test_a_small_file_that_stands_for_too_much_is_refused(name: str) -> None:
         _projects(_of(given), dotenv=f"BIG={'x' * 200_000}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["echo", *["word"] * 40_000], ["x" * 900_000]])
 def test_a_long_command_may_be_one_string(words: list[str]) -> None:
     [project] = _projects(_of(f"{WEB}command: {' '.join(words)}"))

@@ -17,6 +17,8 @@ from tests.api.world import DEADLINE_S, client_of, define
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
+pytestmark = pytest.mark.system
+
 
 def test_the_fourth_instance_gets_the_fourth_task_and_strangers_get_nothing(
     synod: Synod, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -25,6 +25,9 @@ from tests.support.waiting import until
 from tests.synod.cli.conftest import Done
 from tests.volumes.world import Site, local_cluster
 
+pytestmark = pytest.mark.system
+
+
 DOCKERFILE = f"""
 FROM {IMAGE} AS app
 ARG GREETING

@@ -19,6 +19,9 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Done, Synod, synod_alone
 
+pytestmark = pytest.mark.slow
+
+
 READY_S = 120.0
 TOKEN = f"synod-reader-{'a' * 52}-{'a' * 26}"
 

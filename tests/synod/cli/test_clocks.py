@@ -147,6 +147,7 @@ def sent_at(sqs, url: str) -> list[float]:
     return [int(message["Attributes"]["SentTimestamp"]) / 1000 for message in found.get("Messages", [])]
 
 
+@pytest.mark.slow
 def test_beside_one_node_a_process_that_starts_with_a_wrong_clock_waits_and_recovers(machines):
     (node,) = machines.nodes(0)
     machines.schedule("backup")
@@ -186,6 +187,7 @@ def test_beside_one_node_a_process_that_starts_with_a_wrong_clock_waits_and_reco
     assert "node 1: its clock is 30 days ahead of this machine's" in machines.synod("status")
 
 
+@pytest.mark.slow
 def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time(machines, tmp_path):
     machines.nodes(MONTH_S, 0, 0)
     machines.schedule("late", changed_at=time.time() - 120)
@@ -238,6 +240,7 @@ def test_status_names_missing_processes_but_not_while_older_ones_may_run(machine
     until(lambda: machines.warnings() == ["no_scheduler"])
 
 
+@pytest.mark.slow
 def test_beside_older_nodes_processes_work_and_nothing_is_claimed(machines, tmp_path_factory):
     machines.nodes(0, source=Released(SECOND, tmp_path_factory.mktemp("older")).source())
     machines.schedule("late", changed_at=time.time() - 120)

@@ -17,6 +17,9 @@ from tests.support.metrics import ROOT, families, fetch, value
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
+pytestmark = pytest.mark.slow
+
+
 EXAMPLE = ROOT / "docs/examples/time_limit.py"
 
 

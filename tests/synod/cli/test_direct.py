@@ -66,6 +66,7 @@ def test_a_follower_says_who_leads(here: LocalCluster) -> None:
     assert trailers["synod-leader-endpoint"] == here.endpoint(leader)
 
 
+@pytest.mark.slow
 def test_a_node_that_is_killed_leaves_its_calls_unknown_and_an_id_settles_them(own: LocalCluster) -> None:
     leader = own.leader()
     assert leader is not None

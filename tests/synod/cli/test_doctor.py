@@ -102,6 +102,7 @@ def test_it_passes_a_running_cluster_and_names_who_has_a_port(
     assert code == 1 and found["ports"]["text"].endswith(f"(pid {os.getpid()}) has port {port}")
 
 
+@pytest.mark.system
 def test_what_a_user_may_not_use_is_not_called_taken_or_stopped(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     script = (
@@ -115,12 +116,14 @@ def test_what_a_user_may_not_use_is_not_called_taken_or_stopped(tmp_path: Path) 
     assert "only root may listen at port 80" in done.stdout and "no permission for" in done.stdout, done
 
 
+@pytest.mark.system
 def test_a_directory_that_cannot_be_written_is_a_problem(synod: Synod, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     done = synod("doctor", "--dir", str(tmp_path / "file/c"), "--docker-socket", str(tmp_path / "none"))
     assert done.code == 1 and f"problem  disk          cannot write in {tmp_path}/file: Not a dir" in done.out
 
 
+@pytest.mark.system
 def test_the_fix_that_it_prints_opens_the_firewall(tmp_path: Path) -> None:
     """In a network namespace of its own."""
     doctor = f"{sys.executable} -m synod doctor --dir {tmp_path} --docker-socket {tmp_path}/none"

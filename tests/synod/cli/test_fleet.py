@@ -16,6 +16,8 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
+pytestmark = pytest.mark.unforked
+
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:

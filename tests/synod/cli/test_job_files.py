@@ -340,6 +340,7 @@ PIECES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "name"), [(NIGHTLY, "a.yaml"), (EVERYTHING, "a.yaml"), (SCRIPT, "a.sh")])
 def test_a_mutated_file_is_a_valid_job_or_is_refused_by_name(text, name):
     rng, words, accepted = random.Random(1), re.findall(r"\[[^][]*]|{[^{}]*}|\w+|.", text, re.DOTALL), 0

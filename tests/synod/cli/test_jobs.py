@@ -24,6 +24,9 @@ from tests.dockerd import IMAGE
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, synod_process
 
+pytestmark = pytest.mark.slow
+
+
 PAGE = Path(__file__).parents[3] / "docs/jobs.md"
 DENIED = "is not authorized to perform"
 

@@ -52,6 +52,7 @@ def one_node(folder: Path) -> tuple[str, ...]:
     return ("--nodes", "1", "--agents", "0", "--base-port", free_base_port(), "--dir", str(folder))
 
 
+@pytest.mark.slow
 def test_up_down_and_up_again_keeps_the_data(synod: Synod, folder: Path) -> None:
     where = ("--dir", str(folder))
     up = synod("up", "--detach", "--nodes", "3", "--agents", "0", "--base-port", free_base_port(), *where)
@@ -84,6 +85,7 @@ def test_up_down_and_up_again_keeps_the_data(synod: Synod, folder: Path) -> None
     assert synod("get", "key", *where).out == "value"
 
 
+@pytest.mark.slow
 def test_up_lets_a_cluster_grow_running_or_not(synod: Synod, folder: Path) -> None:
     where = ("--dir", str(folder))
     cluster = LocalCluster.create(folder, nodes=1, node_args=FAST)
@@ -113,6 +115,7 @@ def test_up_lets_a_cluster_grow_running_or_not(synod: Synod, folder: Path) -> No
     assert synod("get", "key", *where).out == "value"
 
 
+@pytest.mark.slow
 def test_a_killed_node_is_shown_and_brought_back(synod: Synod, folder: Path) -> None:
     cluster = LocalCluster.create(folder, nodes=3, node_args=FAST)
     cluster.start()
@@ -252,6 +255,7 @@ def test_a_folder_that_a_live_node_uses_is_refused(small: LocalCluster) -> None:
     assert "lock" in done.err
 
 
+@pytest.mark.slow
 def test_up_in_the_foreground_ends_with_ctrl_c(folder: Path) -> None:
     options = ("--nodes", "3", "--agents", "0", "--base-port", free_base_port(), "--dir", str(folder))
     with synod_process("up", *options) as process:
@@ -290,6 +294,7 @@ def test_up_stops_the_cluster_where_nobody_reads_any_more(folder: Path) -> None:
     assert LocalCluster.load(folder).running() == {}
 
 
+@pytest.mark.slow
 def test_closing_the_terminal_stops_the_cluster_in_order(folder: Path) -> None:
     ours, theirs = pty.openpty()
     words = ["setsid", "--ctty", sys.executable, "-m", "synod", "up", *one_node(folder)]

@@ -8,12 +8,15 @@ import signal
 import socket
 from pathlib import Path
 
+import pytest
+
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.state import free_ports
 from tests.synod.cli.conftest import Synod
 
 
+@pytest.mark.slow
 def test_the_api_comes_and_goes_with_the_cluster(tmp_path: Path, synod: Synod) -> None:
     folder, [port] = tmp_path / "cluster", free_ports(1)
     [base] = free_ports(1)

@@ -20,6 +20,9 @@ from tests.api.world import DEADLINE_S, ROOT
 from tests.dockerd import IMAGE
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
+
 CLIENT = ROOT / "tests/support/api/marathon_client.py"
 WEB = {
     "id": "/shop/web",

@@ -24,6 +24,8 @@ from synod.local.state import free_ports
 from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, full_name, value
 from tests.synod.cli.conftest import Synod
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def served(synod: Synod, here: LocalCluster) -> list[dict[str, Metric]]:

@@ -30,6 +30,7 @@ def health(cluster: LocalCluster, node: int) -> str:
     return said.health if said is not None else ""
 
 
+@pytest.mark.slow
 def test_one_node_moves_and_then_all_do(synod: Synod, moving: LocalCluster) -> None:
     here = ("--dir", str(moving.folder), "--timeout", "30")
     assert synod("put", "a", "1", *here).code == 0

@@ -23,6 +23,9 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 
+pytestmark = pytest.mark.slow
+
+
 INSTANCE = "0123456789abcdef0123456789abcdef"
 
 

@@ -74,6 +74,7 @@ def test_compact_waits_until_events_are_routed(synod, tmp_path, monkeypatch):
         cluster.stop()
 
 
+@pytest.mark.system
 def test_what_frees_things_works_on_a_full_disk(tmp_path):
     """With an access key, whose signatures cannot be entered in the journal then."""
     disk, port = tmp_path / "disk", free_ports(1)[0]

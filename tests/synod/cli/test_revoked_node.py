@@ -13,6 +13,9 @@ from tests.support.secure_machines import Machines
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
+pytestmark = pytest.mark.slow
+
+
 NODES = (1, 2, 3)
 
 

@@ -23,6 +23,9 @@ from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 
+pytestmark = pytest.mark.slow
+
+
 READY_S = 120.0
 ROTATE = ("secret", "rotate-key", "--timeout", "60")
 

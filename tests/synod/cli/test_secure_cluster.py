@@ -30,6 +30,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         here.stop()
 
 
+@pytest.mark.slow
 def test_the_printed_commands_make_a_cluster_that_strangers_stay_out_of(machines: Machines) -> None:
     synod = machines.synod
     done = synod_alone("run", *machines.target, "--wait-for-capacity", "--wait", "--", "true", timeout_s=150)

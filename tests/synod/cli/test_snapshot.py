@@ -19,6 +19,7 @@ def revision(text: str) -> int:
     return int(text.split()[1])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
     synod: Synod, cluster: LocalCluster, tmp_path: Path
@@ -70,6 +71,7 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
         assert revision(synod("put", "snap/b", "2", *one).out) == middle + 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_a_revision_whose_history_is_gone_is_refused(
     synod: Synod, cluster: LocalCluster, tmp_path: Path
@@ -148,6 +150,7 @@ def test_verify_says_what_is_damaged(synod: Synod, cluster: LocalCluster, tmp_pa
     assert synod("verify", str(tmp_path / "nothing")).code == 64
 
 
+@pytest.mark.slow
 def test_a_lost_majority_comes_back_as_a_new_cluster(synod: Synod, tmp_path: Path) -> None:
     lost = LocalCluster.create(tmp_path / "lost", nodes=3, node_args=FAST)
     lost.start()

@@ -34,6 +34,7 @@ def start(unit: str, first: str = "") -> subprocess.Popen[bytes]:
     )
 
 
+@pytest.mark.slow
 def test_a_node_makes_its_folder_at_its_first_start_alone(synod: Synod, tmp_path: Path) -> None:
     listen, folder = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "node"
     options = ["--node", "1", "--dir", str(folder), "--listen", listen, "--cluster", "c"]

@@ -18,6 +18,9 @@ from synod.local.processes import ProcessRef
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Done, Synod, synod_process
 
+pytestmark = pytest.mark.slow
+
+
 SLEEP = ("--", "sh", "-c", "echo hello from $SYNOD_TASK; exec sleep 300")
 
 

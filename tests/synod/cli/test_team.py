@@ -33,6 +33,9 @@ from synod.local.state import free_ports
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import Synod, synod_process
 
+pytestmark = pytest.mark.system
+
+
 DENIED = "is not authorized to perform"
 
 

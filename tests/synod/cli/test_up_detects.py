@@ -13,6 +13,8 @@ from synod.local.finds import find_engine, use_docker, use_haproxy
 from tests.dockerd import Dockerd
 from tests.synod.cli.conftest import Synod
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def planned(tmp_path: Path) -> LocalCluster:

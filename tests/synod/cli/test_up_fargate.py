@@ -25,6 +25,9 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
+pytestmark = pytest.mark.system
+
+
 COMMAND = ["sh", "-c", "echo hello; exec sleep 3600"]
 AWSLOGS = {"logDriver": "awslogs", "options": {"awslogs-group": "own", "awslogs-stream-prefix": "it"}}
 DEFINITION = {

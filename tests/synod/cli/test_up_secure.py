@@ -34,6 +34,9 @@ from tests.journal.security.load import Load
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod, synod_alone, synod_process
 
+pytestmark = pytest.mark.slow
+
+
 LIFE_H = 0.05
 """Of certificates that nodes sign: so processes look for news every few seconds."""
 UP = ("up", "--detach", "--timeout", "120")

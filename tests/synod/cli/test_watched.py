@@ -17,6 +17,9 @@ from tests.support.metrics import ROOT, families, fetch, full_name, value
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
+pytestmark = pytest.mark.slow
+
+
 DASHBOARD = json.loads((ROOT / "docs/grafana/synod.json").read_text())
 PROGRAMS = ("agent-1", "scheduler-1", "api")
 LABELS = {"instance", "peer", "reason", "error", "limit", "consistency", "alarm"} | {

@@ -22,6 +22,9 @@ from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
 
+pytestmark = pytest.mark.system
+
+
 STORAGE_FAILED = 3
 MIB = 1 << 20
 

@@ -14,6 +14,9 @@ from synod.chaos.fuse.disk import FuseDisk
 from tests.synod.chaos.conftest import Chaos
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster
 
+pytestmark = pytest.mark.system
+
+
 SKIPS_SYNCS = """
 import sys
 from itertools import count

@@ -25,6 +25,9 @@ import pytest
 from tests.support.waiting import until
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
+pytestmark = pytest.mark.system
+
+
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
 DISK = "/var/lib/disk"

@@ -159,6 +159,7 @@ def test_a_program_that_a_supervisor_keeps_restarting_has_failed(
     assert said.startswith("it keeps exiting") and "broken" in said
 
 
+@pytest.mark.system
 def test_a_unit_that_systemd_keeps_restarting_has_failed(
     folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,6 +175,7 @@ def test_a_unit_that_systemd_keeps_restarting_has_failed(
     assert failure(20, "failed") == "its unit has failed"
 
 
+@pytest.mark.system
 def test_a_removed_unit_is_not_left_as_failed(folder: MachineFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     script, manager = folder.path / "systemctl", Systemd(folder, machine_units)
     script.write_text('#!/bin/sh\necho "$@" >> calls; [ "$1" != reset-failed ]')

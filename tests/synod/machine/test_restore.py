@@ -18,6 +18,9 @@ import pytest
 from tests.support.waiting import until
 from tests.synod.machine.namespaces import Host, Switch
 
+pytestmark = pytest.mark.system
+
+
 SYNOD = f"{sys.executable} -m synod"
 DATA = "/var/lib/synod-machine"
 PIDS = "grep -lx sleep.987. /proc/[0-9]*/cmdline -a; true"

@@ -237,6 +237,7 @@ def test_a_place_for_the_keys_that_takes_none_is_not_kept(server, tmp_path):
     assert done.code and "Traceback" not in done.err and server.read() == before, done
 
 
+@pytest.mark.slow
 def test_bad_input_changes_nothing(server: MachineFolder, backup: restoring.Backup, tmp_path: Path) -> None:
     (tmp_path / "cut").write_bytes(backup.file.read_bytes()[:-9])
     (tmp_path / "a.synod").touch()

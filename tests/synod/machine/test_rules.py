@@ -80,6 +80,7 @@ def test_a_host_name_that_two_machines_have_names_neither() -> None:
             find(known, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "said"),
     [

@@ -18,6 +18,9 @@ from synod.soak.measure import record_sizes, sample
 from synod.soak.run import start
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.unforked
+
+
 LOG_KIB = 2
 AT_REST = {
     "cluster": 1,

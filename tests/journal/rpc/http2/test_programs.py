@@ -20,6 +20,9 @@ from tests.support.journal.direct_port import is_idle
 from tests.support.journal.http2_client import GET_REQUEST
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
+
 HERE = Path(__file__).parent / "programs"
 PACKAGES = Path(__file__).parents[4] / "scripts" / "examples" / "node" / "node_modules"
 LARGE = bytes(range(256)) * 2_000
