@@ -93,6 +93,9 @@ class Cgroups:
         try:
             if isinstance(made, Cgroups):
                 made._make(made.base)
+                for group in (root / made.base for root in made._roots.values()):
+                    if not os.access(group, os.W_OK):  # left by an earlier run as root
+                        return f"{group} is not writable"
         except OSError as error:
             return f"{error.filename}: {error.strerror}"
         return made

@@ -7,6 +7,7 @@ import os
 import resource
 import shutil
 import socket
+import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -165,6 +166,14 @@ def test_where_no_groups_may_be_made_it_says_why(tmp_path: Path) -> None:
     mounts.write_text(line.format("memory") + line.format("cpu"))
     assert "/proc/1/synod" in str(Cgroups.find("i", mounts=mounts))
     assert "No such file" in str(Cgroups.find("i", mounts=tmp_path / "none"))
+
+
+def test_a_group_that_root_left_behind_is_not_used_by_another_user(groups: Cgroups) -> None:
+    parent, _, instance = groups.base.rpartition("/")
+    find = "import os; from agent.host.cgroups import Cgroups; os.setuid(65534)"
+    find += f"; print(Cgroups.find{instance, parent})"
+    answer = subprocess.run([sys.executable, "-c", find], capture_output=True, text=True, check=True).stdout
+    assert "is not writable" in answer or "Permission denied" in answer
 
 
 def test_version_2_writes_the_same_limits_in_its_own_words(tmp_path: Path) -> None:
