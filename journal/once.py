@@ -9,7 +9,6 @@ return there is no event loop and no gRPC to import.
 from __future__ import annotations
 
 import os
-import random
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -100,7 +99,9 @@ class Once:
     ) -> None:
         self._access = find_access(identity, tls)
         self._ask = ask if self._access is None else partial(ask, access=self._access)
-        self._ring = random.sample(endpoints, len(endpoints))
+        from random import sample  # `synod status` needs only ``statuses``
+
+        self._ring = sample(endpoints, len(endpoints))
         self._metadata = _expecting(cluster)
         self._timeout_s = timeout_s
 
@@ -168,7 +169,9 @@ class Once:
     def _new_client(self) -> bytes:
         if self._access is None:
             return os.urandom(CLIENT_ID_BYTES)
-        return self._access.credentials.identity.new_client(random.SystemRandom())
+        from random import SystemRandom
+
+        return self._access.credentials.identity.new_client(SystemRandom())
 
 
 class _Tries:

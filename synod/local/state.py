@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import json
-import random
 import socket
 from collections import deque
 from collections.abc import Iterator
@@ -297,6 +296,8 @@ def free_ports(count: int) -> list[int]:
     """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above.
 
     They are far from those of the latest calls."""
+    import random  # not for commands that start nothing
+
     rng = random.SystemRandom()
     for _ in range(200):
         first = rng.choice(_FREE_PORTS[:-count])
