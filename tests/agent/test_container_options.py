@@ -59,6 +59,7 @@ async def test_limits_addresses_and_signals_reach_the_engine(engine: Dockerd, tm
         assert (await ended(runtime, local)).exit_code == 128 + 10
 
 
+@pytest.mark.system
 async def test_files_groups_and_an_empty_entrypoint(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine:
         file = File(path="/run/secrets/key", content="sécret\n", uid=7, gid=12, mode=0o040)
@@ -74,6 +75,7 @@ async def test_files_groups_and_an_empty_entrypoint(engine: Dockerd, tmp_path: P
         assert OPTIONS_LABEL not in (await machine.found(local))["Config"]["Labels"]
 
 
+@pytest.mark.system
 async def test_the_check_of_an_image_counts_if_there_is_one(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine, trio.open_nursery() as nursery:
         options, runtime = with_(health=CheckTimes(interval_ms=100), no_entrypoint=True), machine.agent()
@@ -89,6 +91,7 @@ async def test_the_check_of_an_image_counts_if_there_is_one(engine: Dockerd, tmp
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.system
 async def test_a_container_has_the_network_of_another(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine:
         local, runtime = machine.task("sleep", "600", hostname="shared"), machine.agent()
@@ -101,6 +104,7 @@ async def test_a_container_has_the_network_of_another(engine: Dockerd, tmp_path:
         assert await text_of(machine.api, spec.container_name(local.id, "side")) == "shared\n"
 
 
+@pytest.mark.system
 async def test_a_confined_container_may_mount_a_volume_that_is_a_directory(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine:
         binds = [f"{tmp_path}/volumes/data/data:/data"]
@@ -121,6 +125,7 @@ def test_options_are_never_lost_on_a_process():
     assert runtime_for(definition, ("process", "docker")) == "docker"
 
 
+@pytest.mark.system
 async def test_an_option_of_a_later_release_is_not_ignored(engine: Dockerd, tmp_path: Path):
     async with host(engine, tmp_path) as machine:
         state = await started(machine.agent(), machine.task("true", docker_labels={OPTIONS_LABEL: '{"x":1}'}))

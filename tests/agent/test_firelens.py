@@ -85,6 +85,7 @@ async def test_output_reaches_the_router(docker: Dockerd, short: Path, length: i
         assert not links_into(folder)
 
 
+@pytest.mark.system
 def test_only_links_into_deleted_directories_are_collected(tmp_path: Path) -> None:
     local = with_router(local_task("x", image="i"))
     deleted, kept, new = folders = [tmp_path / (letter * 100) for letter in "abc"]

@@ -93,6 +93,7 @@ def test_a_probe_is_made_each_second_while_failures_do_not_count() -> None:
     assert (times, known.next_at) == ([1, 2, 3], 63)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("runtime", "mode", "command"),
     [

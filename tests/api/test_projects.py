@@ -104,6 +104,7 @@ async def site(path):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, autojump_clock):
     db, web = member("db"), member("web", after={"db": "STARTED"})
     async with site(tmp_path) as it:

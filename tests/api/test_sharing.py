@@ -217,6 +217,7 @@ async def test_an_update_at_the_maximum_says_what_would_let_it_go_on(tmp_path, a
         )
 
 
+@pytest.mark.slow
 async def test_racing_schedulers_and_callers_never_exceed_a_maximum(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=3) as it:
         await it.quota("data", maximum={"tasks": 7})

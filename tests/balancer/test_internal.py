@@ -65,6 +65,7 @@ async def whom_it_serves(folder, config, *ports):
     }, handed_over
 
 
+@pytest.mark.system
 async def test_a_balancer_serves_the_ranges_that_its_groups_admit(tmp_path, autojump_clock):
     ranges = {81: {"cidr_ipv4": "10.0.0.0/8"}, 82: {"cidr_ipv4": "0.0.0.0/0"}, 83: {"cidr_ipv6": "::/0"}}
     rules = (
@@ -98,6 +99,7 @@ async def test_a_balancer_serves_the_ranges_that_its_groups_admit(tmp_path, auto
     assert handed_over == "served"
 
 
+@pytest.mark.system
 async def test_an_internal_balancer_serves_private_addresses_only(tmp_path, autojump_clock):
     async with world(tmp_path) as here, api_process(here) as app:
         elb = Client(app, "elbv2")

@@ -12,6 +12,7 @@ from scripts.bench import compare
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 def test_a_tree_beside_itself(capfd: pytest.CaptureFixture[str]) -> None:
     assert compare.main([str(ROOT), "lone", "bulk", "--turns", "2", "--json"]) == 0
     found = json.loads(capfd.readouterr().out)

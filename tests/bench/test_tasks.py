@@ -9,6 +9,7 @@ from scripts.bench.tasks import rows, sides
 from scripts.bench.tasks.__main__ import table
 
 
+@pytest.mark.slow
 def test_synod_runs_every_kind_of_row(tmp_path: Path):
     async def measure(run):
         return {

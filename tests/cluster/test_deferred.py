@@ -87,6 +87,7 @@ def answer(name: str, state: ClusterState) -> Any:
     return dict(found) if isinstance(found, Mapping) else list(found) if inspect.isgenerator(found) else found
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 @settings(max_examples=25, deadline=None, derandomize=True)
 def test_every_question_gets_the_answer_of_an_eager_state(seed: int) -> None:

@@ -53,6 +53,7 @@ def random_policy(rng):
     return (statement(True), *(statement(rng.random() < 0.3) for _ in range(rng.randint(0, 2))), *limit)
 
 
+@pytest.mark.slow
 def test_what_is_contained_allows_nothing_more():
     rng, contained = Random(1), 0
     for _ in range(3_000):

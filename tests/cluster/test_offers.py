@@ -50,6 +50,7 @@ def test_no_promise_is_ever_broken(seed: int) -> None:
     run(seed)
 
 
+@pytest.mark.slow
 def test_the_worlds_above_are_busy() -> None:
     """Else they would show nothing: offers of every kind are accepted, and refused."""
     world = [run(seed) for seed in range(20)]
@@ -103,6 +104,7 @@ def without_index(offer: Offer) -> Offer:
     return offer._replace(mutations=left) if offer.label.startswith("agent") else offer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "broken"),
     [

@@ -118,6 +118,7 @@ MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", Role)
 def test_each_role_writes_what_the_page_says(role):
     own = [line for line in roles_page.lines() if line.role is role and line.only != "as a provider"]

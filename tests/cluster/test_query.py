@@ -247,12 +247,14 @@ SOME_FACTS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(EXPRESSIONS)
 @settings(max_examples=300, deadline=None)
 def test_what_is_shown_is_read_as_it_was(expression: Expression) -> None:
     assert parse(show(expression)) == expression
 
 
+@pytest.mark.slow
 @given(EXPRESSIONS, st.randoms(use_true_random=False))
 @settings(max_examples=150, deadline=None)
 def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng: Any) -> None:

@@ -17,6 +17,7 @@ from tests.support.cluster.anarchy import Anarchy
 from tests.support.cluster.facts import facts
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 @settings(max_examples=30, deadline=None)
 def test_followed_commit_by_commit_is_the_same_as_loaded(seed: int) -> None:

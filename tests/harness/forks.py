@@ -73,7 +73,8 @@ class ForkServers:
             return (yield)
 
     def pytest_sessionfinish(self):
-        for process, requests in self.servers.values():
+        while self.servers:
+            _, (process, requests) = self.servers.popitem()
             requests.close()
             process.wait()
 
@@ -106,7 +107,7 @@ class ForkServers:
         unusual = (call.executable, call.preexec_fn, call.pass_fds, call.uid, call.gid, call.gids)
         if any(unusual) or (call.umask, call.process_group) != (-1, -1) or not arguments:
             return None
-        if _settings(environment) != _settings(self.environment):
+        if _settings(environment) != _settings(self.environment) or not directory.is_dir():
             return None
         return {
             "arguments": arguments,
@@ -122,6 +123,9 @@ class ForkServers:
         try:
             socket.send_fds(requests, [json.dumps(request, default=os.fsdecode).encode()], descriptors)
             return max(int(requests.recv(32)), int(requests.recv(32)))  # its pid and a 0, in any order
+        except BaseException:
+            self.pytest_sessionfinish()  # a late reply would be taken for that of the next request
+            raise
         finally:
             prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
 

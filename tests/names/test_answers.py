@@ -188,6 +188,7 @@ def test_no_two_aliases_get_one_address(world, monkeypatch):
     assert sorted(each.number for each in aliases.aliases_of(world.state)) == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
 async def test_any_bytes_get_a_proper_reply_or_none(world):
     world.run("a")
     rng, codes = random.Random(1), set()

@@ -89,6 +89,7 @@ def test_a_node_that_joins_or_rejoins_gets_the_mark(tmp_path: Path) -> None:
             assert until(lambda: mark_at(second)) == mark
 
 
+@pytest.mark.slow
 def test_a_release_keeps_to_the_mark_as_a_client_and_opens_no_marked_folder(
     second: Released, tmp_path: Path
 ) -> None:

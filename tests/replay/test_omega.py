@@ -14,6 +14,7 @@ from scripts.omega.world import CLUSTER, World
 SMALL = Scenario(machines=30, open_part=1, seconds=12, seed=4)
 
 
+@pytest.mark.slow
 def test_a_slow_decision_costs_each_way_something_else():
     offers, shared, binpack = (run(SMALL, way, 8) for way in (OFFERS, SHARED, BINPACK))
     services = [job for job in SMALL.jobs() if job.mix is SERVICES]
@@ -55,6 +56,7 @@ def test_each_job_counts_the_same_in_a_pool_of_seeds():
     assert point.span(lambda it: it.services.wait_s) == (min(a, b), max(a, b))
 
 
+@pytest.mark.slow
 def test_the_command_prints_every_point_and_draws_it(tmp_path, capsys):
     arguments = ["--machines=10", "--open=100", "--seconds=3", "--seeds=2", "--decisions=1"]
     assert command.main([*arguments, f"--plot={tmp_path}/it.svg"]) == 0

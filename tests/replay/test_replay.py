@@ -78,6 +78,7 @@ def test_the_scheduler_and_its_twin_give_the_same_turns(path, seed):
     assert starts(path, seed, in_order) == starts(path, seed, Twin) != starts(path, seed, Fifo)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", sharing.Rank._fields)
 def test_the_twin_shows_a_rule_that_the_order_has_lost(path, monkeypatch, field):
     rank = sharing.Standing.rank
@@ -94,6 +95,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promise", CASES)
 def test_starvation_breaks_a_promise(path, capsys, monkeypatch, promise):
     text, owner, method = CASES[promise]
@@ -120,7 +122,7 @@ def test_a_maximum_that_the_journal_does_not_know_is_seen_exceeded(path, capsys,
 
 
 def test_work_that_never_starts_is_seen(path, capsys, monkeypatch):
-    monkeypatch.setattr(turns.Turns, "__iter__", lambda _: iter(()))
+    monkeypatch.setattr(turns.TurnOrder, "__iter__", lambda _: iter(()))
     code, out = replayed(path, capsys, STREAM)
     assert code == 1 and "job 0 waits although the cluster is empty" in out
 

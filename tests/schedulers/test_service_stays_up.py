@@ -76,6 +76,7 @@ def test_a_task_with_a_health_check_is_healthy_when_that_says_so() -> None:
     assert here.run_until(here.steady, 5) < 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period_s", [5.0, 50.0, 100.0, 200.0])
 def test_a_service_that_keeps_crashing_is_never_steady(period_s: float) -> None:
     here = world()
@@ -259,6 +260,7 @@ def test_planted_neglect_of_what_is_lost_is_caught(
         test_what_is_lost_while_a_bad_release_is_tried_is_made_up_for_from_the_last_good_one("drained")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 2])
 def test_a_bad_release_takes_nothing_away_though_every_step_is_a_schedulers_last(copies: int) -> None:
     """Whoever made a step is killed, and what follows is for one that knows nothing but the journal."""

@@ -514,6 +514,7 @@ def test_an_unhealthy_task_is_replaced_and_counts_as_a_failure() -> None:
     assert known is not None and known.failed_tasks == 1
 
 
+@pytest.mark.slow
 def test_failures_of_long_ago_delay_nothing() -> None:
     here = world()
     here.create(desired=1)

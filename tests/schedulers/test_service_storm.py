@@ -141,6 +141,7 @@ def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int)
     assert here.truth.revision == revision
 
 
+@pytest.mark.slow
 def test_the_copies_really_collide() -> None:
     here = storm(1)
     assert len(here.rejected) > 20, "they never met: the storms show nothing"

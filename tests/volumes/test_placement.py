@@ -100,6 +100,7 @@ class World(ServiceWorld):
         return set(plan.placements), offers.together(*placed, *plan.volumes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("port", [0, 80])
 def test_releases_stay_with_the_volume_and_never_overlap(seed: int, port: int) -> None:

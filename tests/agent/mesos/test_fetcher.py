@@ -26,6 +26,9 @@ from cluster.records.definitions import Download
 from tests.support.agent.downloads import Server, happened, serving
 from tests.support.agent.mesos import RUNTIMES, site
 
+pytestmark = pytest.mark.system
+
+
 HOST = NetworkMode.HOST
 both = pytest.mark.parametrize("runtime", RUNTIMES)
 
@@ -67,7 +70,6 @@ def server() -> Iterator[Server]:
         yield made
 
 
-@pytest.mark.slow
 @both
 async def test_files_are_fetched_in_order_as_the_task(
     request: pytest.FixtureRequest, runtime: str, server: Server
@@ -114,7 +116,6 @@ async def test_a_container_without_a_network_fetches_nothing(
         assert str(state.reason).startswith("ResourceInitializationError") and not server.heard
 
 
-@pytest.mark.system
 @both
 async def test_https_needs_a_certificate_that_the_task_trusts(
     request: pytest.FixtureRequest,
@@ -144,7 +145,6 @@ async def test_https_needs_a_certificate_that_the_task_trusts(
             assert await here.output(local) == ["zip"]
 
 
-@pytest.mark.slow
 async def test_a_failure_names_the_uri_without_its_credentials(
     request: pytest.FixtureRequest, server: Server
 ) -> None:
@@ -191,7 +191,6 @@ async def test_a_stop_interrupts_it(request: pytest.FixtureRequest, runtime: str
         await happened(server.left)
 
 
-@pytest.mark.slow
 @both
 async def test_the_next_agent_fetches_into_a_new_sandbox(
     request: pytest.FixtureRequest, runtime: str, server: Server

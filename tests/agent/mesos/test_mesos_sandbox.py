@@ -18,6 +18,8 @@ from cluster.records.tasks import FrameworkTask
 from tests.support.agent.mesos import RUNTIMES, site
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize("runtime", RUNTIMES)
 @pytest.mark.parametrize("who", [{}, {"user": "nobody"}, {"confined": True}], ids=str)

@@ -104,6 +104,7 @@ def test_a_container_named_tasks_keeps_the_group_that_earlier_releases_made(find
     assert group.procs == (f"{tmp_path}/synod/i/t1/tasks/cgroup.procs",)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("unit", "why"), [("", "no pids controller"), ("a.service", "lacks pids in Delegate=")]
 )

@@ -151,7 +151,7 @@ async def test_whatever_keeps_a_master_from_the_journal_is_a_late_503(
         monkeypatch.setattr(streams.Streams, "open", fail)
         began = trio.current_time()
         assert (await it.try_subscribe("admin")).status == 503
-        assert trio.current_time() - began >= UNAVAILABLE_DELAY_S
+        assert trio.current_time() >= began + UNAVAILABLE_DELAY_S
 
 
 async def test_answers_that_a_framework_owes_do_not_count_against_its_users_rate(tmp_path, autojump_clock):

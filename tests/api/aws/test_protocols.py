@@ -64,6 +64,7 @@ def test_parameters_and_answers_are_what_a_client_means(name: str) -> None:
         assert _whole(_ours(operation.output, parsed)) == _whole(said), operation.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SERVICES)
 def test_an_error_is_read_as_one(name: str) -> None:
     model, theirs = load(name), ServiceModel(Loader().load_service_model(name, "service-2"), name)

@@ -207,5 +207,6 @@ def fuzz(seed, rounds):
                 builds_of(model)
 
 
+@pytest.mark.slow
 def test_any_file_is_read_or_refused():
     fuzz(31, 1500)

@@ -3,8 +3,13 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.api.world import define, register
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
 
 QUICKLY = {"WaiterConfig": {"Delay": 0.05, "MaxAttempts": 1_000}}
 

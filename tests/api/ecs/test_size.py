@@ -109,6 +109,7 @@ def cost(state: ClusterState, operation: str, **params: Any) -> int:
     return calls_during(lambda: call(state, operation, **params))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operation", "params"),
     [

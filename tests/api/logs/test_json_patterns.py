@@ -55,6 +55,7 @@ def test_a_star_is_any_text(pattern, text):
     assert matcher(f'{{$[0] = "{pattern}"}}')(json.dumps([text])) is fnmatchcase(text, pattern)
 
 
+@pytest.mark.slow
 @given(
     PATTERNS,
     st.integers(0, 40),

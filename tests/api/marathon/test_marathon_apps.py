@@ -230,6 +230,7 @@ async def test_the_queue_shows_the_backoff_and_a_reset_ends_it(tmp_path, autojum
         assert len(await m.tasks("web")) == 1
 
 
+@pytest.mark.slow
 async def test_versions_apps_and_bodies_are_limited(tmp_path, autojump_clock, monkeypatch):
     async with serving(tmp_path) as m:
         for number in range(change.VERSIONS_MAX + 3):

@@ -34,6 +34,7 @@ def test_an_app_waits_for_changed_apps_through_unchanged_ones_and_groups():
         levels({**apps, "/a": ["/e"]}, {"/g": ["/b"]}, changed)
 
 
+@pytest.mark.slow
 async def test_a_group_is_deployed_in_order_updated_scaled_rolled_back_and_deleted(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         first = await m("POST", "groups", SHOP)
@@ -133,6 +134,7 @@ async def test_a_kill_with_scale_waits_for_no_dependency(tmp_path, autojump_cloc
         assert (await m.service("web")).desired_count == 0, "or the task would be replaced"
 
 
+@pytest.mark.slow
 async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_order(
     tmp_path, autojump_clock
 ):
@@ -159,6 +161,7 @@ async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_o
         assert len(ports) == len(apps)
 
 
+@pytest.mark.slow
 async def test_a_group_that_has_outgrown_one_deployment_can_be_deleted(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         await m("POST", "groups", {"id": "g"})

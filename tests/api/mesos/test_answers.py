@@ -51,6 +51,7 @@ def test_an_accept_is_one_commit_that_places_tasks_and_declines_the_rest():
     assert (left.amounts, left.refused_until) == ({"cpu": 410, "memory": 800}, world.now + 30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cpus", "count"), [(0.1, 10), (0.001, 1000), (0.333, 3)])
 def test_tasks_that_fit_by_the_numbers_of_mesos_fit(cpus, count):
     world = World()

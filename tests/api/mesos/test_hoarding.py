@@ -59,6 +59,7 @@ async def test_a_hoarder_is_told_that_it_has_lost_the_one_offer(tmp_path, autoju
         assert event == {"type": "RESCIND", "rescind": {"offer_id": offered[instance]}}
 
 
+@pytest.mark.slow
 @each_way
 async def test_more_offers_are_in_the_way_than_one_commit_can_rescind(tmp_path, autojump_clock, place):
     async with master(tmp_path) as it:

@@ -157,6 +157,7 @@ def test_machines_are_ec2_instances(served, ecs):
         assert "The filter 'x'" in refused(ec2.describe_instances, Filters=[{"Name": "x"}])
 
 
+@pytest.mark.system
 def test_cloud_map_follows_a_service(ecs, cloud):
     define(ecs, "found", container={"command": ["sh", "-c", SERVES], "portMappings": PORTS})
     web = cloud.create_service(Name="web", NamespaceId=namespace(cloud, "found.test"), DnsConfig=SRV)[

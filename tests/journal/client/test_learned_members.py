@@ -46,6 +46,7 @@ async def exchanged() -> AsyncIterator[tuple[Cluster, Journal]]:
             yield cluster, journal
 
 
+@pytest.mark.slow
 async def test_it_goes_on_when_all_that_it_was_given_are_gone(autojump_clock: MockClock) -> None:
     async with exchanged() as (cluster, journal):
         assert set(cluster.nodes) == {4, 5, 6}

@@ -319,6 +319,7 @@ async def test_a_party_that_dies_is_not_waited_for(autojump_clock) -> None:
 # -- work ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_each_item_is_done_once_in_order_whoever_fails(autojump_clock) -> None:
     async with running(3) as cluster, client(cluster) as journal:
         rng = random.Random(3)

@@ -214,6 +214,7 @@ async def test_the_sweep_finds_every_damaged_record(autojump_clock: object) -> N
                 storage.write_now([(key, whole)], sync=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", SPACE_FAMILIES, ids=lambda family: family.decode())
 async def test_a_damaged_record_of_the_space_ends_the_node_and_is_folded_anew(
     autojump_clock: object, family: bytes

@@ -42,6 +42,7 @@ def voters(cluster: Cluster) -> set[frozenset[int]]:
     }
 
 
+@pytest.mark.slow
 async def test_a_cluster_grows_from_three_to_five_and_shrinks_back_under_load(
     autojump_clock: MockClock,
 ) -> None:

@@ -120,6 +120,7 @@ async def test_an_existing_journal_is_never_given_the_default(autojump_clock):
         assert leader.status().retention == Retention()
 
 
+@pytest.mark.slow
 async def test_the_retention_changes_while_the_cluster_runs(autojump_clock):
     async with running(3) as cluster:
         leader = await cluster.leader()

@@ -159,6 +159,7 @@ async def test_a_node_too_far_behind_gets_a_snapshot_while_the_cluster_serves(
         await load(cluster, 3, first=len(revisions) + 1)
 
 
+@pytest.mark.slow
 async def test_one_snapshot_is_enough_however_long_it_takes_to_install(autojump_clock: MockClock) -> None:
     """The slots behind it stay where it came from until the node has caught up: else it would find them
     trimmed, fetch another snapshot, and so on as long as there is load."""
@@ -387,6 +388,7 @@ async def test_after_a_break_it_goes_on_where_it_was(autojump_clock: MockClock) 
         same(cluster, 1, 3)
 
 
+@pytest.mark.slow
 async def test_when_the_view_is_gone_it_begins_again(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         asks: list[bytes] = []
@@ -673,6 +675,7 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
         same(cluster, 1, 3)
 
 
+@pytest.mark.slow
 async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockClock) -> None:
     """A minority is damaged: one node lost its space; another, which knows less, stands with its vote."""
     async with one_behind() as (cluster, _revisions):

@@ -308,6 +308,7 @@ class ForgetsTrimmed(TrimmedDisk):
         return found._replace(applied=NOTHING, accepted=accepted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("core_class", "disk_class"),
     [(ForgetsAbove, TrimmedDisk), (InstallsTooFar, TrimmedDisk), (Paxos, ForgetsTrimmed)],

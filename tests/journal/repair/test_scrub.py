@@ -87,6 +87,7 @@ async def test_a_deletion_that_is_compacted_within_its_slot_is_not_missed(autoju
         assert sweep(storage) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", [IDENTIFIER, ACCEPTED, OUTCOME, HISTORY, ENDED, BINDING, RECENT, CURRENT])
 async def test_what_is_gone_is_missed(autojump_clock: MockClock, family: bytes) -> None:
     async with running(1, LIMITS) as cluster:

@@ -127,6 +127,7 @@ def test_all_methods_are_tried() -> None:
     assert {*REQUESTS, methods.EXCHANGE} == {*methods.ALL, *generic.ALL}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
 def test_a_right_request_is_answered_alike(method: Method) -> None:
     """Packed or not, and whether the client ends it or not: some never do."""
@@ -176,6 +177,7 @@ def test_a_missing_message_is_said_alike(method: Method) -> None:
     run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", REQUESTS, ids=named)
 def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) -> None:
     """``guest`` fails a test by whose way gRPC had to log something, as it does for a deserializer that

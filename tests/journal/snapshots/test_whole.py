@@ -122,6 +122,7 @@ def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(story: list[tup
         play_with_a_move(story, cut, move_by_messages)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(stories, st.integers(0, 14))
 def test_a_sent_space_goes_on_like_the_one_it_came_from(story: list[tuple[str, Any]], cut: int) -> None:
@@ -197,6 +198,7 @@ def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) 
 # -- a point in time ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(stories, st.integers(0, 100))
 def test_a_point_in_time_is_what_a_reader_of_it_saw(story: list[tuple[str, Any]], chosen: int) -> None:

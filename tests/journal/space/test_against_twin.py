@@ -13,6 +13,7 @@ from journal.space import sessions
 from tests.journal.space.stories import DIRECTED, play, stories, take_small_steps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
 @pytest.mark.parametrize("memory", ["roomy", "short"])
 def test_directed(story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch) -> None:

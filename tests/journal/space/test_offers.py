@@ -269,6 +269,7 @@ def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
     assert offer_from_raw(raw.offers[0])
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.data())
 def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:

@@ -34,11 +34,13 @@ def as_read() -> ModuleType:
     return module
 
 
+@pytest.mark.system
 def test_what_is_compiled_is_the_present_source(as_read: ModuleType) -> None:
     assert (HERE / NOTE).exists()
     check_compiled()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("changed", SOURCES)
 def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: Path, changed: str) -> None:
     for name in (*SOURCES, NOTE):
@@ -147,6 +149,7 @@ def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written
     assert results[0] == results[1]
 
 
+@pytest.mark.system
 @settings(max_examples=500, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(KEYS), st.integers(0, 70), st.integers(0, 2)), min_size=1, max_size=4),

@@ -244,6 +244,7 @@ print(world.space.chain.hex(), world.space.revision)
 """
 
 
+@pytest.mark.slow
 def test_every_process_comes_to_the_same_chain() -> None:
     """Sets and dicts of bytes iterate in another order under another hash seed: it must not show."""
     chains = set()

@@ -192,6 +192,7 @@ def test_a_cancelled_job_starts_nothing_more():
     assert sum(each.cancelled.bit_count() for each in world.job("j").tallies().values()) == 9
 
 
+@pytest.mark.slow
 def test_a_large_array_lets_another_team_in_and_costs_the_same_per_task():
     def bytes_per_task(count):
         world = World(8)

@@ -11,6 +11,9 @@ from cluster.syntax.index_sets import below
 from schedulers.job.outcomes import FAILURES, PREEMPTIONS_MAX
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 
+pytestmark = pytest.mark.slow
+
+
 TEAMS = ("", "greedy", "bursty", "small")
 
 

@@ -241,6 +241,7 @@ async def test_run_tasks_rescinds_in_its_placing_offer(gang):
     assert not any(it.label.startswith("rescind") for it in world.commits)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "slices", "gang"), [(100, 1, True), (30, 16, True), (2, 256, False)])
 async def test_run_tasks_needs_more_offers_rescinded_than_one_commit_can_take(count, slices, gang):
     world = sliced(count, slices)
@@ -255,6 +256,7 @@ async def test_nothing_is_rescinded_for_a_gang_that_is_too_large_for_the_journal
     assert len(result.failures) == 300 and len(hoarder.offers) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("teams", [("", ""), ("a", "b")])
 def test_a_prompt_framework_keeps_its_offers_beside_a_full_queue(teams):
     world = MesosWorld(2, 2)

@@ -13,6 +13,8 @@ from schedulers.service.controller import ServiceController
 from tests.support.schedulers.frameworks import MesosWorld, serve
 from tests.support.schedulers.jobs import SLOT, C
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STORM_SEEDS", "2"))))
 def test_nobody_starves_weights_count_and_everything_is_given_back(seed):

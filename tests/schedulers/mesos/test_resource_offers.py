@@ -212,6 +212,7 @@ def test_a_framework_that_acknowledges_nothing_gets_no_more_offers(monkeypatch):
     assert client.launched == 20
 
 
+@pytest.mark.slow
 def test_an_idle_framework_is_paced_and_still_sees_every_instance(monkeypatch):
     world, looks = MesosWorld(*[1] * 400), []
     look = Offering._is_worth_a_look

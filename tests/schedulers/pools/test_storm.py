@@ -14,6 +14,9 @@ from cluster.records.pools import MachineState, Switch
 from tests.support.schedulers.jobs import C
 from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("SYNOD_POOL_SEEDS", "4"))
 MAXIMUM = 40
 

@@ -132,6 +132,7 @@ def test_moves_between_zones_pass_and_are_counted() -> None:
     assert check_history(here.history) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_move_passes_whatever_the_chaos_does_meanwhile(seed: int) -> None:
     (here, _), rng = moving(seed), random.Random(seed)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -36,6 +37,9 @@ from journal.storage.memory import MemoryStorage
 from journal.types import Slot
 from synod.history import Recorder, check, load
 from synod.history.client import commit_json, offer_json, record_json, text, verdict_json
+
+pytestmark = pytest.mark.slow
+
 
 KEYS = [b"a", b"b", b"b\x00", b"c\xff", b"m", b"n"]
 MAPS = [b"m", b"n"]

@@ -86,6 +86,7 @@ def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
     c.finish()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_whole_cluster_is_killed_at_once(chaos: Callable[[int], Chaos]) -> None:
     """As a loss of power would, but for the disks' caches. Nothing acknowledged is lost."""

@@ -74,12 +74,14 @@ async def judged(folder: Path, seed: int) -> Invariants:
     return Invariants().fold(commits)
 
 
+@pytest.mark.slow
 async def test_nothing_is_held_done_or_counted_twice(autojump_clock, tmp_path: Path) -> None:
     found = await judged(tmp_path, 1)
     assert found.violations == []
     assert found.judged > 100
 
 
+@pytest.mark.slow
 async def test_without_fences_the_judge_sees_former_holders(
     autojump_clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -218,6 +218,7 @@ def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time
     assert "node 1: its clock is 30 days ahead of the other nodes'" in machines.synod("status")
 
 
+@pytest.mark.slow
 def test_status_names_missing_processes_but_not_while_older_ones_may_run(machines, tmp_path_factory):
     older = Released(SECOND, tmp_path_factory.mktemp("older")).source()
     machines.nodes(0)

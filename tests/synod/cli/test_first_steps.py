@@ -7,7 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from synod.local import LocalCluster
+
+pytestmark = pytest.mark.slow
+
 
 PAGE = Path(__file__).parents[3] / "docs" / "getting-started.md"
 

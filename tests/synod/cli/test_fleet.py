@@ -16,7 +16,7 @@ from synod.local.state import free_ports
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
-pytestmark = pytest.mark.unforked
+pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
 
 @pytest.fixture(scope="module")

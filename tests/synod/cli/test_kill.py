@@ -10,6 +10,8 @@ import pytest
 from synod.local import LocalCluster
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:

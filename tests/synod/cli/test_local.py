@@ -282,6 +282,7 @@ def test_up_in_the_foreground_ends_with_ctrl_c(folder: Path) -> None:
     assert cluster.running() == {}
 
 
+@pytest.mark.slow
 def test_up_stops_the_cluster_where_nobody_reads_any_more(folder: Path) -> None:
     with synod_process("up", *one_node(folder)) as process:
         assert process.stdout is not None and process.stderr is not None
@@ -326,6 +327,7 @@ def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod)
     assert "all processes have exited" in out, "it has watched to the end, and stopped nothing itself"
 
 
+@pytest.mark.slow
 def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: Synod) -> None:
     with synod_process("up", *one_node(folder)) as process:
         try:

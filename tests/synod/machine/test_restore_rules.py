@@ -192,6 +192,7 @@ def test_a_new_machine_does_not_delete_the_keys_that_it_restores_with(
     restored(server)
 
 
+@pytest.mark.system
 def test_the_keys_are_not_put_among_the_backups(server: MachineFolder, tmp_path: Path) -> None:
     place, before = tmp_path / "safe", server.read()
     for copy in (place, place / "keys"):

@@ -282,6 +282,7 @@ async def test_a_long_past_that_a_filter_hides_is_told_of_by_the_way_and_holds_n
             assert len(told) > 3 if untold_s == 0 else len(told) <= 2
 
 
+@pytest.mark.slow
 @guest
 async def test_a_slow_reader_holds_up_neither_the_node_nor_its_memory() -> None:
     async with (
