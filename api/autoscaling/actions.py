@@ -23,13 +23,12 @@ from schedulers.schedule.zones import zone_of
     f"""{TARGET} ScheduledActionName Schedule Timezone StartTime EndTime
     ScalableTargetAction(MinCapacity MaxCapacity)"""
 )
-async def put_scheduled_action(call: Call) -> Mapping[str, Any]:
+async def put_scheduled_action(call: Call) -> None:
     def put(old: Scaling) -> Scaling:
         new = _action(call, lookup.by_name(old.actions, call.get("ScheduledActionName")))
         return replace(old, actions=lookup.with_part(old.actions, new, ACTIONS_MAX, "scheduled actions"))
 
     await lookup.change(call, put)
-    return {}
 
 
 def _action(call: Call, old: ScheduledAction | None) -> ScheduledAction:
@@ -58,12 +57,11 @@ def _action(call: Call, old: ScheduledAction | None) -> ScheduledAction:
 
 
 @acts_on(f"{TARGET} ScheduledActionName")
-async def delete_scheduled_action(call: Call) -> Mapping[str, Any]:
+async def delete_scheduled_action(call: Call) -> None:
     name = call.get("ScheduledActionName")
     await lookup.change(
         call, lambda old: replace(old, actions=lookup.without_part(old.actions, name, "scheduled action"))
     )
-    return {}
 
 
 @acts_on(f"{TARGET} ScheduledActionNames MaxResults NextToken")

@@ -72,12 +72,11 @@ def _steps(given: Mapping[str, Any]) -> Steps:
 
 
 @acts_on(f"{TARGET} PolicyName")
-async def delete_scaling_policy(call: Call) -> Mapping[str, Any]:
+async def delete_scaling_policy(call: Call) -> None:
     name = call.get("PolicyName")
     await lookup.change(
         call, lambda old: replace(old, policies=lookup.without_part(old.policies, name, "scaling policy"))
     )
-    return {}
 
 
 @acts_on(f"{TARGET} PolicyNames MaxResults NextToken")

@@ -11,6 +11,7 @@ from api.autoscaling.lookup import LISTED_MAX, TARGET, Call
 from api.aws import tags
 from api.aws.errors import ApiError, invalid, shortened
 from api.aws.parameters import acts_on
+from api.core.calls import commits
 from cluster.autoscaling.scaling import Scaled, delete_scaling, new_scaling, scaled
 from cluster.records import ServiceStatus
 from cluster.records.scaling import Activity, NotScaled, Scaling
@@ -69,13 +70,10 @@ def _registered(call: Call, old: Scaling) -> Scaling:
 
 
 @acts_on(TARGET)
-async def deregister_scalable_target(call: Call) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> Offer:
-        view = lookup.require(call, state).view
-        return delete_scaling(state, view.cluster, view.name)
-
-    await call.commit(decide)
-    return {}
+@commits
+def deregister_scalable_target(call: Call, state: ClusterState) -> Offer:
+    view = lookup.require(call, state).view
+    return delete_scaling(state, view.cluster, view.name)
 
 
 @acts_on("ServiceNamespace ResourceIds ScalableDimension MaxResults NextToken")
@@ -103,13 +101,10 @@ async def list_tags_for_resource(call: Call) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceARN Tags TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> Offer:
-        target = _tagged(call, state)
-        return lookup.write(call, state, target.view, tags.tagged(target.scaling, call.params))
-
-    await call.commit(decide)
-    return {}
+@commits
+def change_tags(call: Call, state: ClusterState) -> Offer:
+    target = _tagged(call, state)
+    return lookup.write(call, state, target.view, tags.tagged(target.scaling, call.params))
 
 
 def _tagged(call: Call, state: ClusterState) -> Scaled:

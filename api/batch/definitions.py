@@ -13,6 +13,7 @@ from api.batch import containers, find
 from api.batch.arns import DEFINITION, check_new_name, numbered
 from api.batch.calls import NAMED_MAX, Call
 from api.batch.checks import Json, record_of, refuse, unsupported
+from api.core.calls import commits
 from api.ecs.log_groups import check_log_options
 from api.ecs.run_task import ALWAYS_EXEC
 from cluster import offers
@@ -113,26 +114,22 @@ async def register_job_definition(call: Call) -> Json:
 
 
 @acts_on("jobDefinition")
-async def deregister_job_definition(call: Call) -> Json:
+@commits
+def deregister_job_definition(call: Call, state: ClusterState) -> Offer | None:
     """Make a revision INACTIVE. Jobs that were submitted still run."""
     given = call.get("jobDefinition")
     if numbered(DEFINITION, given)[1] is None:
         raise invalid(f"jobDefinition: expected NAME:REVISION or an ARN, got {shortened(given)!r}.")
-
-    def decide(state: ClusterState) -> Offer | None:
-        at = find.require_definition(state, given)
-        if not at.record.is_active:
-            return None
-        key, inactive = Kind.JOB_DEFINITION.key(at.record.id), replace(at.record, deregistered_at=call.now())
-        parts = [put_if(key, at.revision, inactive, f"deregister job definition {inactive.name}")]
-        task = state.definition(inactive.task_definition)
-        if task and task.record.status is DefinitionStatus.ACTIVE:
-            new = replace(task.record, status=DefinitionStatus.INACTIVE, deregistered_at=call.now())
-            parts.append(offers.change_task_definition(task.record, new, task.revision))
-        return offers.together(*parts)
-
-    await call.commit(decide)
-    return {}
+    at = find.require_definition(state, given)
+    if not at.record.is_active:
+        return None
+    key, inactive = Kind.JOB_DEFINITION.key(at.record.id), replace(at.record, deregistered_at=call.now())
+    parts = [put_if(key, at.revision, inactive, f"deregister job definition {inactive.name}")]
+    task = state.definition(inactive.task_definition)
+    if task and task.record.status is DefinitionStatus.ACTIVE:
+        new = replace(task.record, status=DefinitionStatus.INACTIVE, deregistered_at=call.now())
+        parts.append(offers.change_task_definition(task.record, new, task.revision))
+    return offers.together(*parts)
 
 
 @acts_on("jobDefinitions jobDefinitionName status maxResults nextToken")

@@ -20,6 +20,7 @@ from api.batch.arns import ENVIRONMENT, check_new_name
 from api.batch.calls import Call, among, as_ecs, check_room
 from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.containers import UNITS_PER_VCPU
+from api.core.calls import commits
 from api.ecs import clusters
 from api.ecs.security_groups import PARAMETER, check_references, membership_for, with_kept
 from cluster import keys, offers
@@ -164,21 +165,18 @@ def _limiting(state: ClusterState, record: ComputeEnvironment) -> Offer:
 
 
 @acts_on("computeEnvironment")
-async def delete_compute_environment(call: Call) -> Json:
-    def decide(state: ClusterState) -> Offer:
-        name, at = find.require_environment(state, call.get("computeEnvironment"))
-        if at.record.enabled:
-            raise invalid(f"Compute environment {name} is ENABLED: disable it first.")
-        if queue := _queue_using(state, name):
-            raise invalid(f"Compute environment {name} is used by job queue {queue}.")
-        offer = delete_if(Kind.COMPUTE_ENVIRONMENT.key(name), at.revision, f"{call.operation} {name}")
-        cluster = at.record.cluster
-        ranges = prefix_range(Kind.JOB_QUEUE.key()), prefix_range(keys.within(cluster, Kind.SHARE))
-        offer = offer._replace(reads=(keys.cluster(cluster),), ranges=ranges, at=state.revision)
-        return offers.together(offer, _releasing(call, state, at.record), label=offer.label)
-
-    await call.commit(decide)
-    return {}
+@commits
+def delete_compute_environment(call: Call, state: ClusterState) -> Offer:
+    name, at = find.require_environment(state, call.get("computeEnvironment"))
+    if at.record.enabled:
+        raise invalid(f"Compute environment {name} is ENABLED: disable it first.")
+    if queue := _queue_using(state, name):
+        raise invalid(f"Compute environment {name} is used by job queue {queue}.")
+    offer = delete_if(Kind.COMPUTE_ENVIRONMENT.key(name), at.revision, f"{call.operation} {name}")
+    cluster = at.record.cluster
+    ranges = prefix_range(Kind.JOB_QUEUE.key()), prefix_range(keys.within(cluster, Kind.SHARE))
+    offer = offer._replace(reads=(keys.cluster(cluster),), ranges=ranges, at=state.revision)
+    return offers.together(offer, _releasing(call, state, at.record), label=offer.label)
 
 
 def _releasing(call: Call, state: ClusterState, record: ComputeEnvironment) -> Offer:

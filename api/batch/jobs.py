@@ -16,6 +16,7 @@ from api.batch.checks import Json, refuse, unsupported
 from api.batch.find import BatchJob
 from api.batch.rights import may_see, visible_job
 from api.batch.statuses import Status, Statuses, status_of, statuses_of
+from api.core.calls import commits
 from cluster.batch.jobs import ended_attempts
 from cluster.offers import jobs as job_offers
 from cluster.offers.tasks import stopping
@@ -155,24 +156,20 @@ def _children(call: Call) -> tuple[list[BatchJob], Json]:
 
 
 @acts_on("jobId reason", serves="CancelJob TerminateJob")
-async def end_job(call: Call) -> Json:
+@commits
+def end_job(call: Call, state: ClusterState) -> Offer | None:
     """CancelJob ends what has not been placed, and has no effect on the rest. TerminateJob ends all."""
     reason, terminates = call.get("reason"), call.operation == "TerminateJob"
     if len(reason) > REASON_CHARACTERS_MAX:
         raise invalid(f"reason can have at most {REASON_CHARACTERS_MAX} characters.")
-
-    def decide(state: ClusterState) -> Offer | None:
-        job = require_job(call, call.get("jobId"))
-        statuses = statuses_of(state, job.view)
-        if job.child is not None:
-            return _end_child(call, present.snapshot(state, job, statuses), terminates)
-        if not terminates and not statuses[Status.PENDING] | statuses[Status.RUNNABLE]:
-            return None
-        cancellation = Cancellation(reason=reason, requested_at=call.now(), stops_tasks=terminates)
-        return job_offers.cancel_job(job.view, cancellation)
-
-    await call.commit(decide)
-    return {}
+    job = require_job(call, call.get("jobId"))
+    statuses = statuses_of(state, job.view)
+    if job.child is not None:
+        return _end_child(call, present.snapshot(state, job, statuses), terminates)
+    if not terminates and not statuses[Status.PENDING] | statuses[Status.RUNNABLE]:
+        return None
+    cancellation = Cancellation(reason=reason, requested_at=call.now(), stops_tasks=terminates)
+    return job_offers.cancel_job(job.view, cancellation)
 
 
 def _end_child(call: Call, child: present.Snapshot, terminates: bool) -> Offer | None:

@@ -14,6 +14,7 @@ from api.batch import find
 from api.batch.arns import POLICY, check_new_name, name_of
 from api.batch.calls import NAMED_MAX, Call, check_room
 from api.batch.checks import Json, refuse, unsupported
+from api.core.calls import commits
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
 from cluster.records.batch import SchedulingPolicy
@@ -54,30 +55,23 @@ async def create_scheduling_policy(call: Call) -> Json:
 
 
 @acts_on(f"arn {_SHARES}", refused=_REFUSED)
-async def update_scheduling_policy(call: Call) -> Json:
+@commits
+def update_scheduling_policy(call: Call, state: ClusterState) -> Offer:
     policy = _fair_share(call)
-
-    def decide(state: ClusterState) -> Offer:
-        name, at = find.require_policy(state, call.get("arn"))
-        record = replace(at.record, fairshare_policy=policy) if call.given("fairsharePolicy") else at.record
-        return put_if(Kind.SCHEDULING_POLICY.key(name), at.revision, record, f"{call.operation} {name}")
-
-    await call.commit(decide)
-    return {}
+    name, at = find.require_policy(state, call.get("arn"))
+    record = replace(at.record, fairshare_policy=policy) if call.given("fairsharePolicy") else at.record
+    return put_if(Kind.SCHEDULING_POLICY.key(name), at.revision, record, f"{call.operation} {name}")
 
 
 @acts_on("arn")
-async def delete_scheduling_policy(call: Call) -> Json:
-    def decide(state: ClusterState) -> Offer:
-        name, at = find.require_policy(state, call.get("arn"))
-        for queue, of_queue in find.queues(state).items():
-            if of_queue.record.scheduling_policy == name:
-                raise invalid(f"Scheduling policy {name} is used by job queue {queue}.")
-        offer = delete_if(Kind.SCHEDULING_POLICY.key(name), at.revision, f"{call.operation} {name}")
-        return offer._replace(ranges=(prefix_range(Kind.JOB_QUEUE.key()),), at=state.revision)
-
-    await call.commit(decide)
-    return {}
+@commits
+def delete_scheduling_policy(call: Call, state: ClusterState) -> Offer:
+    name, at = find.require_policy(state, call.get("arn"))
+    for queue, of_queue in find.queues(state).items():
+        if of_queue.record.scheduling_policy == name:
+            raise invalid(f"Scheduling policy {name} is used by job queue {queue}.")
+    offer = delete_if(Kind.SCHEDULING_POLICY.key(name), at.revision, f"{call.operation} {name}")
+    return offer._replace(ranges=(prefix_range(Kind.JOB_QUEUE.key()),), at=state.revision)
 
 
 @acts_on("arns")

@@ -12,6 +12,7 @@ from api.batch import find
 from api.batch.arns import ENVIRONMENT, POLICY, QUEUE, check_new_name, name_of
 from api.batch.calls import Call, among, check_room
 from api.batch.checks import Json, refuse, unsupported
+from api.core.calls import commits
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
 from cluster.records.batch import JobQueue, QueueEnvironment
@@ -108,21 +109,17 @@ def _environments(call: Call, state: ClusterState) -> list[QueueEnvironment]:
 
 
 @acts_on("jobQueue")
-async def delete_job_queue(call: Call) -> Json:
+@commits
+def delete_job_queue(call: Call, state: ClusterState) -> Offer:
     """A submission is conditional on its queue's record, so a disabled queue gets no further job."""
-
-    def decide(state: ClusterState) -> Offer:
-        name, at = find.require_queue(state, call.get("jobQueue"))
-        if name == find.DEFAULT_QUEUE:
-            raise invalid("The default job queue cannot be deleted. It can be disabled.")
-        if at.record.enabled:
-            raise invalid(f"Job queue {name} is ENABLED: disable it first.")
-        if job := next((it for it in find.jobs_of_queue(state, name) if not it.view.state.has_ended), None):
-            raise invalid(f"Job queue {name} has unfinished jobs, such as {job.id}: terminate them first.")
-        return delete_if(Kind.JOB_QUEUE.key(name), at.revision, f"{call.operation} {name}")
-
-    await call.commit(decide)
-    return {}
+    name, at = find.require_queue(state, call.get("jobQueue"))
+    if name == find.DEFAULT_QUEUE:
+        raise invalid("The default job queue cannot be deleted. It can be disabled.")
+    if at.record.enabled:
+        raise invalid(f"Job queue {name} is ENABLED: disable it first.")
+    if job := next((it for it in find.jobs_of_queue(state, name) if not it.view.state.has_ended), None):
+        raise invalid(f"Job queue {name} has unfinished jobs, such as {job.id}: terminate them first.")
+    return delete_if(Kind.JOB_QUEUE.key(name), at.revision, f"{call.operation} {name}")
 
 
 @acts_on("jobQueues maxResults nextToken")

@@ -13,6 +13,7 @@ from api.batch.arns import DEFINITION, ENVIRONMENT, JOB, QUEUE, tagged_by
 from api.batch.calls import Call
 from api.batch.checks import Json, unsupported
 from api.batch.jobs import require_job
+from api.core.calls import commits
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.offers.common import put_if
@@ -61,14 +62,11 @@ def _tagged_job(call: Call, job: find.BatchJob) -> Tagged:
 
 
 @acts_on("resourceArn tags tagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call) -> Json:
-    def decide(state: ClusterState) -> Offer | None:
-        before, replacing = _tagged(call, state)
-        after = tags.merge(before, call.get("tags", {}), call.get("tagKeys", ()))
-        return None if after == before else replacing(after)
-
-    await call.commit(decide)
-    return {}
+@commits
+def change_tags(call: Call, state: ClusterState) -> Offer | None:
+    before, replacing = _tagged(call, state)
+    after = tags.merge(before, call.get("tags", {}), call.get("tagKeys", ()))
+    return None if after == before else replacing(after)
 
 
 @acts_on("resourceArn")

@@ -26,7 +26,7 @@ from api.cloudwatch.alarm_forms import (
 from api.cloudwatch.alarm_rights import RELATIONS, names_in, on_alarm
 from api.cloudwatch.alarm_rules import SETTLE_S
 from api.cloudwatch.forms import METRIC, QUERY, read_metric
-from api.core.calls import Call
+from api.core.calls import Call, commits
 from api.core.quotas import share_refusal
 from cluster.arn import Arn, unscoped
 from cluster.autoscaling import alarms
@@ -50,7 +50,7 @@ NO_SNS = "are not performed: there is no SNS; send the alarm's events to a targe
     stored="EvaluateLowSampleCountPercentile",
     refused=f"ExtendedStatistic ThresholdMetricId Metrics.AccountId {UNSUPPORTED}",
 )
-async def put_metric_alarm(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_metric_alarm(call: Call[Arns]) -> None:
     """Create an alarm, or replace all of one except its tags and its state."""
     from cluster.measure.catalog import why_never
 
@@ -58,7 +58,6 @@ async def put_metric_alarm(call: Call[Arns]) -> Mapping[str, Any]:
     if never := next(filter(None, map(why_never, new.metrics)), None):
         call.warnings["The alarm's metric"] = f"will never have data: {never}"
     await call.commit(partial(_put, call, new))
-    return {}
 
 
 @acts_on(
@@ -66,7 +65,7 @@ async def put_metric_alarm(call: Call[Arns]) -> Mapping[str, Any]:
     ActionsEnabled OKActions AlarmActions InsufficientDataActions""",
     refused=COMPOSITE_UNSUPPORTED,
 )
-async def put_composite_alarm(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_composite_alarm(call: Call[Arns]) -> None:
     new = read_composite(call.params)
 
     def decide(state: ClusterState) -> Offer:
@@ -79,7 +78,6 @@ async def put_composite_alarm(call: Call[Arns]) -> Mapping[str, Any]:
         return _put(call, new, state)._replace(ranges=(others,), at=state.revision)
 
     await call.commit(decide)
-    return {}
 
 
 def _put(call: Call[Arns], given: BaseAlarm, state: ClusterState) -> Offer:
@@ -204,15 +202,14 @@ async def describe_alarms_for_metric(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("AlarmNames")
-async def delete_alarms(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_alarms(call: Call[Arns]) -> None:
     """A name that no alarm has is passed over."""
     deletions = tuple(it for name in dict.fromkeys(names_in(call)) for it in alarms.delete(name))
     await call.commit(lambda _state: Offer(deletions, label="delete alarms") if deletions else None)
-    return {}
 
 
 @acts_on("AlarmName StateValue StateReason StateReasonData")
-async def set_alarm_state(call: Call[Arns]) -> Mapping[str, Any]:
+async def set_alarm_state(call: Call[Arns]) -> None:
     """Set a state, which lasts until an evaluation of newer data, or a change below a composite alarm."""
     now, value, data = call.now(), StateValue(call.get("StateValue")), call.get("StateReasonData", "")
     try:
@@ -234,11 +231,10 @@ async def set_alarm_state(call: Call[Arns]) -> Mapping[str, Any]:
         return alarms.set_state(old, new, now)
 
     await call.commit(decide)
-    return {}
 
 
 @acts_on("AlarmNames", serves="EnableAlarmActions DisableAlarmActions")
-async def switch_actions(call: Call[Arns]) -> Mapping[str, Any]:
+async def switch_actions(call: Call[Arns]) -> None:
     is_enabled = call.operation == "EnableAlarmActions"
 
     def decide(name: str, state: ClusterState) -> Offer | None:
@@ -251,7 +247,6 @@ async def switch_actions(call: Call[Arns]) -> Mapping[str, Any]:
 
     for name in names_in(call):
         await call.commit(partial(decide, name))
-    return {}
 
 
 @acts_on("ResourceARN")
@@ -260,10 +255,7 @@ async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> Offer:
-        old = _require(call, state)
-        return alarms.retag(old, tags.tagged(old.alarm, call.params))
-
-    await call.commit(decide)
-    return {}
+@commits
+def change_tags(call: Call[Arns], state: ClusterState) -> Offer:
+    old = _require(call, state)
+    return alarms.retag(old, tags.tagged(old.alarm, call.params))

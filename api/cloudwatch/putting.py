@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 from api.auth.limits import Shares
 from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError, invalid
@@ -39,7 +36,7 @@ MAGNITUDE_MAX = 2.0**360
     },
     refused="EntityMetricData",
 )
-async def put_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_metric_data(call: Call[Arns]) -> None:
     namespace, now = call.get("Namespace"), call.now()
     if call.get("EntityMetricData"):
         raise invalid("EntityMetricData is not supported; use MetricData.")
@@ -55,7 +52,6 @@ async def put_metric_data(call: Call[Arns]) -> Mapping[str, Any]:
         await put(call.api, namespace, data, now)
     finally:
         shares.leave(payer)
-    return {}
 
 
 def check_namespace(namespace: str, where: str) -> None:

@@ -332,7 +332,7 @@ class App:
             if spend:
                 await self.gate.spend(request, who, operation)
         try:
-            said = await handler(call)
+            said = await handler(call) or {}
         except VaultClosed as error:  # no retry can help
             raise errors.invalid(
                 f"The cluster cannot encrypt or decrypt values: {error}", errors.VAULT_CLOSED

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from structlog.typing import FilteringBoundLogger
@@ -225,6 +226,16 @@ Needs = Callable[[Call[A]], Iterable[Need]]
 """Returns what a call would do, by its parameters and the state, before it does it. Raises ``ApiError``."""
 
 
+def commits(decide: Callable[[Call[A], ClusterState], Offer | None]) -> Callable[[Call[A]], Awaitable[None]]:
+    """Make a handler with an empty response of a function that returns the offer, as for ``Call.commit``."""
+
+    @wraps(decide)
+    async def handler(call: Call[A]) -> None:
+        await call.commit(partial(decide, call))
+
+    return handler
+
+
 @dataclass(frozen=True, slots=True)
 class Background:
     """What a service does in each API process besides answering calls."""
@@ -243,8 +254,8 @@ class Service(Generic[A]):
     """botocore's name of its model, such as ``elbv2``."""
     version: str
     """Of the model."""
-    handlers: Mapping[str, Handler[A]]
-    """By operation. What the model has beside these is refused as unsupported."""
+    handlers: Mapping[str, Callable[[Call[A]], Awaitable[Mapping[str, Any] | None]]]
+    """By operation; one may return None for an empty response. The model's other operations are refused."""
     arns: type[A]
     rights: Mapping[str, Needs[A]] = field(default_factory=dict)
     """What each operation needs. One that is not here needs its action on everything."""

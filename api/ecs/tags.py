@@ -34,7 +34,7 @@ _IN_CLUSTERS: Mapping[str, Finder[Any]] = {
 
 
 @acts_on("resourceArn tags(key value) tagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call) -> Mapping[str, Any]:
+async def change_tags(call: Call) -> None:
     named = named_by(call)
     if reserved := sorted(filter(is_reserved, call.get("tagKeys", []))):
         raise invalid(f"tagKeys: {reserved[0]} begins with aws:, which is reserved.")
@@ -47,7 +47,6 @@ async def change_tags(call: Call) -> Mapping[str, Any]:
         return None if tags == record.tags else offer_for(replace(record, tags=tags))
 
     await call.commit(decide)
-    return {}
 
 
 @acts_on("resourceArn")

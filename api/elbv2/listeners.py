@@ -219,7 +219,7 @@ async def add_listener_certificates(call: Call) -> Answer:
 
 
 @acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
-async def remove_listener_certificates(call: Call) -> Answer:
+async def remove_listener_certificates(call: Call) -> None:
     def without(old: Listener) -> Listener:
         removed = set(map(unscoped, _named(call)))
         if removed.intersection(map(unscoped, old.certificates[:1])):
@@ -227,7 +227,6 @@ async def remove_listener_certificates(call: Call) -> Answer:
         return replace(old, certificates=tuple(it for it in old.certificates if unscoped(it) not in removed))
 
     await edit(call, without)
-    return {}
 
 
 @acts_on("ListenerArn Marker PageSize")

@@ -82,7 +82,7 @@ async def change(call: Call, decide: Callable[[Bus], Bus]) -> None:
 
 
 @acts_on("Name")
-async def delete_event_bus(call: Call) -> Mapping[str, Any]:
+async def delete_event_bus(call: Call) -> None:
     if (name := name_of(call)) == DEFAULT_BUS:
         raise invalid(f"Cannot delete event bus {DEFAULT_BUS}.")
 
@@ -92,7 +92,6 @@ async def delete_event_bus(call: Call) -> Mapping[str, Any]:
         await BUS_TABLE.delete(transaction, name)
 
     await transact(call.api.journal, delete, f"{call.operation} {name}")
-    return {}
 
 
 @acts_on("Name")

@@ -78,10 +78,9 @@ async def _exists(call: Call, connection: str) -> bool:
 
 
 @acts_on("Name")
-async def delete_api_destination(call: Call) -> Mapping[str, Any]:
+async def delete_api_destination(call: Call) -> None:
     await _refuse_webhook(call)
     await DESTINATION.delete(call)
-    return {}
 
 
 @acts_on("Name")

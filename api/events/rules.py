@@ -65,7 +65,7 @@ async def put_rule(call: Call) -> Mapping[str, Any]:
 
 
 @acts_on("Name EventBusName", ignored={"Force": "there are no managed rules"})
-async def delete_rule(call: Call) -> Mapping[str, Any]:
+async def delete_rule(call: Call) -> None:
     def delete(old: Rule | None) -> None:
         if old and old.targets:
             raise invalid("Rule can't be deleted since it has targets.")
@@ -76,11 +76,10 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
         await store.discard(call)
     else:
         await store.change(call, delete)
-    return {}
 
 
 @acts_on("Name EventBusName", serves="DisableRule EnableRule")
-async def switch_rule(call: Call) -> Mapping[str, Any]:
+async def switch_rule(call: Call) -> None:
     enabled = call.operation == "EnableRule"
 
     def switch(old: Rule | None) -> Rule:
@@ -88,7 +87,6 @@ async def switch_rule(call: Call) -> Mapping[str, Any]:
         return _may_fire(call, new) if enabled else new
 
     await store.change(call, switch)
-    return {}
 
 
 def _may_fire(call: Call, rule: Rule) -> Rule:

@@ -13,14 +13,13 @@ from api.events.arns import bus_in
 
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call) -> Mapping[str, Any]:
+async def change_tags(call: Call) -> None:
     if bus_in(call.get("ResourceARN")):
         await buses.change(call, lambda bus: tags.tagged(bus, call.params))
     else:
         await store.change(
             call, lambda old: tags.tagged(store.existing(call, old), call.params, allow_reserved=True)
         )
-    return {}
 
 
 @acts_on("ResourceARN")

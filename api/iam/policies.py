@@ -157,7 +157,7 @@ async def list_entities_for_policy(call: Call) -> Json:
 
 
 @acts_on("PolicyArn")
-async def delete_policy(call: Call) -> Json:
+async def delete_policy(call: Call) -> None:
     async def write(transaction: Transaction) -> None:
         policy = await _find_own(call, transaction)
         if holders := await store.roles_with(transaction, policy):
@@ -172,7 +172,6 @@ async def delete_policy(call: Call) -> Json:
         transaction.delete(POLICIES.key(policy.name))
 
     await store.transact(call, write)
-    return {}
 
 
 @acts_on("PolicyArn PolicyDocument SetAsDefault")
@@ -203,13 +202,12 @@ async def list_policy_versions(call: Call) -> Json:
 
 
 @acts_on("PolicyArn VersionId")
-async def set_default_policy_version(call: Call) -> Json:
+async def set_default_policy_version(call: Call) -> None:
     await _change(call, lambda policy: replace(policy, default=_find_version(call, policy).id))
-    return {}
 
 
 @acts_on("PolicyArn VersionId")
-async def delete_policy_version(call: Call) -> Json:
+async def delete_policy_version(call: Call) -> None:
     def delete(policy: ManagedPolicy) -> ManagedPolicy:
         version = _find_version(call, policy)
         if version.id == policy.default:
@@ -217,13 +215,11 @@ async def delete_policy_version(call: Call) -> Json:
         return replace(policy, versions=tuple(it for it in policy.versions if it is not version))
 
     await _change(call, delete)
-    return {}
 
 
 @acts_on("PolicyArn Tags(Key Value) TagKeys", serves="TagPolicy UntagPolicy")
-async def change_tags(call: Call) -> Json:
+async def change_tags(call: Call) -> None:
     await _change(call, lambda policy: tags.tagged(policy, call.params, allow_duplicates=False))
-    return {}
 
 
 @acts_on("PolicyArn Marker MaxItems")

@@ -50,7 +50,7 @@ def warn_of_notes(call: Call, parameter: str, policy: Attached) -> None:
 
 
 @acts_on("RoleName PolicyName PolicyDocument")
-async def put_role_policy(call: Call) -> Json:
+async def put_role_policy(call: Call) -> None:
     text = wire.read_document(call, "PolicyDocument", INLINE_CHARACTERS_MAX)
     policy = store.granted(call, Attached(name=call.get("PolicyName"), text=text), text)
 
@@ -62,7 +62,6 @@ async def put_role_policy(call: Call) -> Json:
 
     await store.change_role(call, put)
     warn_of_notes(call, "PolicyDocument", policy)
-    return {}
 
 
 @acts_on("RoleName PolicyName")
@@ -78,11 +77,10 @@ async def get_role_policy(call: Call) -> Json:
 
 
 @acts_on("RoleName PolicyName")
-async def delete_role_policy(call: Call) -> Json:
+async def delete_role_policy(call: Call) -> None:
     await store.change_role(
         call, lambda role: replace(role, policies=_without(role, _find_inline(call, role)))
     )
-    return {}
 
 
 @acts_on("RoleName Marker MaxItems")
@@ -91,7 +89,7 @@ async def list_role_policies(call: Call) -> Json:
 
 
 @acts_on("RoleName PolicyArn")
-async def attach_role_policy(call: Call) -> Json:
+async def attach_role_policy(call: Call) -> None:
     async def write(transaction: Transaction) -> Attached:
         role, policy = await store.find_role(call, transaction), await store.find_policy(call, transaction)
         attached = {it.managed: it for it in role.grants if it.managed}
@@ -104,11 +102,10 @@ async def attach_role_policy(call: Call) -> Json:
         return after.policies[-1]
 
     warn_of_notes(call, "PolicyArn", await store.transact(call, write))
-    return {}
 
 
 @acts_on("RoleName PolicyArn")
-async def detach_role_policy(call: Call) -> Json:
+async def detach_role_policy(call: Call) -> None:
     wanted = wire.read_policy_arn(call.get("PolicyArn"))
 
     def detach(role: User) -> User:
@@ -118,7 +115,6 @@ async def detach_role_policy(call: Call) -> Json:
         raise wire.missing(f"The attachment of {wanted.name} to role {call.get('RoleName')}")
 
     await store.change_role(call, detach)
-    return {}
 
 
 @acts_on("RoleName PathPrefix Marker MaxItems")

@@ -94,14 +94,13 @@ async def create_role(call: Call) -> Json:
 
 
 @acts_on("RoleName PermissionsBoundary", serves="PutRolePermissionsBoundary DeleteRolePermissionsBoundary")
-async def change_boundary(call: Call) -> Json:
+async def change_boundary(call: Call) -> None:
     async def write(transaction: Transaction) -> None:
         before = await store.find_role(call, transaction)
         after = await _bounded(call, transaction, before)
         await store.save_role(call, transaction, call.get("RoleName"), before, after)
 
     await store.transact(call, write)
-    return {}
 
 
 @acts_on("RoleName")
@@ -117,9 +116,8 @@ async def list_roles(call: Call) -> Json:
 
 
 @acts_on("RoleName Description", stored="MaxSessionDuration")
-async def update_role(call: Call) -> Json:
+async def update_role(call: Call) -> None:
     await store.change_role(call, lambda role: _described(call, role))
-    return {}
 
 
 @acts_on("RoleName Description")
@@ -128,13 +126,12 @@ async def update_role_description(call: Call) -> Json:
 
 
 @acts_on("RoleName PolicyDocument")
-async def update_assume_role_policy(call: Call) -> Json:
+async def update_assume_role_policy(call: Call) -> None:
     await store.change_role(call, lambda role: _trusting(call, role, "PolicyDocument"))
-    return {}
 
 
 @acts_on("RoleName")
-async def delete_role(call: Call) -> Json:
+async def delete_role(call: Call) -> None:
     name = call.get("RoleName")
 
     async def write(transaction: Transaction) -> None:
@@ -144,13 +141,11 @@ async def delete_role(call: Call) -> Json:
         transaction.delete(role_secret_key(name))
 
     await store.transact(call, write)
-    return {}
 
 
 @acts_on("RoleName Tags(Key Value) TagKeys", serves="TagRole UntagRole")
-async def change_tags(call: Call) -> Json:
+async def change_tags(call: Call) -> None:
     await store.change_role(call, lambda role: tags.tagged(role, call.params, allow_duplicates=False))
-    return {}
 
 
 @acts_on("RoleName Marker MaxItems")

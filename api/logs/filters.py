@@ -33,7 +33,7 @@ _UNSUPPORTED = "applyOnTransformedLogs fieldSelectionCriteria emitSystemFieldDim
     " metricTransformations(metricName metricNamespace metricValue defaultValue unit)",
     refused=f"metricTransformations.dimensions {_UNSUPPORTED}",
 )
-async def put_metric_filter(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_metric_filter(call: Call[Arns]) -> None:
     new, (groups, _) = _read_filter(call), await read_groups(call.api.journal)
     owners = [owner_of(call.api, name) for name, group in groups.items() for _ in group.filters]
     no_room = share_refusal(
@@ -51,7 +51,7 @@ async def put_metric_filter(call: Call[Arns]) -> Mapping[str, Any]:
             raise ApiError("LimitExceededException", f"A log group can have at most {most} in all.")
         return replace(group, filters=tuple(filters.values()))
 
-    return await update_group(call, change)
+    await update_group(call, change)
 
 
 def _read_filter(call: Call[Arns]) -> MetricFilter:
@@ -80,14 +80,14 @@ def _read_filter(call: Call[Arns]) -> MetricFilter:
 
 
 @acts_on("logGroupName filterName")
-async def delete_metric_filter(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_metric_filter(call: Call[Arns]) -> None:
     def change(group: LogGroup) -> LogGroup:
         others = tuple(it for it in group.filters if it.name != call.get("filterName"))
         if others == group.filters:
             raise ApiError("ResourceNotFoundException", "The specified metric filter does not exist.")
         return replace(group, filters=others)
 
-    return await update_group(call, change)
+    await update_group(call, change)
 
 
 @acts_on("logGroupName filterNamePrefix metricName metricNamespace limit nextToken")

@@ -95,7 +95,7 @@ async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None
 
 
 @acts_on("logGroupName tags deletionProtectionEnabled", stored="logGroupClass", unenforced=_NO_KMS)
-async def create_log_group(call: Call[Arns]) -> Mapping[str, Any]:
+async def create_log_group(call: Call[Arns]) -> None:
     name = call.get("logGroupName", "")
     record = LogGroup(
         log_group_name=name,
@@ -107,34 +107,33 @@ async def create_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     )
     if not await GROUPS.create(call.api.journal, name, record, label=call.operation):
         raise ApiError("ResourceAlreadyExistsException", "The specified log group already exists")
-    return {}
 
 
 @acts_on("logGroupName retentionInDays")
-async def put_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_retention_policy(call: Call[Arns]) -> None:
     """Set how long agents keep the lines of a group."""
     days = call.get("retentionInDays")
     if days not in RETENTION_DAYS:
         raise invalid(f"retentionInDays must be one of {', '.join(map(str, RETENTION_DAYS))}.")
-    return await update_group(call, lambda group: replace(group, retention_in_days=days))
+    await update_group(call, lambda group: replace(group, retention_in_days=days))
 
 
 @acts_on("logGroupName")
-async def delete_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
-    return await update_group(call, lambda group: replace(group, retention_in_days=None))
+async def delete_retention_policy(call: Call[Arns]) -> None:
+    await update_group(call, lambda group: replace(group, retention_in_days=None))
 
 
 @acts_on("logGroupIdentifier deletionProtectionEnabled")
-async def put_log_group_deletion_protection(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_log_group_deletion_protection(call: Call[Arns]) -> None:
     is_enabled = call.get("deletionProtectionEnabled")
-    return await update_group(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
+    await update_group(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
 
 
 @acts_on(
     "resourceArn logGroupName tags tagKeys", serves="TagResource UntagResource TagLogGroup UntagLogGroup"
 )
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    return await update_group(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
+async def change_tags(call: Call[Arns]) -> None:
+    await update_group(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
 
 
 def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
@@ -155,10 +154,10 @@ async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
     refused="resourceIdentifier",
     serves="AssociateKmsKey DisassociateKmsKey",
 )
-async def change_kms_key(call: Call[Arns]) -> Mapping[str, Any]:
+async def change_kms_key(call: Call[Arns]) -> None:
     if call.get("resourceIdentifier"):
         raise invalid("resourceIdentifier is not supported: use logGroupName.")
-    return await update_group(call, lambda group: replace(group, kms_key_id=call.get("kmsKeyId", "")))
+    await update_group(call, lambda group: replace(group, kms_key_id=call.get("kmsKeyId", "")))
 
 
 async def record_of(call: Call[Arns], transaction: Transaction) -> LogGroup:
@@ -169,13 +168,12 @@ async def record_of(call: Call[Arns], transaction: Transaction) -> LogGroup:
     )
 
 
-async def update_group(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
+async def update_group(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> None:
     async def update(transaction: Transaction) -> None:
         changed = change(await record_of(call, transaction))
         await GROUPS.update(transaction, name_of(call), lambda _: changed)
 
     await transact(call.api.journal, update, call.operation)
-    return {}
 
 
 def check_unprotected(group: LogGroup) -> None:
@@ -185,7 +183,7 @@ def check_unprotected(group: LogGroup) -> None:
 
 
 @acts_on("logGroupName")
-async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_log_group(call: Call[Arns]) -> None:
     """Delete a group with its lines. A task that still runs creates it again, empty."""
     name = name_of(call)
 
@@ -199,7 +197,6 @@ async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
         )
 
     await transact(call.api.journal, delete, call.operation)
-    return {}
 
 
 class Deletions(Scan):

@@ -52,13 +52,12 @@ async def put_resource_policy(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("policyName resourceArn expectedRevisionId")
-async def delete_resource_policy(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_resource_policy(call: Call[Arns]) -> None:
     name = _name(call)
     if call.get("resourceArn"):
-        return await update_group(call, lambda group: _with_policy(call, group, None))
-    if not await POLICIES.delete(call.api.journal, name, label=call.operation):
+        await update_group(call, lambda group: _with_policy(call, group, None))
+    elif not await POLICIES.delete(call.api.journal, name, label=call.operation):
         raise ApiError("ResourceNotFoundException", f"Policy with name [{name}] does not exist.")
-    return {}
 
 
 @acts_on("resourceArn policyScope limit nextToken")

@@ -37,7 +37,7 @@ _ENDS_WITH_ID = re.compile(r"(.*/|[0-9a-f]{32})[0-9a-f]{32}", re.DOTALL)
 
 
 @acts_on("logGroupName logStreamName")
-async def create_log_stream(call: Call[Arns]) -> Mapping[str, Any]:
+async def create_log_stream(call: Call[Arns]) -> None:
     group, name = call.get("logGroupName"), call.get("logStreamName")
     exists = ApiError("ResourceAlreadyExistsException", "The specified log stream already exists")
     if {":", "*"} & set(name):
@@ -67,7 +67,6 @@ async def create_log_stream(call: Call[Arns]) -> Mapping[str, Any]:
             if not await unused.make_room(call, full.groups):
                 advice = "use DeleteLogStream, or a shorter retention"
                 raise ApiError("LimitExceededException", f"{full.why}, and none is unused: {advice}.")
-    return {}
 
 
 class _Full(NamedTuple):
@@ -89,7 +88,7 @@ async def _limit_reached(api: Api, group: LogGroup) -> _Full | None:
 
 
 @acts_on("logGroupName logStreamName")
-async def delete_log_stream(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_log_stream(call: Call[Arns]) -> None:
     """Delete a stream. Agents erase its events when they see that its record is gone."""
     group, name = call.get("logGroupName"), call.get("logStreamName")
 
@@ -106,7 +105,6 @@ async def delete_log_stream(call: Call[Arns]) -> Mapping[str, Any]:
         existed = await transact(call.api.journal, delete, call.operation)
     if not existed:
         raise await _missing(call)
-    return {}
 
 
 def _locks(_api: Api) -> WeakValueDictionary[str, trio.Lock]:

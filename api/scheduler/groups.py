@@ -100,7 +100,7 @@ async def create_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("Name ClientToken")
-async def delete_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_schedule_group(call: Call[Arns]) -> None:
     """Delete a group's schedules, then the group. A call that ran out of time can be repeated."""
     name = name_of(call)
     if name == DEFAULT:
@@ -114,7 +114,6 @@ async def delete_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
         deletions = [offers.delete_schedule(view) for _, view in members(call.state, name)]
         await call.api.journal.offer_many(deletions)
         await call.api.live.latest()
-    return {}
 
 
 @acts_on("Name")
@@ -135,12 +134,11 @@ async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceArn Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def change_tags(call: Call[Arns]) -> None:
     def tagged(old: ScheduleGroup | None) -> ScheduleGroup:
         return tags.tagged(_existing(name_of(call), old), call.params, allow_reserved=True)
 
     await GROUPS.update(call.api.journal, name_of(call), tagged, label=f"{call.operation} {name_of(call)}")
-    return {}
 
 
 async def _all(call: Call[Arns]) -> dict[str, ScheduleGroup]:

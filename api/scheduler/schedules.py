@@ -100,12 +100,11 @@ async def update_schedule(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("Name GroupName ClientToken")
-async def delete_schedule(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_schedule(call: Call[Arns]) -> None:
     async def decide() -> Offer:
         return offers.delete_schedule(_require(call)[1])
 
     await tokens.once(call, decide)
-    return {}
 
 
 @acts_on("Name GroupName")

@@ -141,9 +141,8 @@ async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("SecretId Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def change_tags(call: Call[Arns]) -> None:
     await change(call, lambda secret: Change(tags.tagged(secret, call.params)))
-    return {}
 
 
 class Erasure(Scan):

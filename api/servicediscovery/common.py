@@ -131,11 +131,10 @@ async def get_operation(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def change_tags(call: Call[Arns]) -> None:
     await call.commit(
         lambda state: write(state, tags.tagged(_find(call), call.params, allow_duplicates=False))
     )
-    return {}
 
 
 @acts_on("ResourceARN")

@@ -47,7 +47,7 @@ async def deregister_instance(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ServiceId InstanceId Status")
-async def update_instance_custom_health_status(call: Call[Arns]) -> Mapping[str, Any]:
+async def update_instance_custom_health_status(call: Call[Arns]) -> None:
     def updated(registry: Registry, _before: Endpoint | None) -> Endpoint:
         if not registry.has_custom_health:
             raise ApiError(
@@ -58,7 +58,6 @@ async def update_instance_custom_health_status(call: Call[Arns]) -> Mapping[str,
         )
 
     await _change(call, updated)
-    return {}
 
 
 async def _change(

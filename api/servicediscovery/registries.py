@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call
+from api.core.calls import Call, commits
 from api.core.quotas import share_refusal
 from api.servicediscovery import common
 from cluster import keys
@@ -76,16 +76,13 @@ async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("Id")
-async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> Offer:
-        record = common.registry_of(state, call.get("Id")).record
-        if count := len(state.names.endpoints(record.id)):
-            raise ApiError("ResourceInUse", f"The service {record.name} has {count} registered instances.")
-        key, inside = keys.registry(record.id), prefix_range(keys.endpoints_of(record.id))
-        return Offer((Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}")
-
-    await call.commit(decide)
-    return {}
+@commits
+def delete_service(call: Call[Arns], state: ClusterState) -> Offer:
+    record = common.registry_of(state, call.get("Id")).record
+    if count := len(state.names.endpoints(record.id)):
+        raise ApiError("ResourceInUse", f"The service {record.name} has {count} registered instances.")
+    key, inside = keys.registry(record.id), prefix_range(keys.endpoints_of(record.id))
+    return Offer((Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}")
 
 
 @acts_on("Id")

@@ -132,9 +132,8 @@ def _tier(tier: str, value: str, before: str) -> str:
 
 
 @acts_on("Name")
-async def delete_parameter(call: Call[Arns]) -> Mapping[str, Any]:
+async def delete_parameter(call: Call[Arns]) -> None:
     await _delete(call, call.get("Name"))
-    return {}
 
 
 @acts_on("Names")
@@ -220,9 +219,8 @@ async def _change(
 
 
 @acts_on("ResourceType ResourceId Tags(Key Value) TagKeys", serves="AddTagsToResource RemoveTagsFromResource")
-async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def change_tags(call: Call[Arns]) -> None:
     await _change(call, (await _resource(call)).name, "", lambda it, _: tags.tagged(it, call.params))
-    return {}
 
 
 @acts_on("ResourceType ResourceId")

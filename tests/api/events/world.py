@@ -64,7 +64,7 @@ class Site:
             api=self.api, operation=name, params=params, arns=ARNS, here="", who=who, service=service.name
         )
         who.require(service.rights[name](call), ARNS.account)
-        said = await service.handlers[name](call)
+        said = await service.handlers[name](call) or {}
         return operation.output and answer(operation.output, said)
 
     async def schedule(self, kind, **options) -> None:
