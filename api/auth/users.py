@@ -16,7 +16,7 @@ from structlog.typing import FilteringBoundLogger
 from api.auth.policy.builtin import Builtin
 from api.auth.policy.principals import Principal, ToPass, User, secret_key
 from api.auth.policy.teams import Teams
-from api.aws.errors import server
+from api.aws.errors import server, translate
 from cluster.codec import RecordInvalid
 from cluster.iam.documents import DocumentInvalid
 from cluster.secrets.task_keys import USERS, Session, role_secret_key, task_role
@@ -157,10 +157,8 @@ class Users:
             raise server("The access key's secret is not in the journal.")
         known = self._secrets.get(held.secret_at)
         if known is None or known[0] != record.mod:
-            try:
+            with translate(JournalError, server, "The access key's secret cannot be decrypted: {}"):
                 opened = await self._open(held.secret_at, record.value)
-            except JournalError as error:
-                raise server(f"The access key's secret cannot be decrypted: {error}") from None
             known = self._secrets[held.secret_at] = record.mod, opened
         return known[1]
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from urllib.parse import parse_qsl
 
-from api.aws.errors import UNKNOWN, ApiError, malformed, shortened, unknown_operation
+from api.aws.errors import UNKNOWN, ApiError, malformed, shortened, translate, unknown_operation
 from api.aws.foreign import is_from_sdk, not_supported, rest_call
 from api.aws.model import Model, Operation
 from api.aws.protocols import CBOR, EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol, cbor
@@ -113,10 +113,8 @@ def inflated(request: Request, bytes_max: int) -> Request:
     if request.headers.get("content-encoding", "").strip().lower() != "gzip":
         return request
     stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
-    try:
+    with translate(zlib.error, malformed, "The body is not valid gzip: {}"):
         body = stream.decompress(request.body, bytes_max + 1)
-    except zlib.error as error:
-        raise malformed(f"The body is not valid gzip: {error}") from None
     if len(body) > bytes_max:
         why = f"The body is larger than {bytes_max} bytes after decompression."
         raise ApiError("RequestEntityTooLarge", why, status=413)

@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from agent.logs import patterns
-from api.aws.errors import invalid
+from api.aws.errors import invalid, translate
 from cluster.query.automaton import Budget
 
 
 def matcher(pattern: str, budget: Budget | None = None) -> Callable[[str], bool]:
     """Return the test of a line. Regular expressions spend ``budget``. Both raise ``ApiError``."""
-    try:
+    with translate(patterns.FilterInvalid, invalid):
         test = patterns.matcher(pattern, budget)
-    except patterns.FilterInvalid as error:
-        raise invalid(str(error)) from None
 
     def fits(line: str) -> bool:
         try:

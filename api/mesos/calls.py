@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from api.auth.policy.charging import denied
-from api.aws.errors import DENIED, ApiError, invalid
+from api.aws.errors import DENIED, ApiError, invalid, translate
 from api.console.wire import call_of
 from api.core.routes import Visit
 from api.mesos import answers, launches, registration, rights, updates
@@ -123,10 +123,8 @@ class Scheduler:
 
     async def respond(self, visit: Visit) -> Reply:
         _check_formats(visit.request)
-        try:
+        with translate(Invalid, invalid, "Failed to validate scheduler::Call: {}"):
             return await self._respond(visit, parse(visit.request.body))
-        except Invalid as error:
-            raise invalid(f"Failed to validate scheduler::Call: {error}") from None
 
     async def _respond(self, visit: Visit, call: Message) -> Reply:
         if not (kind := call.choice("type", _TYPES)):
@@ -404,10 +402,8 @@ async def _update_framework(call: Call) -> None:
             frameworks.put_subscription(state, cluster, framework, replace(at.record, suppressed=suppressed)),
         )
 
-    try:
+    with translate(Refused, invalid):
         await call.commit(decide)
-    except Refused as refused:
-        raise invalid(str(refused)) from None
 
 
 _HANDLERS: dict[str, Callable[[Call], Awaitable[None]]] = {

@@ -14,7 +14,7 @@ import sys
 
 import trio
 
-from api.aws.errors import ApiError, server
+from api.aws.errors import ApiError, server, translate
 from cluster.query.automaton import Budget, BudgetSpent, PatternInvalid
 from cluster.query.regex import allows
 
@@ -54,7 +54,7 @@ async def check(pattern: str, value: str) -> None:
 
 async def _backtrack(pattern: str, value: str) -> bool:
     """The value may be a secret, so it goes through a pipe and not into the arguments."""
-    try:
+    with translate(OSError, server, "AllowedPattern could not be checked: {}"):
         async with _children:
             child = await trio.run_process(
                 [sys.executable, "-I", "-S", "-c", _CHILD],
@@ -63,8 +63,6 @@ async def _backtrack(pattern: str, value: str) -> bool:
                 stderr=subprocess.DEVNULL,
                 check=False,
             )
-    except OSError as error:
-        raise server(f"AllowedPattern could not be checked: {error}") from None
     if child.returncode == -signal.SIGPROF:
         why = f"matching takes more than {CPU_S_MAX:g} s of CPU time; use a simpler pattern"
         raise ApiError(INVALID, f"AllowedPattern: {why}.")

@@ -14,7 +14,7 @@ import trio
 from api.auth.policy.charging import on_own_work, on_work
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
-from api.aws.errors import THROTTLED, ApiError, invalid
+from api.aws.errors import THROTTLED, ApiError, invalid, translate
 from api.core.routes import Route, Visit
 from api.core.settings import EVENT_READERS_SHARE
 from api.ecs.arns import EcsArns
@@ -160,16 +160,12 @@ def _asked(request: Request) -> tuple[Filter, Position | None, bool]:
     if query.get("follow", "true") not in ("true", "false"):
         raise invalid("follow: expected true or false.")
     named = [value for name, value in parse_qsl(request.query_string) if name == "type"]
-    try:
+    with translate(ValueError, invalid, f"type: expected some of {', '.join(Type)}."):
         types = frozenset(Type(one) for value in named for one in value.split(","))
-    except ValueError:
-        raise invalid(f"type: expected some of {', '.join(Type)}.") from None
     resumed = request.headers.get("last-event-id")  # it wins: a browser reconnects with its first URL
     after = resumed or query.get("after")
-    try:
+    with translate(ValueError, invalid, "Last-Event-ID: {}." if resumed else "after: {}."):
         position = None if after is None else Position.read(after)
-    except ValueError as error:
-        raise invalid(f"{'Last-Event-ID' if resumed else 'after'}: {error}.") from None
     clusters, services = ({query.get(name, "")} - {""} for name in ("cluster", "service"))
     wanted = Filter(types=types, clusters=clusters, services=services)
     return wanted, position, query.get("follow") != "false"
