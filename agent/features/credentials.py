@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import datetime
 import hmac
-import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -34,7 +33,7 @@ from agent.supervisor import join_network
 from cluster import keys
 from cluster.secrets.task_keys import FROM_IAM, SESSION_S, Session, fetch_token, read_token, role_secret_key
 from journal.errors import JournalError
-from journal.http import HttpServer, Limits, Reply, Request, text
+from journal.http import HttpServer, Limits, Reply, Request, json_reply, text
 
 HOST = "127.0.0.1"
 CREDENTIALS_PORT_FILE = "credentials-port.json"
@@ -132,7 +131,7 @@ class TaskCredentials(Feature):
             "Token": session.token,
             "Expiration": f"{datetime.datetime.fromtimestamp(session.expires_s, datetime.UTC):%FT%TZ}",
         }
-        return Reply(json.dumps(told).encode(), HTTPStatus.OK, "application/json")
+        return json_reply(told)
 
     async def on_network(self, local: LocalTask, container: str, network: Path) -> None:
         """Listen in the network namespace of a container, if its task has a role."""

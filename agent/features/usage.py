@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Mapping
 from functools import partial
@@ -13,7 +12,7 @@ from agent.serve.listener import Route
 from agent.serve.sampler import Sampler
 from cluster.measure import shapes
 from cluster.measure.recorder import READERS, Recorder
-from journal.http import Reply, Request, text
+from journal.http import Reply, Request, json_reply, text
 
 PATH = "/usage"
 """Only the console of release 0.2.0 asks for it, during an upgrade."""
@@ -41,5 +40,4 @@ class Usage(Feature):
             return text("not found: no such task runs here", HTTPStatus.NOT_FOUND)
         used_ns = sum(use.get("cpu_stats", {}).get("cpu_usage", {}).get("total_usage", 0) for use in uses)
         memory = sum(use.get("memory_stats", {}).get("usage", 0) for use in uses)
-        sums = {"time": time.time(), "cpuSeconds": used_ns / 1e9, "memoryBytes": memory}
-        return Reply(json.dumps(sums).encode(), HTTPStatus.OK, "application/json")
+        return json_reply({"time": time.time(), "cpuSeconds": used_ns / 1e9, "memoryBytes": memory})

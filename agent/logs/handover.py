@@ -11,7 +11,6 @@ callers who may read them.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,11 +25,11 @@ from agent.logs.keeper import LogKeeper, ReadRules
 from agent.logs.lines import Lines, Wanted
 from agent.logs.parcels import Parcel, parcel_of
 from agent.logs.pushed import FIELD_MAX
-from agent.logs.serve import JSON, MOVED_PATH, PARCELS_PATH, STREAMS_PATH, Read
+from agent.logs.serve import MOVED_PATH, PARCELS_PATH, STREAMS_PATH, Read
 from cluster.keys import NameInvalid, check_name
 from cluster.peers import why_not
 from journal.errors import JournalError
-from journal.http import Reply, Request, Respond, text
+from journal.http import Reply, Request, Respond, json_reply, text
 from journal.security.identity import Role
 
 NAME_CHARACTERS_MAX = 2048
@@ -57,8 +56,7 @@ class Handover:
         why = why_not(request.caller, (Role.OPERATOR, Role.API), plain_too=not self.is_secure)
         if (request.method, request.path) == ("GET", STREAMS_PATH) and not why:
             group, prefix = request.query.get("group", ""), request.query.get("prefix", "")
-            streams = self.keeper.kept(group, prefix, moved_too=True)
-            return Reply(json.dumps({"streams": streams}).encode(), HTTPStatus.OK, JSON)
+            return json_reply({"streams": self.keeper.kept(group, prefix, moved_too=True)})
         if request.path not in (MOVED_PATH, PARCELS_PATH):
             return await self.others(request)
         if request.query.get("instance") != self.instance:
@@ -68,7 +66,7 @@ class Handover:
         try:
             if (request.method, request.path) == ("GET", MOVED_PATH):
                 page = await self._read(request.query, Wanted.from_query(request.query))
-                return Reply(json.dumps(page.to_map()).encode(), HTTPStatus.OK, JSON)
+                return json_reply(page.to_map())
             if (request.method, request.path) == ("GET", PARCELS_PATH):
                 return await self._give(request.query)
             if (request.method, request.path) == ("PUT", MOVED_PATH):
@@ -94,8 +92,7 @@ class Handover:
 
     async def _give(self, query: Mapping[str, str]) -> Reply:
         if "task" not in query:
-            streams = [kept.to_map() for kept in self.keeper.everything()]
-            return Reply(json.dumps({"streams": streams}).encode(), HTTPStatus.OK, JSON)
+            return json_reply({"streams": [kept.to_map() for kept in self.keeper.everything()]})
         parcel = await parcel_of(partial(self._read, query))
         return Reply(msgpack.packb(parcel), HTTPStatus.OK, "application/msgpack")
 

@@ -9,7 +9,6 @@ answers a ``CountRequest``.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -25,7 +24,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.logs.counting import CountRequest, active_groups, count
 from agent.logs.lines import LINES_MAX, Wanted
 from agent.logs.pushed import FIELD_MAX, PLACE_DIGITS, Parts, Push
-from agent.logs.serve import COUNTS_PATH, JSON, PUSHED_PATH
+from agent.logs.serve import COUNTS_PATH, PUSHED_PATH
 from agent.repeat import repeat
 from cluster.codec import RecordInvalid
 from cluster.kinds import Kind
@@ -33,7 +32,7 @@ from cluster.peers import why_not
 from cluster.records.logs import PushedStream
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.http import Reply, Request, Respond, text
+from journal.http import Reply, Request, Respond, json_reply, text
 from journal.security.identity import Role
 
 SWEEP_S = 60.0
@@ -73,12 +72,12 @@ class Intake:
             return text(str(error), HTTPStatus.BAD_REQUEST)
         except OSError as error:
             return text(f"its log store failed: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
-        return Reply(json.dumps(answer).encode(), HTTPStatus.OK, JSON)
+        return json_reply(answer)
 
     def _count(self, request: Request) -> Reply:
         if request.method == "GET":
             groups = active_groups(self.parts.store, Wanted.from_query(request.query).since_ms)
-            return Reply(json.dumps(groups).encode(), HTTPStatus.OK, JSON)
+            return json_reply(groups)
         counts = count(self.parts.store, CountRequest.unpack(request.body))
         return Reply(counts.pack(), HTTPStatus.OK, "application/msgpack")
 

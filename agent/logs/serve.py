@@ -7,7 +7,6 @@ journal reaches this machine, unless told otherwise: on loopback where the journ
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any
@@ -18,7 +17,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.logs.lines import Lines, Wanted
 from cluster.keys import NameInvalid, check_name
 from cluster.peers import listen_for_peers
-from journal.http import Reply, Request, Respond, text
+from journal.http import Reply, Request, Respond, json_reply, text
 
 PATH = "/v1/logs"
 STREAMS_PATH = "/v1/streams"
@@ -28,7 +27,6 @@ PARCELS_PATH, MOVED_PATH = "/v1/parcels", "/v1/moved"
 """See ``agent.logs.handover``."""
 PATHS = (PATH, STREAMS_PATH, PUSHED_PATH, COUNTS_PATH, PARCELS_PATH, MOVED_PATH)
 OFF = "off"
-JSON = "application/json"
 
 Read = Callable[[str, str, Wanted], Awaitable[Lines]]
 """Reads the lines of (task, container). Raises ``OSError`` where they cannot be read at present."""
@@ -50,8 +48,7 @@ def answering(read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStr
             return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         query = request.query
         if request.path == STREAMS_PATH:
-            streams = kept(query.get("group", ""), query.get("prefix", ""))
-            return Reply(json.dumps({"streams": streams}).encode(), HTTPStatus.OK, JSON)
+            return json_reply({"streams": kept(query.get("group", ""), query.get("prefix", ""))})
         try:
             task = check_name(query.get("task", ""), "task")
             container = check_name(query.get("container", ""), "container")
@@ -64,7 +61,7 @@ def answering(read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStr
             found = await read_lines(task, container, wanted)
         except OSError as error:
             return text(f"the log cannot be read: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
-        return Reply(json.dumps(found.to_map()).encode(), HTTPStatus.OK, JSON)
+        return json_reply(found.to_map())
 
     return respond
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import codecs
 import errno
-import json
 import re
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -19,7 +18,7 @@ from agent.decide.model import LocalTask
 from agent.mesos import reading
 from agent.mesos.sandbox import STREAMS, sandbox_of
 from cluster.storage.mesos_paths import Run, parse
-from journal.http import Reply, Request, text
+from journal.http import Reply, Request, json_reply, text
 
 VERBS = ("debug", "browse", "read", "download")
 PATHS = {f"/files/{verb}{suffix}": verb for verb in VERBS for suffix in ("", ".json")}
@@ -58,7 +57,7 @@ class Files:
         if request.method not in ("GET", "HEAD"):
             return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         if verb == "debug":
-            return _json({run.path: run.path for _, run in self._runs()})
+            return json_reply({run.path: run.path for _, run in self._runs()})
         query = request.query
         if not (path := query.get("path", "")):
             return text("expected path=value in the query", HTTPStatus.BAD_REQUEST)
@@ -89,7 +88,7 @@ class Files:
 
 
 async def _browse(sandbox: Path, names: list[str], path: str) -> Reply:
-    return _json(
+    return json_reply(
         [
             {
                 "path": f"{path}/{name}",
@@ -112,7 +111,7 @@ async def _read(sandbox: Path, names: list[str], query: Mapping[str, str]) -> Re
     data, size = await trio.to_thread.run_sync(reading.piece, sandbox, names, max(offset, 0), length)
     # A character that the length cuts in two is left for the next read.
     said = codecs.getincrementaldecoder("utf-8")("replace").decode(data, final=offset + len(data) >= size)
-    return _json(
+    return json_reply(
         {"data": said or data.decode(errors="replace"), "offset": offset if 0 <= offset < size else size}
     )
 
@@ -152,7 +151,3 @@ class _Rest(AsyncIterator[bytes]):
             raise trio.BrokenResourceError
         self.offset += len(data)
         return data
-
-
-def _json(value: object) -> Reply:
-    return Reply(json.dumps(value).encode(), HTTPStatus.OK, "application/json")

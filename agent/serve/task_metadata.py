@@ -26,12 +26,12 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker.api import DockerApi, DockerError
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import METADATA_URI
-from agent.serve.introspection import JSON, Names, status_now
+from agent.serve.introspection import Names, status_now
 from agent.supervisor import write_json
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, NetworkMode, TaskStatus
 from cluster.records.logs import group_of, stream_name
-from journal.http import Limits, Reply, Request, Respond, text
+from journal.http import Limits, Reply, Request, Respond, json_reply, text
 
 ROOT = "v4"
 PORT_FILE, OWN_PORT_FILE = "metadata.json", "metadata-own.json"
@@ -122,7 +122,7 @@ def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Res
             told = {state.runtime_id or "": await stats(state) for state in states.values()}
         else:
             return text("not found: there is /task, /stats, /task/stats", HTTPStatus.NOT_FOUND)
-        return Reply(json.dumps(told).encode(), HTTPStatus.OK, JSON)
+        return json_reply(told)
 
     return respond
 

@@ -109,9 +109,9 @@ def _by_life(visit: Visit, listing: Listing) -> Json:
     }
 
 
-async def _read(read: Callable[[str, Visit], Reply], cluster: str, visit: Visit) -> Reply:
+async def _read(read: Callable[[str, Visit], Json], cluster: str, visit: Visit) -> Reply:
     await decode_all(await visit.api.live.latest())
-    return read(cluster, visit)
+    return _json(read(cluster, visit))
 
 
 async def _version(_visit: Visit) -> Reply:
@@ -126,28 +126,26 @@ async def _redirect(visit: Visit) -> Reply:
     return Reply(b"", 307, headers={"location": f"//{endpoint_of(*_here(visit))}"})
 
 
-def _state(cluster: str, visit: Visit) -> Reply:
+def _state(cluster: str, visit: Visit) -> Json:
     listing, master = _listing(visit, cluster), master_info(visit, cluster)
     agents = _agents(visit, cluster, listing)
     active = sum(agent["active"] for agent in agents)
-    return _json(
-        {
-            **{name: master[name] for name in ("version", "id", "pid", "hostname")},
-            "cluster": cluster,
-            "leader": master["pid"],
-            "leader_info": {name: master[name] for name in ("id", "pid", "port", "hostname")},
-            "activated_slaves": active,
-            "deactivated_slaves": len(agents) - active,
-            "flags": {},
-            "slaves": agents,
-            "recovered_slaves": [],
-            "orphan_tasks": [],
-            **_by_life(visit, listing),
-        }
-    )
+    return {
+        **{name: master[name] for name in ("version", "id", "pid", "hostname")},
+        "cluster": cluster,
+        "leader": master["pid"],
+        "leader_info": {name: master[name] for name in ("id", "pid", "port", "hostname")},
+        "activated_slaves": active,
+        "deactivated_slaves": len(agents) - active,
+        "flags": {},
+        "slaves": agents,
+        "recovered_slaves": [],
+        "orphan_tasks": [],
+        **_by_life(visit, listing),
+    }
 
 
-def _summary(cluster: str, visit: Visit) -> Reply:
+def _summary(cluster: str, visit: Visit) -> Json:
     listing, on_agent, shown = _listing(visit, cluster), defaultdict(list), []
     for framework in _by_life(visit, listing)["frameworks"]:
         for task in tasks_of(framework):
@@ -167,23 +165,21 @@ def _summary(cluster: str, visit: Visit) -> Reply:
         }
         for it in _agents(visit, cluster, listing)
     ]
-    return _json({"hostname": _here(visit)[0], "cluster": cluster, "slaves": slaves, "frameworks": shown})
+    return {"hostname": _here(visit)[0], "cluster": cluster, "slaves": slaves, "frameworks": shown}
 
 
-def _slaves(cluster: str, visit: Visit) -> Reply:
+def _slaves(cluster: str, visit: Visit) -> Json:
     visit.require(_to_see_agents(visit, cluster))
     agents = Listing(visit.api.live.state, cluster, lambda _team, _task: False).agents()
     wanted = visit.request.query.get("slave_id")
-    return _json(
-        {"slaves": [agent for agent in agents if wanted in (None, agent["id"])], "recovered_slaves": []}
-    )
+    return {"slaves": [agent for agent in agents if wanted in (None, agent["id"])], "recovered_slaves": []}
 
 
-def _frameworks(cluster: str, visit: Visit) -> Reply:
-    return _json(_by_life(visit, _listing(visit, cluster)))
+def _frameworks(cluster: str, visit: Visit) -> Json:
+    return _by_life(visit, _listing(visit, cluster))
 
 
-def _tasks(cluster: str, visit: Visit) -> Reply:
+def _tasks(cluster: str, visit: Visit) -> Json:
     query, listed = visit.request.query, _by_life(visit, _listing(visit, cluster))
     offset = _count(query, "offset", 0)
     limit = None if query.get("limit") == "-1" else _count(query, "limit", TASKS_LIMIT_DEFAULT)
@@ -194,7 +190,7 @@ def _tasks(cluster: str, visit: Visit) -> Reply:
     tasks.sort(
         key=lambda it: [each["timestamp"] for each in it["statuses"]], reverse=query.get("order") != "asc"
     )
-    return _json({"tasks": tasks[offset:][:limit]})
+    return {"tasks": tasks[offset:][:limit]}
 
 
 def _count(query: dict[str, str], name: str, default: int) -> int:
@@ -204,7 +200,7 @@ def _count(query: dict[str, str], name: str, default: int) -> int:
     return int(text)
 
 
-def _roles(cluster: str, visit: Visit) -> Reply:
+def _roles(cluster: str, visit: Visit) -> Json:
     listing, arns = _listing(visit, cluster), visit.api.arns(EcsArns)
     shares = visit.api.live.state.shares(cluster)
     members: dict[str, list[Json]] = {
@@ -224,7 +220,7 @@ def _roles(cluster: str, visit: Visit) -> Reply:
         roles.append(
             {"name": name, "weight": weight, "frameworks": ids, "resources": {**resources_of({}), **total}}
         )
-    return _json({"roles": roles})
+    return {"roles": roles}
 
 
 async def _teardown(cluster: str, visit: Visit) -> Reply:

@@ -5,7 +5,7 @@ their senders in, by TLS or plain.
 """
 
 from journal.http.door import Door
-from journal.http.messages import TEXT, Reply, Request, Respond, text
+from journal.http.messages import TEXT, Reply, Request, Respond, json_reply, text
 from journal.http.server import HttpServer, Limits, Page, by_path, listeners
 
 __all__ = [
@@ -18,6 +18,7 @@ __all__ = [
     "Request",
     "Respond",
     "by_path",
+    "json_reply",
     "listeners",
     "text",
 ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -58,3 +59,7 @@ Respond = Callable[[Request], Awaitable[Reply]]
 def text(said: str, status: int = HTTPStatus.OK) -> Reply:
     """Return a reply of one line."""
     return Reply(f"{said}\n".encode(), status)
+
+
+def json_reply(value: object) -> Reply:
+    return Reply(json.dumps(value).encode(), HTTPStatus.OK, "application/json")
