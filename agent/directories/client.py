@@ -11,7 +11,7 @@ from agent.client.sessions import upgraded
 from agent.directories.model import ArchiveRequest, Source
 from agent.directories.serve import PATH
 from agent.sessions.command import CannotRun
-from agent.sessions.frames import Frame, Kind
+from agent.sessions.frames import Kind
 from agent.volumes.archive import PIECE_BYTES
 from agent.volumes.channel import Channel
 from agent.volumes.store import VolumeError
@@ -47,7 +47,7 @@ async def download(
 
 async def _receive(channel: Channel, source: Source, take: Take) -> bool:
     offset, piece = 0, bytearray()
-    while (frame := await _next(channel)).kind is Kind.OUTPUT:
+    while (frame := await channel.receive_within(SILENT_S_MAX)).kind is Kind.OUTPUT:
         piece += frame.data
         if offset + len(piece) > source.size:
             raise VolumeError(f"it sent more than the {source.size} bytes of an archive")
@@ -58,9 +58,3 @@ async def _receive(channel: Channel, source: Source, take: Take) -> bool:
     if is_whole:
         await take(source, offset, bytes(piece))
     return is_whole
-
-
-async def _next(channel: Channel) -> Frame:
-    with trio.move_on_after(SILENT_S_MAX):
-        return await channel.receive()
-    raise VolumeError(f"no data came for {SILENT_S_MAX:g} s")

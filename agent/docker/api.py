@@ -14,7 +14,7 @@ import base64
 import json
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
@@ -268,19 +268,15 @@ class DockerApi(trio.abc.AsyncResource):
     async def exec_create(self, container: str, config: Mapping[str, Any]) -> str:
         return await self._create(f"/containers/{container}/exec", json=config)
 
-    @asynccontextmanager
-    async def exec_attach(self, exec_id: str, *, tty: bool) -> AsyncIterator[NetworkStream]:
+    def exec_attach(self, exec_id: str, *, tty: bool) -> AbstractAsyncContextManager[NetworkStream]:
         """Start it and give the connection to its input and output (framed unless ``tty``)."""
-        async with self._upgraded(f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty}) as stream:
-            yield stream
+        return self._upgraded(f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty})
 
-    @asynccontextmanager
-    async def attach(self, container: str) -> AsyncIterator[NetworkStream]:
+    def attach(self, container: str) -> AbstractAsyncContextManager[NetworkStream]:
         """Give the connection to a container's own input and output (framed unless it has a terminal)."""
         params = dict.fromkeys(("stream", "stdin", "stdout", "stderr"), "1")
         params["detachKeys"] = DETACH_KEYS
-        async with self._upgraded(f"/containers/{container}/attach", params=params) as stream:
-            yield stream
+        return self._upgraded(f"/containers/{container}/attach", params=params)
 
     async def resize(self, container: str, rows: int, columns: int) -> None:
         await self._send(

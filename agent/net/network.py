@@ -124,9 +124,8 @@ class TaskNetwork:
             name=name, subnet=subnet, is_open=bool(told), others=found.routes, pins_sources=_can_pin_sources()
         )
         network = replace(network, checks_sources=network.is_open and _can_check_sources(log))
-        return cls(
-            network, reserved, log, random.randrange(subnet.num_addresses), _can_load_nat_table(network)
-        )
+        has_nat_table = _works("nft", "-f", "-", given=nat_table(network, Untranslated()))
+        return cls(network, reserved, log, random.randrange(subnet.num_addresses), has_nat_table)
 
     @property
     def subnet(self) -> str:
@@ -318,16 +317,13 @@ def _can_check_sources(log: FilteringBoundLogger) -> bool:
 
 def _can_pin_sources() -> bool:
     commands = pinning("lo", IPv4Address(0), mac_of(IPv4Address(0)))
-    try:
-        run("unshare", "--net", "--", "sh", "-ec", "; ".join(map(shlex.join, commands)))
-    except OSError:
-        return False
-    return True
+    return _works("sh", "-ec", "; ".join(map(shlex.join, commands)))
 
 
-def _can_load_nat_table(network: Network) -> bool:
+def _works(*command: str, given: str = "") -> bool:
+    """Try a command in a network that nobody else is in."""
     try:
-        run("unshare", "--net", "--", "nft", "-f", "-", given=nat_table(network, Untranslated()))
+        run("unshare", "--net", "--", *command, given=given)
     except OSError:
         return False
     return True

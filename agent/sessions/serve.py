@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 
 import trio
@@ -71,14 +72,10 @@ class Sessions:
             return text(what, HTTPStatus.NOT_FOUND)
         if len(self._open) >= SESSIONS_MAX:
             return text(f"{SESSIONS_MAX} commands run here already", HTTPStatus.SERVICE_UNAVAILABLE)
+        use = partial(self._serve, request.caller, wanted)
+        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
 
-        async def use(stream: trio.abc.Stream) -> None:
-            await self._serve(stream, request.caller, wanted)
-
-        headers = {"upgrade": PROTOCOL}
-        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers=headers, upgrade=use)
-
-    async def _serve(self, stream: trio.abc.Stream, caller: Caller, wanted: Wanted) -> None:
+    async def _serve(self, caller: Caller, wanted: Wanted, stream: trio.abc.Stream) -> None:
         session = uuid.uuid4().hex
         about = {"session": session, "task": wanted.task, "container": wanted.container}
         command = shlex.join(wanted.command)

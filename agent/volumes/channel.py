@@ -103,16 +103,15 @@ class Channel:
             raise VolumeError(f"protocol error: {error}") from None
         return self._ready.popleft()
 
+    async def receive_within(self, limit_s: float) -> Frame:
+        with trio.move_on_after(limit_s):
+            return await self.receive()
+        raise VolumeError(f"no data came for {limit_s:g} s")
+
     async def read_input(self, send: Send) -> None:
         """Pass on what the caller uploads, up to its end."""
-        while True:
-            with trio.move_on_after(STALL_S_MAX) as scope:
-                frame = await self.receive()
-            if scope.cancelled_caught:
-                raise VolumeError(f"no data came for {STALL_S_MAX:g} s")
-            if not frame.data:
-                return
-            await send(frame.data)
+        while data := (await self.receive_within(STALL_S_MAX)).data:
+            await send(data)
 
     async def fail(self, error: Exception) -> None:
         """Tell the caller why its request has failed."""
