@@ -118,7 +118,7 @@ def _fields(call: Call) -> dict[str, Any]:
         raise client("Container list cannot be empty.")
     if len(containers) > CONTAINERS_MAX:
         raise client(f"Too many containers: at most {CONTAINERS_MAX} are allowed.")
-    fields["containerDefinitions"] = [_without_nulls(container) for container in containers]
+    fields["containerDefinitions"] = [without_nulls(container) for container in containers]
     for container in containers:
         for name in ("name", "image"):
             if not container.get(name):
@@ -146,13 +146,13 @@ def _record(fields: Mapping[str, Any], tags: tuple[Tag, ...]) -> TaskDefinition:
         return replace(TaskDefinition.from_map(fields), tags=tags)
 
 
-def _without_nulls(given: Mapping[str, Any]) -> dict[str, Any]:
+def without_nulls(given: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in given.items() if value is not None}
 
 
 def with_amounts(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a task definition or of overrides, with ``cpu`` and ``memory`` as numbers."""
-    fields, readers = _without_nulls(given), {"cpu": cpu_units, "memory": memory_mib}
+    fields, readers = without_nulls(given), {"cpu": cpu_units, "memory": memory_mib}
     return fields | {name: read(fields[name]) for name, read in readers.items() if name in fields}
 
 

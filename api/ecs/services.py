@@ -12,6 +12,7 @@ from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.calls import Call
+from api.ecs.definitions import without_nulls
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
 from api.ecs.find import SERVICES, cluster_of, definition_of, only_teams, require_cluster, tags_of
 from api.ecs.names import CONNECT, check_names
@@ -413,11 +414,7 @@ async def list_services(call: Call) -> Mapping[str, Any]:
 
 def _configuration(call: Call) -> dict[str, Any]:
     """Return ``deploymentConfiguration``, checked. Raises ``ApiError``."""
-    given = {
-        name: value
-        for name, value in (call.get("deploymentConfiguration") or {}).items()
-        if value is not None
-    }
+    given = without_nulls(call.get("deploymentConfiguration", {}))
     threshold = (given.get("deploymentCircuitBreaker") or {}).get("thresholdConfiguration")
     if threshold and threshold["value"] < 1:
         raise invalid("deploymentCircuitBreaker.thresholdConfiguration: value must be at least 1.")

@@ -115,13 +115,8 @@ async def list_roles(call: Call) -> Json:
     return wire.page(call, "Roles", below, itemgetter("RoleName"))
 
 
-@acts_on("RoleName Description", stored="MaxSessionDuration")
-async def update_role(call: Call) -> None:
-    await store.change_role(call, lambda role: _described(call, role))
-
-
-@acts_on("RoleName Description")
-async def update_role_description(call: Call) -> Json:
+@acts_on("RoleName Description", stored="MaxSessionDuration", serves="UpdateRole UpdateRoleDescription")
+async def update_role(call: Call) -> Json:
     return _response(call, await store.change_role(call, lambda role: _described(call, role)))
 
 

@@ -11,7 +11,7 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call
+from api.core.calls import Call, commits
 from api.ecs.names import arn_of
 from cluster import keys
 from cluster.arn import Arn
@@ -131,10 +131,9 @@ async def get_operation(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
-async def change_tags(call: Call[Arns]) -> None:
-    await call.commit(
-        lambda state: write(state, tags.tagged(_find(call), call.params, allow_duplicates=False))
-    )
+@commits
+def change_tags(call: Call[Arns], state: ClusterState) -> Offer:
+    return write(state, tags.tagged(_find(call), call.params, allow_duplicates=False))
 
 
 @acts_on("ResourceARN")
