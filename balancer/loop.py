@@ -12,7 +12,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import psutil
@@ -62,35 +62,26 @@ TTL_S = 10.0
 TROUBLES_MAX = 20
 
 
+@dataclass(eq=False)
 class Balancing:
     """One balancer process. ``run`` ends by cancellation, or with what the feed raises."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        feed: SharedFeed,
-        folder: Path,
-        *,
-        name: str,
-        bind: str,
-        log: FilteringBoundLogger,
-        meter: Meter,
-        usage_address: str,
-        source: str,
-    ) -> None:
-        self.meter = meter
-        self._usage_address = usage_address
-        self._source = source
+    journal: Journal
+    feed: SharedFeed
+    folder: Path
+    name: str
+    bind: str
+    log: FilteringBoundLogger
+    meter: Meter
+    usage_address: str
+    source: str
+
+    def __post_init__(self) -> None:
         self.running = Running()
         self.troubles: tuple[str, ...] = ()
         self.reloads = 0
-        self._journal = journal
-        self._feed = feed
-        self._name = name
-        self._bind = bind
-        self._log = log
-        self._haproxy = Haproxy(folder)
-        self._certificates = Certificates(journal, self._haproxy, folder)
+        self._haproxy = Haproxy(self.folder)
+        self._certificates = Certificates(self.journal, self._haproxy, self.folder)
         self._changed = trio.Event()
         self._lease = 0
         self._told: tuple[int, BalancerProcess] | None = None
@@ -134,24 +125,24 @@ class Balancing:
         self._changed.set()
 
     def _learn(self) -> None:
-        state = self._feed.state
+        state = self.feed.state
         wanted = with_aliases(state, wanted_of(state))
-        wanted = reachable(with_set_aside(state, wanted, self._wanted, self._name))
-        machine = Machine(socket.gethostname(), _own_addresses, _source_for, self._name)
+        wanted = reachable(with_set_aside(state, wanted, self._wanted, self.name))
+        machine = Machine(socket.gethostname(), _own_addresses, _source_for, self.name)
         self._wanted = with_groups(state, wanted, machine)
-        self._holds = Holds(state, self._wanted, self._name)
+        self._holds = Holds(state, self._wanted, self.name)
 
     async def _follow(self) -> None:
-        with logging_invalid(self._feed, self._log):
+        with logging_invalid(self.feed, self.log):
             while True:
-                await self._feed.reached(self._feed.revision + 1)
+                await self.feed.reached(self.feed.revision + 1)
                 self._wake()
 
     async def _stay_alive(self) -> None:
         while True:
             try:
                 # Not revoked at the end: deployments wait for a balancer that is only being restarted.
-                async with self._journal.lease(TTL_S, revoke=False) as lease:
+                async with self.journal.lease(TTL_S, revoke=False) as lease:
                     self._lease = lease.id
                     self._wake()
                     await trio.sleep_forever()
@@ -159,12 +150,12 @@ class Balancing:
                 raise
             except (LeaseLost, JournalError) as error:
                 self._lease = 0
-                self._log.warning("balancer.lease_lost", reason=str(error))
+                self.log.warning("balancer.lease_lost", reason=str(error))
                 await trio.sleep(RETRY_S)
 
     async def _round(self) -> bool:
         """Come one step nearer to what is wanted; return whether that went without a fault."""
-        if self._holds.revision != self._feed.revision:
+        if self._holds.revision != self.feed.revision:
             self._learn()
         troubles = list(self._wanted.troubles)
         offers: list[Offer] | None = None
@@ -180,7 +171,7 @@ class Balancing:
             troubles.insert(0, str(error))
         said = tuple(trouble[:500] for trouble in troubles[:TROUBLES_MAX])
         for trouble in sorted(set(said) - set(self.troubles)):
-            self._log.error("balancer.troubled", reason=trouble)
+            self.log.error("balancer.troubled", reason=trouble)
         self.troubles = said
         return await self._tell(offers or []) and offers is not None
 
@@ -238,7 +229,7 @@ class Balancing:
             with trio.move_on_after(JOURNAL_S):
                 await self._certificates.refresh(self._wanted.listeners)
         except JournalError as error:
-            delayed(self._log, self._journal, "certificates.delayed", error)
+            delayed(self.log, self.journal, "certificates.delayed", error)
         troubles += self._certificates.troubles.values()
         wanted = self._servable(troubles)
         slots = self._slots()
@@ -248,7 +239,7 @@ class Balancing:
         fit = fitting(slots, self.running.slots, files)
         short = (name for name in slots if len(fit[name]) < len(slots[name]))
         troubles += (f"group {name} lacks HAProxy slots: the open file limit is {files}" for name in short)
-        config = config_of(wanted, fit, self._bind)
+        config = config_of(wanted, fit, self.bind)
         if config.structure == self.running.structure:
             self._haproxy.write(config)
             self._refused = ("", 0.0)
@@ -259,7 +250,7 @@ class Balancing:
             except HaproxyError as error:
                 self._refused = (str(error), trio.current_time() + RETRY_S)
             else:
-                self._log.info("haproxy.reloaded" if self.running.structure else "haproxy.started")
+                self.log.info("haproxy.reloaded" if self.running.structure else "haproxy.started")
                 self._refused = ("", 0.0)
                 self.reloads += 1
                 self._haproxy.keep_clients(client_files(self._wanted))
@@ -295,7 +286,7 @@ class Balancing:
         for listener in self._wanted.listeners:
             certificates = tuple(filter(self._certificates.has, listener.certificates))
             port, shared = listener.port, any(each.port == listener.port for each in self._wanted.aliases)
-            why = "" if port in self.running.ports else why_not_free(self._bind, port, shared=shared)
+            why = "" if port in self.running.ports else why_not_free(self.bind, port, shared=shared)
             if listener.protocol in TLS_PROTOCOLS and not certificates:
                 why = "it has no certificate"
             if why:
@@ -349,36 +340,36 @@ class Balancing:
         """Offer the news, and this process's own record; return whether the journal answered in time."""
         about = BalancerProcess(
             host=socket.gethostname(),
-            address="" if self._bind in ("::", "0.0.0.0") else self._bind,
-            source=self._source,
+            address="" if self.bind in ("::", "0.0.0.0") else self.bind,
+            source=self.source,
             serves=self._haproxy.runs(),
             ports=tuple(sorted(self.running.ports)),
             troubles=self.troubles,
-            usage=self._usage_address,
+            usage=self.usage_address,
             enforces_groups=True,
         )
         try:
             with trio.move_on_after(JOURNAL_S):
                 for offer in offers:
                     await self._offer(offer)
-                if self._name not in self._feed.state.balancer_processes:
+                if self.name not in self.feed.state.balancer_processes:
                     self._told = None
                 if (lease := self._lease) and self._told != (lease, about):
-                    put = Put(keys.balancer_process(self._name), about.pack(), lease)
-                    await self._offer(Offer((put,), label=f"balancer {self._name}"))
+                    put = Put(keys.balancer_process(self.name), about.pack(), lease)
+                    await self._offer(Offer((put,), label=f"balancer {self.name}"))
                     self._told = (lease, about)
                 return True
         except PermissionDenied:
             raise
         except JournalError as error:
-            delayed(self._log, self._journal, "targets.delayed", error)
+            delayed(self.log, self.journal, "targets.delayed", error)
         return False
 
     async def _offer(self, offer: Offer) -> None:
         try:
-            await self._feed.reached(await self._journal.offer(offer))
+            await self.feed.reached(await self.journal.offer(offer))
         except OfferRejected as rejected:  # the tail brings what was newer, and with it the next round
-            self._log.debug("targets.rejected", reason=str(rejected))
+            self.log.debug("targets.rejected", reason=str(rejected))
 
 
 def why_not_free(address: str, port: int, *, shared: bool = False) -> str:

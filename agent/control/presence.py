@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -67,24 +67,23 @@ class SubnetTaken(AgentError):
     """Another machine has addresses of the subnet that this agent was told."""
 
 
+@dataclass(eq=False)
 class Presence:
     """The registration and the lease of one instance."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        folder: AgentFolder,
-        registration: ContainerInstance,
-        *,
-        incarnation: str,
-        wall: Callable[[], float],
-        rng: random.Random,
-        log: FilteringBoundLogger,
-        ttl_s: float,
-        measured: Collection[str] = (),
-    ) -> None:
-        """``measured``: "cpu", "memory", or both, where nobody said how much there is: it was found so."""
-        self.room = (registration.cpu, registration.memory)
+    journal: Journal
+    folder: AgentFolder
+    wanted: ContainerInstance
+    incarnation: str
+    wall: Callable[[], float]
+    rng: random.Random
+    log: FilteringBoundLogger
+    ttl_s: float
+    measured: Collection[str] = ()
+    """Has "cpu", "memory", or both, where nobody said how much there is: it was found so."""
+
+    def __post_init__(self) -> None:
+        self.room = (self.wanted.cpu, self.wanted.memory)
         """CPU units and MiB that the instance is registered with, or is to be."""
         self.lease: Lease | None = None
         """What shows that this agent lives; None before the first."""
@@ -93,16 +92,8 @@ class Presence:
         """The revision of this agent's latest sign of life; None before the first."""
         self.is_leaving = False
         """Whether this is a pool's machine that is drained or deregistered."""
-        self._journal = journal
-        self._folder = folder
-        self._cluster, self._instance = folder.identity.cluster, folder.identity.instance
-        self._wanted = registration
-        self._alive = Alive(incarnation=incarnation)
-        self._wall = wall
-        self._rng = rng
-        self._log = log
-        self._ttl_s = ttl_s
-        self._measured = measured
+        self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
+        self._alive = Alive(incarnation=self.incarnation)
         self._trouble_changed = trio.Event()
 
     def set_trouble(self, why: str, *, takes_processes: bool = False) -> None:
@@ -129,7 +120,7 @@ class Presence:
         nodes do not accept each other's certificates."""
         if isinstance(error, NotTrusted):
             return AgentError(str(error))
-        why = adoptable(self._folder.identity.journal, error.__cause__ or error)
+        why = adoptable(self.folder.identity.journal, error.__cause__ or error)
         return Foreign(why, has_followed=self.connected_at is not None)
 
     def is_release(self, error: BaseException) -> bool:
@@ -144,13 +135,13 @@ class Presence:
 
     async def run(self, more: Mapping[str, str]) -> None:
         """Stay registered, with ``more`` attributes, and alive until cancelled. Raises ``AgentError``."""
-        own = {attribute.name: attribute.value or "" for attribute in self._wanted.attributes}
-        self._wanted = replace(self._wanted, attributes=attributes({**own, **more}))
+        own = {attribute.name: attribute.value or "" for attribute in self.wanted.attributes}
+        self.wanted = replace(self.wanted, attributes=attributes({**own, **more}))
         backoff = BACKOFF_S_MIN
         while True:
             try:
                 registration = await self._register()
-                async with self._journal.lease(self._ttl_s, cancel_on_loss=False) as lease:
+                async with self.journal.lease(self.ttl_s, cancel_on_loss=False) as lease:
                     await self._connect(lease, registration)
                     self.lease = lease
                     backoff = BACKOFF_S_MIN
@@ -158,14 +149,14 @@ class Presence:
                         nursery.start_soon(self._tell_trouble, lease)
                         await lease.lost.wait()
                         nursery.cancel_scope.cancel()
-                self._log.warning("lease.lost", lease=lease.id)
+                self.log.warning("lease.lost", lease=lease.id)
             except WrongCluster as error:
                 raise self.foreign(error) from error
             except OfferRejected as rejected:
-                self._log.info("registration.conflict", reason=str(rejected))
+                self.log.info("registration.conflict", reason=str(rejected))
             except JournalError as error:
-                delayed(self._log, self._journal, "registration.delayed", error)
-            await trio.sleep(backoff * self._rng.uniform(0.5, 1.0))
+                delayed(self.log, self.journal, "registration.delayed", error)
+            await trio.sleep(backoff * self.rng.uniform(0.5, 1.0))
             backoff = min(backoff * 2, BACKOFF_S_MAX)
 
     async def _tell_trouble(self, lease: Lease) -> None:
@@ -174,14 +165,14 @@ class Presence:
             await self._trouble_changed.wait()
             self._trouble_changed = trio.Event()
             try:
-                record = await self._journal.get(keys.alive(self._cluster, self._instance))
+                record = await self.journal.get(keys.alive(self._cluster, self._instance))
                 if record is not None and record.value is not None and record.lease == lease.id:
                     alive = replace(
                         Alive.unpack(record.value),
                         trouble=self._alive.trouble,
                         takes_processes=self._alive.takes_processes,
                     )
-                    await self._journal.offer(
+                    await self.journal.offer(
                         change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)
                     )
             except (JournalError, RecordInvalid):
@@ -190,37 +181,37 @@ class Presence:
 
     async def _register(self) -> Revision:
         """Register, or bring the registration up to date; return the revision of its record."""
-        if not self._folder.identity.journal:
-            status = await self._journal.status()
-            self._folder.update(journal=status.cluster)
-        self._folder.update(history=self._journal.history)
+        if not self.folder.identity.journal:
+            status = await self.journal.status()
+            self.folder.update(journal=status.cluster)
+        self.folder.update(history=self.journal.history)
         key = keys.instance(self._cluster, self._instance)
-        record = await self._journal.get(key)
+        record = await self.journal.get(key)
         if record is None or record.value is None:
             return await self._register_new()
         try:
             present = ContainerInstance.unpack(record.value)
         except RecordInvalid as error:
             # Nothing new is placed here until it is repaired; the tasks that run are still looked after.
-            self._log.warning("record.invalid", what=key.decode(), reason=str(error))
+            self.log.warning("record.invalid", what=key.decode(), reason=str(error))
             return record.mod
         if present.status is InstanceStatus.INACTIVE:
             raise Deregistered(
-                f"container instance {self._instance} was deregistered; its directory {self._folder.path}"
+                f"container instance {self._instance} was deregistered; its directory {self.folder.path}"
                 " cannot be used again: start the agent on a new one"
             )
-        self._folder.update(registered=True)
+        self.folder.update(registered=True)
         wanted = replace(
             present,
-            registered_resources=self._wanted.registered_resources,
-            attributes=self._wanted.attributes,
-            version_info=self._wanted.version_info,
-            host=self._wanted.host,
-            ec2_instance_id=present.ec2_instance_id or self._wanted.ec2_instance_id,
-            folder=self._wanted.folder,
-            logs=self._wanted.logs,
-            task_subnet=self._wanted.task_subnet,
-            address=self._wanted.address,
+            registered_resources=self.wanted.registered_resources,
+            attributes=self.wanted.attributes,
+            version_info=self.wanted.version_info,
+            host=self.wanted.host,
+            ec2_instance_id=present.ec2_instance_id or self.wanted.ec2_instance_id,
+            folder=self.wanted.folder,
+            logs=self.wanted.logs,
+            task_subnet=self.wanted.task_subnet,
+            address=self.wanted.address,
         )
         if wanted == present:
             return record.mod
@@ -241,57 +232,57 @@ class Presence:
 
     async def _offer(self, offer: Offer) -> Revision:
         """Register. Where that takes a subnet, nobody else may have, or take meanwhile, addresses of it."""
-        if self._wanted.task_subnet:
-            found = await self._journal.scan(*prefix_range(keys.within(self._cluster, Kind.INSTANCE)))
-            taken = overlap(self._wanted.task_subnet, instances_of(found.items), self._instance)
+        if self.wanted.task_subnet:
+            found = await self.journal.scan(*prefix_range(keys.within(self._cluster, Kind.INSTANCE)))
+            taken = overlap(self.wanted.task_subnet, instances_of(found.items), self._instance)
             if taken:
                 raise SubnetTaken(f"{taken}: give this agent another one, or remove that instance")
             offer = offers.together(offer, offers.nobody_registered(self._cluster, found.revision))
-        return await self._journal.offer(offer)
+        return await self.journal.offer(offer)
 
     def _keep_size(self, present: ContainerInstance) -> bool:
         """Go on with what the instance was registered with, where less was found: its tasks hold more.
 
         False: no less was found, only told.
         """
-        cpu = max(present.cpu, self.room[0]) if "cpu" in self._measured else self.room[0]
-        memory = max(present.memory, self.room[1]) if "memory" in self._measured else self.room[1]
+        cpu = max(present.cpu, self.room[0]) if "cpu" in self.measured else self.room[0]
+        memory = max(present.memory, self.room[1]) if "memory" in self.measured else self.room[1]
         if (cpu, memory) == self.room:
             return False
-        self._log.warning(
+        self.log.warning(
             "instance.size_kept",
             registered=f"{cpu} CPU units, {memory} MiB",
             found=f"{self.room[0]} CPU units, {self.room[1]} MiB",
             why="its tasks hold more than the measured size of this machine",
         )
-        wanted, self.room = self._wanted, (cpu, memory)
+        wanted, self.room = self.wanted, (cpu, memory)
         kept = resources(cpu, memory, ports=wanted.ports, ports_udp=wanted.ports_udp, named=wanted.named)
-        self._wanted = replace(wanted, registered_resources=kept)
+        self.wanted = replace(wanted, registered_resources=kept)
         return True
 
     async def _register_new(self) -> Revision:
-        if self._folder.identity.registered:
+        if self.folder.identity.registered:
             raise Deregistered(
                 f"the journal does not know container instance {self._instance} any more; its directory"
-                f" {self._folder.path} cannot be used again: start the agent on a new one"
+                f" {self.folder.path} cannot be used again: start the agent on a new one"
             )
         with suppress(OfferRejected):  # it exists
-            await self._journal.offer(offers.create_cluster(self._cluster))
-        record = replace(self._wanted, registered_at=self._wall())
+            await self.journal.offer(offers.create_cluster(self._cluster))
+        record = replace(self.wanted, registered_at=self.wall())
         revision = await self._offer(offers.register_instance(self._cluster, self._instance, record))
-        self._folder.update(registered=True)
-        self._log.info("instance.registered", cluster=self._cluster, cpu=record.cpu, memory=record.memory)
+        self.folder.update(registered=True)
+        self.log.info("instance.registered", cluster=self._cluster, cpu=record.cpu, memory=record.memory)
         return revision
 
     async def _connect(self, lease: Lease, registration: Revision) -> None:
-        alive = replace(self._alive, connected_at=self._wall())
-        revision = await self._journal.offer(
+        alive = replace(self._alive, connected_at=self.wall())
+        revision = await self.journal.offer(
             offers.connect(
                 self._cluster,
                 self._instance,
                 alive,
                 lease=lease.id,
-                ttl_ms=round(self._ttl_s * 1000),
+                ttl_ms=round(self.ttl_s * 1000),
                 registration=registration,
                 at=registration,
                 grant=False,
@@ -299,4 +290,4 @@ class Presence:
         )
         self.connected_at = revision
         self.has_connected.set()
-        self._log.info("agent.connected", lease=lease.id, revision=revision)
+        self.log.info("agent.connected", lease=lease.id, revision=revision)

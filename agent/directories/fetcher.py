@@ -6,6 +6,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -40,26 +41,23 @@ MOUNT = ""
 """Stands for the shared file system among instances."""
 
 
+@dataclass(eq=False)
 class Fetcher:
     """Of one agent. ``scratch`` is an empty directory. Methods raise ``JournalError`` and ``OSError``."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        cluster: str,
-        instance: str,
-        access: Access | None,
-        store: Store,
-        shared: Store | None,
-        scratch: Path,
-        *,
-        wait_s: float,
-        bytes_max: int,
-    ) -> None:
-        """``wait_s``: for an unreachable agent or mount. ``bytes_max``: of outputs that are kept unpacked."""
-        self._journal, self._cluster, self._instance, self._access = journal, cluster, instance, access
-        self._store, self._shared, self._scratch = store, shared, scratch
-        self._wait_s, self._bytes_max = wait_s, bytes_max
+    journal: Journal
+    cluster: str
+    instance: str
+    access: Access | None
+    store: Store
+    shared: Store | None
+    scratch: Path
+    wait_s: float
+    """For an unreachable agent or mount."""
+    bytes_max: int
+    """Of outputs that are kept unpacked."""
+
+    def __post_init__(self) -> None:
         self._names = itertools.count()
         self._threads = trio.CapacityLimiter(THREADS)
         self._turns: WeakValueDictionary[tuple[Source, ...], trio.Lock] = WeakValueDictionary()
@@ -112,7 +110,7 @@ class Fetcher:
     async def trim(self, needed: int = 0) -> None:
         """Delete unused trees that are old, or in the way of ``needed`` bytes."""
         now, trees = trio.current_time(), dict(self._trees)
-        excess = sum(each.size for each in trees) + needed - self._bytes_max
+        excess = sum(each.size for each in trees) + needed - self.bytes_max
         doomed = []
         for source in sorted(
             trees.keys() - self._users.keys(), key=lambda each: self._used_at.get(each, 0.0)
@@ -130,7 +128,7 @@ class Fetcher:
         return await trio.to_thread.run_sync(work, limiter=self._threads)
 
     def _add_tree(self, source: Source, file: Path) -> None:
-        tree = self._scratch / str(next(self._names))
+        tree = self.scratch / str(next(self._names))
         unpack(file, tree, Use.INPUT, trio.from_thread.check_cancelled)
         if self._trees.setdefault(source, tree) != tree:  # it was in another task's batch too
             remove(tree)
@@ -150,23 +148,23 @@ class Fetcher:
 
         def take_stored() -> None:
             for source in list(pending):
-                if file := self._store.find(source.archive, source.size):
+                if file := self.store.find(source.archive, source.size):
                     take(source, file)
 
         await self.in_thread(take_stored)
         why = f"instance {instance} no longer has it"
         while pending:
             failures = {}
-            if self._shared and (failure := await self._copy(self._shared, list(pending), take)):
+            if self.shared and (failure := await self._copy(self.shared, list(pending), take)):
                 failures[MOUNT] = failure
-            if pending and instance != self._instance:
+            if pending and instance != self.instance:
                 try:
                     why = await self._download(instance, list(pending), reader, take) or why
                     self._outages.pop(instance, None)
                 except AgentAway as away:
                     failures[instance] = str(away)
             if all([self._has_waited_for(each) for each in failures]):  # noqa: C419  (each is noted)
-                why = f"{'; '.join(failures.values())}, for {self._wait_s:g} s" if failures else why
+                why = f"{'; '.join(failures.values())}, for {self.wait_s:g} s" if failures else why
                 break
             await trio.sleep(RETRY_S if pending else 0)
         return lost | dict.fromkeys(pending, why)
@@ -201,13 +199,13 @@ class Fetcher:
         if record is None or record.status is InstanceStatus.INACTIVE:
             return f"instance {instance} was deregistered"
         with self._receiving(take) as received:
-            await download(self._access, instance, record.logs, self._cluster, batch, received, reader)
+            await download(self.access, instance, record.logs, self.cluster, batch, received, reader)
         return ""
 
     @contextmanager
     def _receiving(self, take: Callable[[Source, Path], None]) -> Iterator[Take]:
         """Yield what collects the pieces of one archive after the other in a file, for ``take``."""
-        path = self._scratch / f"{next(self._names)}.tar"
+        path = self.scratch / f"{next(self._names)}.tar"
 
         def write(source: Source, offset: int, piece: bytes) -> None:
             with path.open("ab" if offset else "wb") as file:
@@ -224,7 +222,7 @@ class Fetcher:
             path.unlink(missing_ok=True)
 
     async def _registration(self, instance: str) -> ContainerInstance | None:
-        record = await self._journal.get(keys.instance(self._cluster, instance))
+        record = await self.journal.get(keys.instance(self.cluster, instance))
         try:
             return ContainerInstance.unpack(record.value) if record else None
         except RecordInvalid:
@@ -236,4 +234,4 @@ class Fetcher:
         first, last = self._outages.get(instance, (now, now))
         first = now if now - last > OUTAGE_GAP_S else first
         self._outages[instance] = first, now
-        return now - first >= self._wait_s
+        return now - first >= self.wait_s

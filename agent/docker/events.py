@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import trio
@@ -21,21 +22,18 @@ RETRY_S = 1.0
 _EVENTS = ("start", "die", "destroy", "health_status")
 
 
+@dataclass(eq=False)
 class Events:
     """``on_trouble`` hears that the engine is away; "" when it is back."""
 
-    def __init__(
-        self,
-        api: DockerApi,
-        instance: str,
-        pauses: Pauses,
-        *,
-        on_trouble: Callable[[str], None],
-        wall: Callable[[], float],
-        log: FilteringBoundLogger,
-    ) -> None:
-        self._api, self._instance, self._pauses = api, instance, pauses
-        self._on_trouble, self._wall, self._log = on_trouble, wall, log
+    api: DockerApi
+    instance: str
+    pauses: Pauses
+    on_trouble: Callable[[str], None]
+    wall: Callable[[], float]
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
         self._away_from = self._away_until = math.inf
         """The latest time during which the engine could not be reached."""
         self._watched: dict[tuple[str, str], trio.Event] = {}
@@ -45,21 +43,21 @@ class Events:
     async def listen(self) -> None:
         filters = {
             "type": ["container"],
-            "label": [f"{spec.INSTANCE}={self._instance}"],
+            "label": [f"{spec.INSTANCE}={self.instance}"],
             "event": list(_EVENTS),
         }
         is_told = False
         while True:
             try:
-                await self._api.events(filters, self._hear)
+                await self.api.events(filters, self._hear)
                 is_told = False
             except DockerError as error:
                 if not is_told:
-                    self._log.warning("docker.events_lost", reason=str(error))
+                    self.log.warning("docker.events_lost", reason=str(error))
                 if isinstance(error, DockerAway) and not is_told:
-                    self._away_from, self._away_until = self._wall(), math.inf
+                    self._away_from, self._away_until = self.wall(), math.inf
                 if is_told and isinstance(error, DockerAway):  # twice: not only a stream that broke
-                    self._on_trouble("Docker cannot be reached")
+                    self.on_trouble("Docker cannot be reached")
                 is_told = isinstance(error, DockerAway)
             await trio.sleep(RETRY_S)
 
@@ -77,7 +75,7 @@ class Events:
     async def started(self) -> tuple[str, str]:
         while (told := await self._starts.receive()) is None:
             try:
-                found = await self._api.containers([f"{spec.INSTANCE}={self._instance}"])
+                found = await self.api.containers([f"{spec.INSTANCE}={self.instance}"])
             except DockerError:
                 self._started.send_nowait(None)
                 await trio.sleep(RETRY_S)
@@ -93,10 +91,10 @@ class Events:
     def _hear(self, event: Mapping[str, Any]) -> None:
         """Wake who waits for a container; ``{}``: the stream has just begun, so wake everybody."""
         if not event:
-            self._away_until = min(self._away_until, self._wall())
-            self._on_trouble("")
+            self._away_until = min(self._away_until, self.wall())
+            self.on_trouble("")
             self._started.send_nowait(None)
-            self._pauses.ended("")
+            self.pauses.ended("")
             events, self._watched = self._watched, {}
             for each in events.values():
                 each.set()
@@ -105,5 +103,5 @@ class Events:
         if event.get("Action") == "start":
             self._tell_start(told)
         elif event.get("Action") == "die":
-            self._pauses.ended(told.get(spec.TASK, ""))
+            self.pauses.ended(told.get(spec.TASK, ""))
         self.wake((told.get(spec.TASK, ""), told.get(spec.CONTAINER, "")))

@@ -21,9 +21,7 @@ from tests.journal.rpc.secure import made
 
 
 def test_an_agent_that_is_not_trusted_does_not_look_for_a_successor():
-    connected = SimpleNamespace(
-        _folder=SimpleNamespace(identity=SimpleNamespace(journal="a")), connected_at=1
-    )
+    connected = SimpleNamespace(folder=SimpleNamespace(identity=SimpleNamespace(journal="a")), connected_at=1)
     fault = Presence.foreign(connected, NotTrusted("its certificate has expired"))
     assert type(fault) is AgentError and str(fault) == "its certificate has expired"
     assert type(Presence.foreign(connected, WrongCluster("this is b"))) is Foreign

@@ -140,7 +140,7 @@ async def test_a_task_stopped_before_its_agent_saw_it_never_starts(
         runtime = memory_runtime()
         agent = await here.start_agent(runtime, lease_ttl_s=3600.0)
         await here.until_connected()
-        agent.agent.presence._journal._revoke = _nothing  # type: ignore[method-assign,assignment]
+        agent.agent.presence.journal._revoke = _nothing  # type: ignore[method-assign,assignment]
         await agent.kill()  # as SIGKILL does: its lease lives on
         task = await here.run_one(await here.define())
         view = here.feed.state.task(CLUSTER, task)
