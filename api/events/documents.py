@@ -7,6 +7,8 @@ import math
 from dataclasses import dataclass
 from typing import Any
 
+from api.files.json_text import refuse_constant
+
 DEPTH_MAX = 40
 
 
@@ -19,7 +21,7 @@ def load(text: str | bytes, depth_max: int = DEPTH_MAX, values_max: float = math
     """Raises ``ValueError`` that says where the text is wrong."""
     too_deep = f"it is nested deeper than {depth_max} levels"
     try:
-        value = json.loads(text, parse_int=Number, parse_float=Number, parse_constant=_refuse)
+        value = json.loads(text, parse_int=Number, parse_float=Number, parse_constant=refuse_constant)
     except RecursionError:
         raise ValueError(too_deep) from None
     level, count = [value], 0
@@ -34,10 +36,6 @@ def load(text: str | bytes, depth_max: int = DEPTH_MAX, values_max: float = math
         if not level:
             return value
     raise ValueError(too_deep)
-
-
-def _refuse(name: str) -> None:
-    raise ValueError(f"{name} is not JSON")
 
 
 def dump(value: Any) -> str:

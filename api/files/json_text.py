@@ -36,7 +36,7 @@ def read_json(text: str, source: str, number: Callable[[str], Any] | None = None
     Raises ``JSONDecodeError`` for a syntax error, and ``InputInvalid`` for any other.
     """
     decoder = json.JSONDecoder(
-        object_pairs_hook=unique_names, parse_constant=_refuse_constant, parse_int=number, parse_float=number
+        object_pairs_hook=unique_names, parse_constant=refuse_constant, parse_int=number, parse_float=number
     )
     documents: list[tuple[int, Any]] = []
     line, previous, start = 1, 0, _skip_spaces(text, 0)
@@ -64,7 +64,7 @@ def unique_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-def _refuse_constant(name: str) -> None:
+def refuse_constant(name: str) -> None:
     raise ValueError(f"{name} is not JSON")
 
 
