@@ -13,7 +13,7 @@ from journal.client import Journal
 from journal.status import NodeStatus
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed
-from synod.cli.options import examples, option
+from synod.cli.options import examples, option, unknown_tasks_option
 from synod.cli.output import emit, warn
 
 STATUS_TIMEOUT_S = 2.0
@@ -27,12 +27,7 @@ STATUS_TIMEOUT_S = 2.0
 )
 @target_options
 @click.argument("old")
-@option(
-    "--unknown-tasks",
-    type=click.Choice(["keep", "stop"]),
-    default="keep",
-    help="What to do with running tasks that this cluster does not know.",
-)
+@unknown_tasks_option("What to do with running tasks that this cluster does not know.")
 @option("--force", is_flag=True, help="Adopt even if this cluster was not restored from OLD.")
 def adopt(target: Target, old: str, unknown_tasks: str, force: bool) -> None:
     """Adopt the agents and tasks of a replaced cluster.

@@ -15,7 +15,7 @@ from journal.status import NodeStatus
 from journal.witness import describe_mark, mark_of
 from synod.cli.failures import misuse
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
-from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option
+from synod.cli.options import DIRECTORY, FILE, examples, machine_options, option, unknown_tasks_option
 from synod.machine import backups, host, restoring, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
@@ -32,12 +32,7 @@ from synod.machine.restoring import Backup
 )
 @click.argument("file", type=FILE, required=False)
 @option("--keys", "keys_dir", type=DIRECTORY, help="On a new machine: the copy of `machine backup --keys`.")
-@option(
-    "--unknown-tasks",
-    type=click.Choice(["keep", "stop"]),
-    default="keep",
-    help="What to do with tasks that were started after the backup.",
-)
+@unknown_tasks_option("What to do with tasks that were started after the backup.")
 @option("--server", default="", metavar="IP", help="Where the cluster was restored, if that address is new.")
 @option("--force", is_flag=True, help="Go on although an old node still runs, and may have newer data.")
 @machine_options

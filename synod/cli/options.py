@@ -319,6 +319,10 @@ def timeout_option(default_s: float, text: str = "How long to wait for a respons
     return option("--timeout", "timeout_s", type=Duration(0, min_open=True), default=default_s, help=text)
 
 
+def unknown_tasks_option(text: str) -> Decorator:
+    return option("--unknown-tasks", type=click.Choice(["keep", "stop"]), default="keep", help=text)
+
+
 def identity_option(text: str) -> Decorator:
     return option("--identity", type=DIRECTORY, envvar=IDENTITY_VARIABLE, metavar="DIR", help=text)
 
