@@ -8,6 +8,7 @@ import shlex
 import time
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -63,13 +64,6 @@ host_option = option(
     callback=_hosts,
     help="Host name or address for the certificate, as HTTP clients use it; repeatable.",
 )
-identity_dir_option = option(
-    "--dir",
-    "folder",
-    type=DIRECTORY,
-    required=True,
-    help="Directory to write the identity to, for use with --identity.",
-)
 
 
 @click.command(
@@ -117,7 +111,8 @@ def init(
     first = min(members) if node is None else node
     if first not in members:
         raise misuse(f"--members does not include this machine's node {first}")
-    home = folder.absolute() / IDENTITY
+    folder = folder.absolute()
+    home = folder / IDENTITY
     if home.exists():
         raise CommandFailed(
             f"{home} already exists: a second CA would lock out all current identities",
@@ -128,16 +123,7 @@ def init(
     if is_upgrade:
         _check_running(members[first], cluster, first)
     starts = list(
-        found(
-            cluster,
-            members,
-            first,
-            folder.absolute(),
-            count,
-            operator,
-            certificate_life,
-            is_upgrade=is_upgrade,
-        )
+        found(cluster, members, first, folder, count, operator, certificate_life, is_upgrade=is_upgrade)
     )
     endpoints = ",".join(members.values())
     if as_json:
@@ -192,28 +178,26 @@ def ca() -> None:
 @click.argument("role", type=click.Choice(ROLES))
 @click.argument("name")
 @host_option
-@identity_dir_option
+@option(
+    "--dir",
+    "folder",
+    type=DIRECTORY,
+    required=True,
+    help="Directory to write the identity to, for use with --identity.",
+)
 @option(
     "--node-dir", type=EXISTING_DIRECTORY, required=True, help="Data directory of a node, whose CA signs."
 )
 @certificate_hours_option
 @json_option
-def issue(
-    role: str,
-    name: str,
-    hosts: tuple[str, ...],
-    folder: Path,
-    node_dir: Path,
-    certificate_life: timedelta,
-    as_json: bool,
-) -> None:
+def issue(node_dir: Path, certificate_life: timedelta, as_json: bool, **identity: Any) -> None:
     """Issue a certificate offline, from a node's CA key.
 
     Creates the identity NAME with a ROLE. No node needs to run, so it restores access when all other
     certificates are expired or lost.
     """
     keys = keys_of(node_dir) or node_dir / IDENTITY
-    _say_identity(enrolment.issue(keys, role, name, hosts, folder, certificate_life), as_json)
+    _say_identity(enrolment.issue(keys, life=certificate_life, **identity), as_json)
 
 
 def _say_identity(made: Credentials, as_json: bool) -> None:

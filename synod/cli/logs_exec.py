@@ -5,6 +5,7 @@ from __future__ import annotations
 import string
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any
 
 import click
 import trio
@@ -23,6 +24,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import Journal
 from synod.cli import completing
 from synod.cli.api_client import KeyTarget, workload_options
+from synod.cli.client import AnyTarget
 from synod.cli.common import Target, load_state, open_feed, print_from, until_interrupted
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.merged_logs import print_merged
@@ -53,23 +55,15 @@ FOLLOW_INTERVAL_S = 0.2
 @since_option()
 @option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
 @option("--container", help="Filter by container.")
-def logs(
-    target: Target | KeyTarget,
-    task: str | None,
-    service: str | None,
-    follow: bool,
-    since_ms: int | None,
-    lines: int | None,
-    container: str | None,
-    cluster_name: str,
-) -> None:
+def logs(target: AnyTarget, task: str | None, service: str | None, cluster_name: str, **which: Any) -> None:
     """Print the logs of a task or a service.
 
     Logs are fetched from the agents. Those of a task on this machine can be read even if its agent is down.
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
-    selection = Selection(container, since_ms or 0, lines, follow, is_one_task=service is None)
+    since_ms = which.pop("since_ms")
+    selection = Selection(since_ms=since_ms or 0, is_one_task=service is None, **which)
     name = task or service or ""
 
     async def show(journal: Journal) -> None:
@@ -89,7 +83,7 @@ def logs(
                 raise CommandFailed(f"{name} is a service, not a task", hint=f"Use --service {name}.")
             view = find_task(feed.state, cluster_name, name)
             try:
-                place = find_place(feed.state, view, container)
+                place = find_place(feed.state, view, selection.container)
             except TaskElsewhere:
                 place = None
 
@@ -105,10 +99,10 @@ def logs(
             elif place.is_docker or await has_deleted_lines(place.containers):
                 await merged(choose, has_names=False)
             else:
-                await _process_logs(feed, view, place, follow, lines)
+                await _process_logs(feed, view, place, selection)
 
     try:
-        with until_interrupted(follow):
+        with until_interrupted(selection.follow):
             if isinstance(target, KeyTarget):
                 from synod.cli.by_key import print_logs
 
@@ -184,15 +178,13 @@ def way_into(
     return partial(run_in, place, access.credentials.identity if access else None, name, command)
 
 
-async def _process_logs(
-    feed: ClusterFeed, view: TaskView, place: Place, follow: bool, lines: int | None
-) -> None:
+async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selection: Selection) -> None:
     logs = [LocalLog(place.folder, place.task, name) for name in place.containers]
     try:
-        for log in logs if lines is not None else ():
-            log.skip_to_last(lines or 0)
+        for log in logs if selection.lines is not None else ():
+            log.skip_to_last(selection.lines or 0)
         while True:
-            is_last = not follow or _has_stopped(feed, view)
+            is_last = not selection.follow or _has_stopped(feed, view)
             for log in logs:
                 for data in log.new():
                     emit_bytes(data)

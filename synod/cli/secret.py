@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import sys
 from operator import itemgetter
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import click
 
@@ -58,12 +58,7 @@ secret.add_command(rotate_key)
 )
 @option("--description", help="Description; not encrypted.")
 def put(
-    target: AnyTarget,
-    name: str,
-    file: BinaryIO | None,
-    value: str | None,
-    stage: tuple[str, ...],
-    description: str | None,
+    target: AnyTarget, file: BinaryIO | None, value: str | None, stage: tuple[str, ...], **params: Any
 ) -> None:
     """Create or update a secret.
 
@@ -71,8 +66,7 @@ def put(
     an ARN, the secret gets that ARN, so existing task definitions find it.
     """
     data = base64.b64encode(_value(file, value)).decode()
-    params = {"name": name, "value": data, "description": description, **repeated(stage=stage)}
-    result = call(target, "synod", "PutSecret", params)
+    result = call(target, "synod", "PutSecret", {**params, "value": data, **repeated(stage=stage)})
     emit(target.as_json, result, result["version"])
 
 
