@@ -13,7 +13,7 @@ from typing import Any
 
 from playwright.sync_api import Browser, sync_playwright
 
-from synod.cli.api_client import api_client, local_url
+from synod.cli.api_client import api_client, api_target, local_url
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
@@ -88,7 +88,7 @@ def staged(folder: Path, *, tls: str = "local", nodes: int = 3, schedulers: int 
         cluster.wait_ready(DEADLINE_S)
         cluster.start_api(*free_ports(1))
         wait_api(cluster, DEADLINE_S)
-        with api_client("ecs", local_url(folder), folder, None, None, DEADLINE_S) as ecs:
+        with api_client("ecs", api_target(local_url(folder), folder, None, None, DEADLINE_S)) as ecs:
             ecs.create_cluster()
             yield Stage(cluster, ecs)
     finally:

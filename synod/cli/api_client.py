@@ -130,10 +130,8 @@ def api_target(
 
 
 @contextmanager
-def api_client(
-    service: str, url: str | None, folder: Path, identity: Path | None, profile: str | None, timeout_s: float
-) -> Iterator[Any]:
-    """Open botocore's client of a service at ``api_target``.
+def api_client(service: str, target: KeyTarget) -> Iterator[Any]:
+    """Open botocore's client of a service.
 
     botocore is never left to look for keys: it would ask addresses that only AWS has.
     """
@@ -141,9 +139,8 @@ def api_client(
     from botocore.exceptions import BotoCoreError
     from botocore.session import Session
 
-    target = api_target(url, folder, identity, profile, timeout_s)
     url, settings, trusted = target.url, target.settings, target.settings.get("ca_bundle")
-    options: dict[str, Any] = {"connect_timeout": timeout_s, "read_timeout": timeout_s}
+    options: dict[str, Any] = {"connect_timeout": target.timeout_s, "read_timeout": target.timeout_s}
     if urlsplit(url).hostname in LOOPBACK:
         options["proxies"] = {}
     if target.certificate:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import click
@@ -110,10 +109,8 @@ def apply(
     team: str,
     endpoint_url: str | None,
     profile: str | None,
-    identity: Path | None,
-    folder: Path,
-    timeout_s: float,
     as_json: bool,
+    **reach: Any,
 ) -> int:
     """Create or update services and task definitions from files.
 
@@ -128,7 +125,7 @@ def apply(
 
     def find_api() -> KeyTarget:
         try:
-            return api_target(endpoint_url, folder, identity, profile, timeout_s)._replace(as_json=as_json)
+            return api_target(endpoint_url, profile=profile, **reach)._replace(as_json=as_json)
         except CommandFailed as error:
             if profile and described.compose and not error.hint:
                 error.hint = "--profile is AWS's. For one of the Compose file, use --compose-profile."
@@ -156,12 +153,9 @@ def apply(
     report.note(note for project in projects for note in project.notes)
     target = find_api()
     apply_apps = partial(_apply_apps, target, described, cluster, team)
-    with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
+    with api_client("ecs", target) as api:
         there = _look(api, described)
-        connect = partial(
-            api_client, "application-autoscaling", endpoint_url, folder, identity, profile, timeout_s
-        )
-        described = _without_scaled_counts(connect, target, described, there)
+        described = _without_scaled_counts(target, described, there)
         with validating(hint=UNCHANGED):
             steps = plan(described, there, team)
         of_apps = apply_apps(dry_run=True)
@@ -254,26 +248,22 @@ def _look(api: Any, described: Described) -> There:
     return There(definitions, services)
 
 
-def _without_scaled_counts(
-    connect: Callable[[], AbstractContextManager[Any]], target: KeyTarget, described: Described, there: There
-) -> Described:
+def _without_scaled_counts(target: KeyTarget, described: Described, there: There) -> Described:
     """A file's count is only the first one of a service that scales."""
     services = list(described.services)
     for number, one in enumerate(services):
         now = there.services[one.cluster, one.name]
-        if now and one.params.get("desiredCount", now["desiredCount"]) != now["desiredCount"]:
-            with connect() as api:
-                scales = _scales(api, target, one.cluster, one.name)
-            if scales:
-                params = {name: value for name, value in one.params.items() if name != "desiredCount"}
-                services[number] = replace(one, params=params)
+        differs = now and one.params.get("desiredCount", now["desiredCount"]) != now["desiredCount"]
+        if differs and _scales(target, one.cluster, one.name):
+            params = {name: value for name, value in one.params.items() if name != "desiredCount"}
+            services[number] = replace(one, params=params)
     return replace(described, services=tuple(services))
 
 
-def _scales(api: Any, target: KeyTarget, cluster: str, name: str) -> bool:
+def _scales(target: KeyTarget, cluster: str, name: str) -> bool:
     """Raises ``CommandFailed`` if that cannot be found out: a guess could stop most tasks at a peak."""
     named = {"ServiceNamespace": "ecs", "ResourceIds": [f"service/{cluster}/{name}"]}
-    with _faults("DescribeScalableTargets"):
+    with api_client("application-autoscaling", target) as api, _faults("DescribeScalableTargets"):
         try:
             return bool(api.describe_scalable_targets(**named)["ScalableTargets"])
         except ClientError as error:

@@ -7,16 +7,12 @@ import signal
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 
 import trio
 
-from agent.client.terminal import wanted_here
 from agent.sessions.command import NOT_CREATED, NOT_HERE
-from cluster.ops import ClusterError, find_task
-from synod.cli.api_client import KeyTarget
+from cluster.ops import ClusterError
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import load_state
 from synod.cli.failures import CommandFailed, unwrap
 from synod.cli.logs_exec import way_into
 from synod.cli.output import warn
@@ -50,18 +46,7 @@ def sit_at_task(target: AnyTarget, cluster: str, task: str, has_terminal: bool) 
 
 def _attach(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> int | None:
     """Return the container's exit code; None if the task stopped before there was one."""
-    attach: Callable[[], Awaitable[int]]
-    if isinstance(target, KeyTarget):
-        from synod.cli.by_key import run_command
-
-        attach = partial(
-            run_command, target, cluster, wanted_here(task, CONTAINER, (), has_terminal=has_terminal)
-        )
-    else:
-        state = load_state(target)
-        attach = partial(
-            way_into(target, state, find_task(state, cluster, task), CONTAINER, ()), has_terminal
-        )
+    attach = way_into(target, cluster, has_terminal, task, CONTAINER, ())
     mention_at = time.monotonic() + QUIET_S
     while True:
         try:

@@ -133,14 +133,7 @@ def logs(target: AnyTarget, task: str | None, service: str | None, cluster_name:
 @click.argument("command", nargs=-1, required=True)
 @option("--container", help="Container to run in.  [default: the only one]")
 @option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
-def exec_in(
-    target: Target | KeyTarget,
-    task: str,
-    command: tuple[str, ...],
-    container: str | None,
-    tty: bool | None,
-    cluster_name: str,
-) -> int:
+def exec_in(target: AnyTarget, tty: bool | None, cluster_name: str, **wanted: Any) -> int:
     """Run a command in a running task.
 
     COMMAND runs in the task's container, or beside its process, with its environment and working directory.
@@ -148,21 +141,20 @@ def exec_in(
     ecs:ExecuteCommand. The exit code is the command's.
     """
     has_terminal = is_terminal() if tty is None else tty
-    if isinstance(target, KeyTarget):
-        from synod.cli.by_key import run_command
-
-        wanted = wanted_here(task, container or "", command, has_terminal=has_terminal)
-        return trio.run(run_command, target, cluster_name, wanted)
-    state = load_state(target)
-    return trio.run(
-        way_into(target, state, find_task(state, cluster_name, task), container, command), has_terminal
-    )
+    return trio.run(way_into(target, cluster_name, has_terminal, **wanted))
 
 
 def way_into(
-    target: Target, state: ClusterState, view: TaskView, container: str | None, command: tuple[str, ...]
-) -> Callable[[bool], Awaitable[int]]:
-    """Return what runs a command in a task, given whether it gets a terminal."""
+    target: AnyTarget, cluster: str, tty: bool, task: str, container: str | None, command: tuple[str, ...]
+) -> Callable[[], Awaitable[int]]:
+    """Return what runs a command in a task: through the API, at its agent, or on this machine."""
+    if isinstance(target, KeyTarget):
+        from synod.cli.by_key import run_command
+
+        wanted = wanted_here(task, container or "", command, has_terminal=tty)
+        return partial(run_command, target, cluster, wanted)
+    state = load_state(target)
+    view = find_task(state, cluster, task)
     name = only_container(state, view, container)
     access = target.access()
     try:
@@ -174,8 +166,8 @@ def way_into(
         if access is None:
             hint = "From another machine, exec needs an operator's certificate: pass --identity."
             raise CommandFailed(str(elsewhere), hint=hint) from None
-        return partial(run_at, access.credentials, instance, view.id, name, command)
-    return partial(run_in, place, access.credentials.identity if access else None, name, command)
+        return partial(run_at, access.credentials, instance, view.id, name, command, tty)
+    return partial(run_in, place, access.credentials.identity if access else None, name, command, tty)
 
 
 async def _process_logs(feed: ClusterFeed, view: TaskView, place: Place, selection: Selection) -> None:
