@@ -12,7 +12,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
 from synod.cli.options import TIME, Decorator, examples, option, parse_pairs
-from synod.cli.output import clock, emit, table
+from synod.cli.output import clock, emit, next_table
 
 ACTIVITIES_SHOWN = 10
 
@@ -102,9 +102,8 @@ def autoscale(target: AnyTarget, name: str, off: bool, cluster_name: str, **give
     if scaling and not target.as_json:
         show_policies(scaling)
         if rows := scaling["activities"][:ACTIVITIES_SHOWN]:
-            click.echo()
             cells = [(clock(it["at"]), it["before"], it["after"], it["cause"]) for it in rows]
-            table(("time", "from", "to", "cause"), cells, right=("from", "to"))
+            next_table(("time", "from", "to", "cause"), cells, right=("from", "to"))
 
 
 def summary(scaling: Json) -> str:
@@ -114,5 +113,4 @@ def summary(scaling: Json) -> str:
 
 def show_policies(scaling: Json) -> None:
     if rows := [(it["name"], it["rule"]) for it in (*scaling["policies"], *scaling["actions"])]:
-        click.echo()
-        table(("policy", "rule"), rows)
+        next_table(("policy", "rule"), rows)

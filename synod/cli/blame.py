@@ -91,10 +91,6 @@ def _row(one: Version) -> tuple[object, ...]:
 
 
 def _json(one: Version) -> dict[str, Any]:
-    return {
-        "revision": one.revision,
-        "time_ms": one.time_ms,
-        "who": one.who,
-        "label": one.label,
-        **({"deleted": True} if one.value is None else {"value": to_json(one.value)}),
-    }
+    fields = one._asdict()
+    value = fields.pop("value")
+    return fields | ({"deleted": True} if value is None else {"value": to_json(value)})

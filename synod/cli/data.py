@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from synod.cli.common import Target, once, print_from, target_options
-from synod.cli.failures import DONE, FAILED, misuse
+from synod.cli.failures import DONE, FAILED, misuse, validating
 from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import Listing, emit, emit_bytes, emit_json, emit_value, table, warn
 from synod.cli.values import pack_map, to_json, to_text
@@ -206,13 +206,11 @@ def _offer_one(target: Target, mutation: Mutation, expect: int | None, label: st
 
 
 def _map(data: bytes) -> bytes:
-    try:
+    with validating("VALUE: is not valid JSON"):
         fields = json.loads(data)
         if isinstance(fields, dict):
             return pack_map(fields, "VALUE")
-        raise misuse(f"VALUE: --map takes a JSON object, not {data.decode(errors='replace')[:40]!r}")
-    except ValueError as error:
-        raise misuse(f"VALUE: is not valid JSON: {error}") from None
+    raise misuse(f"VALUE: --map takes a JSON object, not {data.decode(errors='replace')[:40]!r}")
 
 
 def _record_json(item: tuple[bytes, Record | None]) -> dict[str, Any]:

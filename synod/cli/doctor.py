@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from synod.cli.failures import DONE, FAILED
-from synod.cli.options import dir_option, examples, json_option, option
+from synod.cli.options import PORT, dir_option, examples, json_option, option
 from synod.cli.output import emit
 
 
@@ -20,7 +20,7 @@ from synod.cli.output import emit
     )
 )
 @dir_option
-@option("--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="A further port to check.")
+@option("--port", "ports", type=PORT, multiple=True, help="A further port to check.")
 @option(
     "--docker-socket",
     type=click.Path(path_type=Path),

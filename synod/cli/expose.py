@@ -14,7 +14,7 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
 from synod.cli.failures import rejected
 from synod.cli.options import PORT, WholeDuration, examples, option
-from synod.cli.output import emit_json, table, warn
+from synod.cli.output import emit_json, next_table, table, warn
 from synod.cli.service_options import routes_of, routing
 
 if TYPE_CHECKING:
@@ -121,6 +121,5 @@ def _show(result: Json, as_json: bool) -> None:
         route["targets"] = ", ".join(f"{count} {health}" for health, count in route["targets"].items())
     columns = ("port", "protocol", "requests", "target group", "targets", "health", "reason")
     table(columns, [tuple(row.values()) for row in routes])
-    click.echo()
     cells = itemgetter("name", "health", "at", "holds", "trouble")
-    table(("balancer", "state", "address", "holds", "reason"), map(cells, balancers))
+    next_table(("balancer", "state", "address", "holds", "reason"), map(cells, balancers))

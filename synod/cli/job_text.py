@@ -11,7 +11,7 @@ import click
 
 from journal.text import printable
 from synod.cli.client import Json
-from synod.cli.output import clock, progress, table
+from synod.cli.output import clock, next_table, progress
 
 JOB_COLUMNS = ("job", "state", "team", "owner", "priority", "tasks", "submitted", "time")
 STEP_COLUMNS = ("step", "after", "state", "tasks", "time", "reason")
@@ -65,14 +65,12 @@ def show(job: Json) -> None:
         f"{name} {job[name]}" for name in ("team", "owner", "priority", "source", "retries") if job[name]
     ]
     _say(", ".join([f"submitted {clock(job['submitted_at'])}", *about]) + f"; tasks: {counts(job)}")
-    click.echo()
     steps = _noteworthy(job["steps"])
-    table(STEP_COLUMNS, map(_step_cells, steps))
+    next_table(STEP_COLUMNS, map(_step_cells, steps))
     if len(steps) < len(job["steps"]):
         click.echo(f"… and {len(job['steps']) - len(steps)} more steps; --json has all")
     if job["running"]:
-        click.echo()
-        table(ATTEMPT_COLUMNS, map(attempt_cells, job["running"]), right=NUMBERS)
+        next_table(ATTEMPT_COLUMNS, map(attempt_cells, job["running"]), right=NUMBERS)
         if (more := job["tasks"]["running"] - len(job["running"])) > 0:
             click.echo(f"… and {more} more running")
     for failure in job["failures"]:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
 
 import click
 
@@ -25,6 +24,8 @@ from synod.cli.options import NODE, Duration, examples, option, parse_address, p
 from synod.cli.output import emit, emit_table, progress
 from synod.local import LocalCluster
 from synod.local.state import HOST
+
+T = TypeVar("T")
 
 PATIENCE_S = 600.0
 
@@ -135,8 +136,7 @@ def promote(target: Target, node: int, patience_s: float) -> None:
         await steps.promote(journal, node, endpoint, patience_s, tell)
         return True, await steps.settled(journal, change)
 
-    with _steps(f"promoting node {node}", target.as_json) as tell:
-        made, members = with_journal(target, lambda journal: run(journal, tell), forever=True)
+    made, members = _in_steps(target, f"promoting node {node}", run)
     emit(
         target.as_json,
         {"changed": made, "members": _json(members)},
@@ -250,8 +250,7 @@ def replace(target: Target, old: int, new: tuple[int, str], node_dir: str | None
 
         return await steps.replace(journal, old, node, endpoint, patience_s, tell, start)
 
-    with _steps(f"replacing node {old} with node {node}", target.as_json) as tell:
-        members = with_journal(target, lambda journal: run(journal, tell), forever=True)
+    members = _in_steps(target, f"replacing node {old} with node {node}", run)
     here = _local(target)
     if here is not None and old in here.nodes:
         here.forget_node(old)
@@ -305,22 +304,19 @@ def _start(node: int, endpoint: str, command: str, local: LocalCluster | None) -
     return f"node {node} is started; its log: {shown_path(local.log(f'node-{node}'))}"
 
 
-@contextlib.contextmanager
-def _steps(text: str, quiet: bool) -> Iterator[Callable[[str], None]]:
+def _in_steps(target: Target, text: str, run: Callable[[Journal, Callable[[str], None]], Awaitable[T]]) -> T:
     """Show each step once where nobody sees a spinner: what a long command waits for must be known."""
-    with progress(text, quiet=quiet) as tell:
-        if quiet or sys.stderr.isatty():
-            yield tell
-            return
-        last = ""
+    last = ""
 
-        def say(more: str) -> None:
-            nonlocal last
-            if more != last:
-                click.echo(f"  {more}", err=True)
-            last = more
+    def say(more: str) -> None:
+        nonlocal last
+        if more != last:
+            click.echo(f"  {more}", err=True)
+        last = more
 
-        yield say
+    with progress(text, quiet=target.as_json) as spin:
+        tell = spin if target.as_json or sys.stderr.isatty() else say
+        return with_journal(target, lambda journal: run(journal, tell), forever=True)
 
 
 def _json(members: Sequence[NodeMember]) -> list[dict[str, Any]]:

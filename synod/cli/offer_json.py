@@ -107,7 +107,7 @@ def _commit(fields: dict[str, Any], where: str) -> Offer:
         _need(change, "key", place)
         if change.get("deleted") is True:
             _only(change, {"key", "deleted"}, place)
-            mutations.append(Delete(_key(change, "key", place)))
+            mutations.append(Delete(_bytes(change, "key", place)))
         else:
             _only(change, {"key", "value", "lease"}, place)
             mutations.append(_put({**change, "put": change["key"]}, place))
@@ -131,7 +131,7 @@ def _expect(data: Any, where: str) -> tuple[tuple[bytes, int], ...]:
 
 def _put(fields: dict[str, Any], where: str) -> Mutation:
     lease = _natural(fields.get("lease", 0), f"{where}.lease")
-    return Put(_key(fields, "put", where), from_json(_need(fields, "value", where), f"{where}.value"), lease)
+    return Put(_bytes(fields, "put", where), _bytes(fields, "value", where), lease)
 
 
 _MUTATIONS = {
@@ -217,8 +217,8 @@ def _need(fields: dict[str, Any], name: str, where: str) -> Any:
     return fields[name]
 
 
-def _key(fields: dict[str, Any], name: str, where: str) -> bytes:
-    return from_json(fields[name], f"{where}.{name}")
+def _bytes(fields: dict[str, Any], name: str, where: str) -> bytes:
+    return from_json(_need(fields, name, where), f"{where}.{name}")
 
 
 def _range(data: Any, where: str) -> tuple[bytes, bytes]:

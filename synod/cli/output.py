@@ -122,6 +122,12 @@ def table(columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] =
     printed.end()
 
 
+def next_table(columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] = ()) -> None:
+    """Print a table that follows other output, after an empty line."""
+    click.echo()
+    table(columns, rows, right=right)
+
+
 @contextlib.contextmanager
 def progress(text: str, *, quiet: bool = False) -> Iterator[Callable[[str], None]]:
     """Show on standard error what is being waited for; yields a function that changes the text.

@@ -10,7 +10,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
 from synod.cli.options import YEAR_S, Duration, examples, option, options
-from synod.cli.output import clock, emit, emit_json, emit_table, table, warn
+from synod.cli.output import clock, emit, emit_json, emit_table, next_table, warn
 
 AUTOMATIC = "auto"
 SIZE_MAX = 10_000
@@ -161,16 +161,14 @@ def show(target: AnyTarget, cluster_name: str, name: str) -> None:
         *(f"not counted: {it}" for it in row["not_counted"]),
     )
     if row["machines"]:
-        click.echo()
         rows = (
             (it["name"], it["state"], clock(it["since"]), it["instance"][:8] or "-", it["tasks"], it["why"])
             for it in row["machines"]
         )
-        table(("machine", "state", "since", "instance", "tasks", "why"), rows, right=("tasks",))
+        next_table(("machine", "state", "since", "instance", "tasks", "why"), rows, right=("tasks",))
     if decisions := row["decisions"][-DECISIONS_SHOWN:]:
-        click.echo()
         lines = ((clock(it["at"]), it["act"], _some(it["machines"]), it["message"]) for it in decisions)
-        table(("time", "decision", "machines", "reason"), lines)
+        next_table(("time", "decision", "machines", "reason"), lines)
 
 
 def _some(names: list[str]) -> str:

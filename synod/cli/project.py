@@ -11,7 +11,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import validating
 from synod.cli.options import examples, option
-from synod.cli.output import clock, emit, emit_table, table
+from synod.cli.output import clock, emit, emit_table, next_table
 
 
 @click.group(
@@ -47,10 +47,9 @@ def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
     [found] = call(target, "synod", "ListProjects", {"cluster": cluster_name, "name": name})["projects"]
     _show(target, found, [found])
     if not target.as_json:
-        click.echo()
         columns = ("name", "service", "definition", "running", "desired", "health")
         rows = map(itemgetter(*columns, "health_reason"), found["members"])
-        table((*columns, "reason"), rows, right=("running", "desired"))
+        next_table((*columns, "reason"), rows, right=("running", "desired"))
 
 
 @project.command(epilog=examples("synod project down shop"))

@@ -10,7 +10,7 @@ from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED
 from synod.cli.options import examples
-from synod.cli.output import clock, emit, emit_table, table, warn
+from synod.cli.output import clock, emit, emit_table, next_table, warn
 from synod.cli.tasks import SHOWN_INSTANCE
 
 
@@ -34,9 +34,8 @@ def queue(target: AnyTarget, cluster_name: str) -> None:
     columns = ("run", "priority", "team", "owner", "definition", "placed", "since", "reason")
     emit_table(target.as_json, {"cluster": cluster_name, **result}, columns, rows, right=("priority",))
     if result["holds"] and not target.as_json:
-        click.echo()
         held = ("held on", "for", "tasks", "cpu", "memory", "until")
-        table(held, map(_hold_cells, result["holds"]), right=("tasks", "cpu", "memory"))
+        next_table(held, map(_hold_cells, result["holds"]), right=("tasks", "cpu", "memory"))
 
 
 def _hold_cells(hold: Json) -> tuple[object, ...]:

@@ -59,15 +59,13 @@ def _ask(
 ) -> list[Asked]:
     """Ask the named nodes, or those of the local cluster, and then every member that those name."""
     asked: dict[str, Asked] = {}
+    more = list(endpoints or ())
     if endpoints is None:
         local = load_local(folder)
         access = access or (local.access if local.running() else None)
         for view in local.status(timeout_s):
             state = view.role if view.role in ("down", "paused") else "silent"
             asked[view.endpoint] = Asked(view.endpoint, view.said, NodeId(view.node), state, view.why)
-        more: list[str] = []
-    else:
-        more = list(endpoints)
     for _ in range(ROUNDS_MAX):
         numbers = {
             member.endpoint: member.node

@@ -9,7 +9,7 @@ import click
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import DONE, FAILED, unavailable
 from synod.cli.options import examples, option
-from synod.cli.output import emit, emit_json, progress, table, warn
+from synod.cli.output import emit, emit_json, next_table, progress, table, warn
 from synod.cli.values import to_text
 
 if TYPE_CHECKING:
@@ -83,6 +83,5 @@ async def _status(journal: Journal, access: Access, as_json: bool) -> int:
         for each in nodes
     ]
     table(("node", "encrypts with", "error"), rows)
-    click.echo()
-    table(("key", "values"), sorted(values.items()), right=("values",))
+    next_table(("key", "values"), sorted(values.items()), right=("values",))
     return DONE if is_done else FAILED

@@ -15,7 +15,7 @@ from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
 from synod.cli.habits import Synonyms
 from synod.cli.options import examples, option, wait_option
-from synod.cli.output import clock, emit, emit_table, table, warn
+from synod.cli.output import clock, emit, emit_table, next_table, warn
 from synod.cli.tasks import SHOWN_TASK, dated
 
 EVENTS_SHOWN = 10
@@ -129,10 +129,9 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
     _show(target, result, [result])
     if target.as_json:
         return
-    click.echo()
     columns = ("deployment", "definition", "state", "running", "pending", "failed", "created", "reason")
     rows = [each | {"created": clock(each["created_at"])} for each in result["deployments"]]
-    table(columns, map(itemgetter(*columns), rows), right=("running", "pending", "failed"))
+    next_table(columns, map(itemgetter(*columns), rows), right=("running", "pending", "failed"))
     if result["tasks"]:
         click.echo(
             f"\nTasks (`synod ps` has more): {' '.join(task[:SHOWN_TASK] for task in result['tasks'])}"
@@ -141,8 +140,7 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
         click.echo(f"\nIt {autoscale.summary(scaling)}.")
         autoscale.show_policies(scaling)
     if events := result["events"][:EVENTS_SHOWN]:
-        click.echo()
-        table(("time", "event"), [(clock(event["at"]), event["message"]) for event in events])
+        next_table(("time", "event"), [(clock(event["at"]), event["message"]) for event in events])
     for warning in result.get("warnings", ()):
         warn(printable(f"warning: {warning}"))
 

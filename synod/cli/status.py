@@ -24,7 +24,7 @@ from synod.cli.options import (
     option,
     timeout_option,
 )
-from synod.cli.output import emit_json, progress, size, table
+from synod.cli.output import emit_json, next_table, progress, size, table
 from synod.cli.status_warnings import (
     agent_warnings,
     is_agent,
@@ -173,12 +173,11 @@ def show_views(
         until = time.strftime("%F %H:%M", time.gmtime(min(ends)))
         click.echo(f"TLS: {modes}; the nodes' certificates are valid until {until} UTC or later", err=True)
     if programs:
-        click.echo()
         seen = [
             (each.name, each.pid or "-", f"{each.scheme}://{each.http}/metrics", each.health)
             for each in programs
         ]
-        table(("program", "pid", "metrics", "health"), seen, right=("pid",))
+        next_table(("program", "pid", "metrics", "health"), seen, right=("pid",))
     if api is not None:
         click.echo(f"\nECS API  {api.scheme}://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
         click.echo(f"Console  {api.scheme}://{api.endpoint}/console/")
