@@ -25,7 +25,7 @@ from api.ecs.definitions import checked_definition
 from api.ecs.services import COUNT_MAX
 from cluster import offers
 from cluster.keys import check_name
-from cluster.ops import find_cluster, find_definition, find_service
+from cluster.ops import find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus, TaskDefinition
 from cluster.records.pins import pinned_volumes
 from cluster.records.pools import POOL_ATTRIBUTE
@@ -87,8 +87,7 @@ async def create_service(
     payer = session.permissions.payer(state, cluster, team)
     payer.check_name("service", name)
     await session.permissions.require("ecs:CreateService", f"service/{cluster}/{name}", cluster)
-    with session.suggesting("ecs:ListClusters"):
-        find_cluster(state, cluster)
+    session.find_cluster(state, cluster)
     _require_free(state.service(cluster, name))
     require_docker(state, cluster)
     strategy = present.maps(pools_of(state, cluster, pools))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -282,10 +282,7 @@ def _changed(pool: CapacityProvider, settings: Settings) -> CapacityProvider:
         if name not in _PLACES:
             raise Misused(f"a pool has no setting {name[:60]}{near(name, _PLACES)}")
         *outer, last = _PLACES[name]
-        within = fields
-        for each in outer:
-            within = within[each]
-        within[last] = value
+        _within(fields, outer)[last] = value
     try:
         return CapacityProvider.from_map(fields)
     except RecordInvalid as error:
@@ -293,9 +290,9 @@ def _changed(pool: CapacityProvider, settings: Settings) -> CapacityProvider:
         raise Misused(str(error) if is_of_field else error.why) from None
 
 
-def _setting(fields: Json, name: str) -> Any:
-    for each in _PLACES[name]:
-        fields = fields[each]
+def _within(fields: Json, place: Sequence[str]) -> Any:
+    for name in place:
+        fields = fields[name]
     return fields
 
 
@@ -303,7 +300,7 @@ def _configured(record: CapacityProvider) -> Json:
     return {
         "mode": "automatic" if record.follows_demand else "bounded" if record.size is None else "fixed",
         "size": record.size,
-        "settings": {name: _setting(record.to_map(), name) for name in _PLACES},
+        "settings": {name: _within(record.to_map(), place) for name, place in _PLACES.items()},
     }
 
 

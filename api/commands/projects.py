@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from functools import partial
 
 import trio
@@ -107,10 +106,8 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
     async def decide(_state: ClusterState) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
-        try:
+        with validating(hint=UNCHANGED):
             plan = await plan_project(rehearsal, spec, team)
-        except ValueError as error:
-            raise Misused(str(error), UNCHANGED) from None
         plan.notes += rehearsal.warnings
         if any(map(needs_container, plan.definitions)) and (why := no_docker(rehearsal.state, cluster)):
             if plan.offer is not None and not dry_run:
@@ -211,19 +208,15 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
         gone = delete_if(Kind.PROJECT.key(cluster, name), revision, f"delete project {name}")
         return offers.together(gone, *rehearsal.offers), sorted(views)
 
+    def has_stopped(state: ClusterState) -> bool:
+        views = services_of(state, cluster, name)
+        return all(view.service.status is not ServiceStatus.DRAINING for view in views)
+
     removed = await call.change(decide)
     await session.warn_no_scheduler()
     if wait:
-        await wait_showing(
-            session, _has_stopped(cluster, name), lambda it: progress_lines(it, cluster, removed)
-        )
+        await wait_showing(session, has_stopped, lambda it: progress_lines(it, cluster, removed))
     return {"cluster": cluster, "project": name, "services": removed}
-
-
-def _has_stopped(cluster: str, name: str) -> Callable[[ClusterState], bool]:
-    return lambda state: all(
-        view.service.status is not ServiceStatus.DRAINING for view in services_of(state, cluster, name)
-    )
 
 
 def _visible(session: Session, state: ClusterState, cluster: str, name: str = "") -> list[Project]:

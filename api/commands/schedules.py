@@ -20,7 +20,7 @@ from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
 from cluster.batch.submission import Submission
 from cluster.containers.runtimes import ignored_image
-from cluster.ops import ClusterError, find_cluster, find_definition, near
+from cluster.ops import ClusterError, find_definition, near
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
 from cluster.records.jobs import Job, JobState
 from cluster.records.schedules import SCHEDULES_MAX
@@ -89,8 +89,8 @@ async def put_schedule(
     run = replace(run, team=payer.team, confined=payer.confined)
     schedule = replace(_timed(expression, timezone, overlap, deadline, session.wall()), run=run)
     state = await _permitted_to_put(session, cluster, name)
-    with _as_failed(), session.suggesting("ecs:ListClusters"):
-        find_cluster(state, cluster)
+    with _as_failed():
+        session.find_cluster(state, cluster)
     if command:
         family = await permitted_family(session, cluster, command, team=payer.team)
         with validating():

@@ -12,7 +12,7 @@ from api.commands.waiting import wait_showing
 from cluster.autoscaling.scaling import scaled
 from cluster.deployments.rollback import NothingEarlier, digests_of, previous_release
 from cluster.deployments.service_warnings import missing_roles
-from cluster.ops import find_cluster, find_definition, find_service
+from cluster.ops import find_definition, find_service
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.state import ClusterState, Phase, ServiceView
 from cluster.status.health import State, service_health, tasks_health
@@ -24,7 +24,8 @@ from schedulers.service.placing import desired_count
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
     await session.permissions.require_own_work("ecs:ListServices", cluster)
-    state = await _state(session, cluster)
+    state = (await session.feed()).state
+    session.find_cluster(state, cluster)
     is_visible = session.permissions.visible("services", cluster)
     views = [it for it in state.services(cluster) if include_inactive or not is_inactive(it)]
     return listed(state, cluster, [view for view in views if is_visible(view.name)])
@@ -109,7 +110,8 @@ async def roll_back_service(
 async def permitted_service(session: Session, cluster: str, name: str, action: str) -> ServiceView:
     """Return a service, once the caller is allowed an ECS action on it."""
     await session.permissions.require(f"ecs:{action}", f"service/{cluster}/{name}", cluster)
-    state = await _state(session, cluster)
+    state = (await session.feed()).state
+    session.find_cluster(state, cluster)
     with session.suggesting("ecs:ListServices", cluster):
         return find_service(state, cluster, name)
 
@@ -123,13 +125,6 @@ def progress_lines(state: ClusterState, cluster: str, names: Iterable[str]) -> l
         return f"{view.name}: {tasks_progress(state, state.service_tasks(cluster, view.name)) or 'deleted'}"
 
     return [line(view) for name in names if (view := state.service(cluster, name))]
-
-
-async def _state(session: Session, cluster: str) -> ClusterState:
-    state = (await session.feed()).state
-    with session.suggesting("ecs:ListClusters"):
-        find_cluster(state, cluster)
-    return state
 
 
 def is_inactive(view: ServiceView) -> bool:

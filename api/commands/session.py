@@ -176,8 +176,12 @@ class Session(ABC):
         """The same as an error, ``ClusterNotFound``: for commands that were not released with the warning."""
         state = (await self.feed()).state
         if name != DEFAULT_CLUSTER and not state.jobs(name):
-            with self.suggesting("ecs:ListClusters"):
-                find_cluster(state, name)
+            self.find_cluster(state, name)
+
+    def find_cluster(self, state: ClusterState, name: str) -> None:
+        """Raise ``ClusterNotFound``, which suggests other names only to a caller who may list them."""
+        with self.suggesting("ecs:ListClusters"):
+            find_cluster(state, name)
 
     async def warn_no_scheduler(self, *, for_jobs: bool = False) -> None:
         """A change that needs a scheduler is stored even if none is running: say so."""
@@ -220,12 +224,12 @@ class Session(ABC):
 
 
 @contextmanager
-def validating() -> Iterator[None]:
+def validating(place: str = "", hint: str = "") -> Iterator[None]:
     """Raise a ``ValueError``, such as that of a name, a query or a record, as ``Misused``."""
     try:
         yield
     except ValueError as error:
-        raise Misused(str(error)) from None
+        raise Misused(f"{place}: {error}" if place else str(error), hint) from None
 
 
 def function_of(operation: str) -> Any:

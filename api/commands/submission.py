@@ -45,7 +45,7 @@ from cluster.fit.strategies import problem_in
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.by_content import Revisions, content_of, digested, needs_writing, using
 from cluster.offers.shares import set_share
-from cluster.ops import ClusterNotFound, find_cluster
+from cluster.ops import ClusterNotFound
 from cluster.query import QueryInvalid
 from cluster.records import (
     ClusterStatus,
@@ -305,8 +305,7 @@ def _of_main(overrides: Mapping[str, Any] | None, definition: TaskDefinition) ->
 def _check_cluster(session: Session, state: ClusterState, cluster: str) -> None:
     """``default`` is created by its first agent."""
     if cluster != DEFAULT_CLUSTER:
-        with session.suggesting("ecs:ListClusters"):
-            find_cluster(state, cluster)
+        session.find_cluster(state, cluster)
     if (at := state.cluster(cluster)) and at.record.status is ClusterStatus.INACTIVE:
         raise ClusterNotFound(f"cluster {cluster} has been deleted")
 

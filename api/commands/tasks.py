@@ -271,10 +271,8 @@ async def permitted_family(
 
 def pools_of(state: ClusterState, cluster: str, texts: Sequence[str]) -> tuple[Item, ...]:
     """Parse ``--pool``, whose pools the cluster must have. Raises ``Misused``."""
-    try:
+    with validating("--pool"):
         items = read_items(texts)
-    except ValueError as error:
-        raise Misused(f"--pool: {error}") from None
     if why := problem_in(state, cluster, items):
         raise Misused(f"--pool: {why}")
     return items
