@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from api.commands.session import Json, Misused
-from cluster.codec import Record, RecordInvalid, empty_map
+from api.commands.session import Json, Misused, validating
+from cluster.codec import Record, empty_map
 from cluster.containers.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.keys import uuid_of
 from cluster.ops import near
@@ -140,10 +140,8 @@ def _set_ports(container: Json, ports: Iterable[int]) -> None:
 def _set_no_entrypoint(container: Json, is_cleared: bool) -> None:
     """To ECS, an empty ``entryPoint`` means the image's."""
     labels = container.get("dockerLabels", {})
-    try:
+    with validating():
         options = options_in(labels.pop(OPTIONS_LABEL, None) or "{}")
-    except RecordInvalid as error:
-        raise Misused(str(error)) from None
     if label := replace(options, no_entrypoint=is_cleared).label():
         container["dockerLabels"] = labels | {OPTIONS_LABEL: label}
 

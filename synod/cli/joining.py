@@ -11,7 +11,7 @@ import click
 
 from journal.errors import JournalError, Unavailable
 from journal.security.credentials import Credentials, CredentialsUnusable
-from synod.cli.failures import misuse
+from synod.cli.failures import misuse, validating
 from synod.cli.options import InSeconds, identity_option, option, options, tls_option
 
 if TYPE_CHECKING:
@@ -61,12 +61,10 @@ def _role_in(folder: Path) -> str | None:
 
 def check_token(token: str, role: str) -> JoinToken:
     """Return a token for a process of ``role`` (empty: any). Raises ``CommandFailed``."""
-    from journal.security.tokens import TokenInvalid, parse_token
+    from journal.security.tokens import parse_token
 
-    try:
+    with validating("--join-token"):
         parsed = parse_token(token)
-    except TokenInvalid as error:
-        raise misuse(f"--join-token: {error}") from None
     if role and parsed.role != role:
         raise misuse(f"--join-token: it is for role {parsed.role}, and this is role {role}")
     return parsed

@@ -38,7 +38,7 @@ from synod.cli.options import (
     members_option,
     option,
 )
-from synod.cli.output import emit, emit_json, progress, size, warn
+from synod.cli.output import emit, progress, size, warn
 from synod.cli.survivors import (
     from_folder_option,
     gathered,
@@ -219,35 +219,29 @@ def restore(
         for node, path in folders.items()
     ]
     revision = header.revision if at is None else at
-    if as_json:
-        emit_json(
-            {
-                "cluster": name,
-                "revision": revision,
-                "begins_at": revision + above,
-                "from": header_facts(header),
-                **({} if salvage is None else {"survivors": salvage_json(salvage)}),
-                "folders": {str(node): str(path) for node, path in folders.items()},
-                "commands": commands,
-                **({} if operator is None else {"operator": str(operator)}),
-            }
-        )
-        return
-    if salvage is not None:
-        click.echo(salvage_text(salvage))
-    click.echo(f"restored revision {revision} of cluster {header.cluster} as the new cluster {name}")
-    if above:
-        click.echo(f"Its history begins at revision {revision + above}, so that no old revision is reused.")
-    click.echo("Start its nodes:")
-    for command in commands:
-        click.echo(f"  {command}")
-    click.echo("Add the old nodes' other options, such as --direct-listen and --http-listen.")
-    if operator is None:
-        click.echo(
-            "Without --keys they have no certificates: anyone can connect, and no secret can be decrypted."
-        )
-    else:
-        click.echo(f"Use --identity {shown_path(operator)}. All other programs need new join tokens.")
+    document = {
+        "cluster": name,
+        "revision": revision,
+        "begins_at": revision + above,
+        "from": header_facts(header),
+        **({} if salvage is None else {"survivors": salvage_json(salvage)}),
+        "folders": {str(node): str(path) for node, path in folders.items()},
+        "commands": commands,
+        **({} if operator is None else {"operator": str(operator)}),
+    }
+    emit(
+        as_json,
+        document,
+        "" if salvage is None else salvage_text(salvage),
+        f"restored revision {revision} of cluster {header.cluster} as the new cluster {name}",
+        above and f"Its history begins at revision {revision + above}, so that no old revision is reused.",
+        "Start its nodes:",
+        *(f"  {command}" for command in commands),
+        "Add the old nodes' other options, such as --direct-listen and --http-listen.",
+        "Without --keys they have no certificates: anyone can connect, and no secret can be decrypted."
+        if operator is None
+        else f"Use --identity {shown_path(operator)}. All other programs need new join tokens.",
+    )
 
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from cluster.reports.sql import TABLES, SqlInvalid, query
+from cluster.reports.sql import TABLES, query
 from synod.cli.common import Target, load_state, target_options
-from synod.cli.failures import misuse
+from synod.cli.failures import validating
 from synod.cli.options import examples
 from synod.cli.output import Listing, emit_table
 
@@ -34,10 +34,8 @@ def sql(target: Target, statement: str | None) -> None:
         )
         return
     state = load_state(target)
-    try:
+    with validating():
         answer = query(state, statement)
-    except SqlInvalid as error:
-        raise misuse(str(error)) from None
     listing = Listing[list[object]](
         "rows", list, answer.columns, lambda row: ["" if it is None else it for it in row]
     )
