@@ -67,7 +67,8 @@ async def create_service(
 ) -> Json:
     """Run an image as a service, with the balancers' port ``expose`` routed to the first of ``ports``.
 
-    ``edits``: the rest of its container. Returns as ``services.outcome``, with the ``url``.
+    ``edits``: the rest of its container. Returns as ``services.outcome``, with the routes' ``urls``
+    and the first of them as ``url``.
     """
     with validating():
         check_name(name, "service")
@@ -116,9 +117,11 @@ async def create_service(
         await session.call("ecs", "CreateService", request)
     await _set_healthy_after(session, cluster, name, healthy_after_s)
     _warn_of_sharing(session, definition, count)
-    url = routes[0].url((await session.feed()).state) if routes else ""
-    await session.send({"url": url})  # a wait that is resumed does not know it
-    return {**await outcome(session, cluster, name, wait, quiet=True, fail_fast=True), "url": url}
+    state = (await session.feed()).state if routes else state
+    urls = list(dict.fromkeys(new.url(state) for new in routes))
+    addresses = {"url": urls[0] if urls else "", "urls": urls}
+    await session.send(addresses)  # a wait that is resumed does not know them
+    return await outcome(session, cluster, name, wait, quiet=True, fail_fast=True) | addresses
 
 
 async def edit_service(

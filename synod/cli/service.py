@@ -63,7 +63,7 @@ service.add_command(autoscale.autoscale)
 def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **given: Any) -> None:
     """Run an image as a service.
 
-    COMMAND replaces the image's. Waits until all tasks are healthy, and prints the URL if it has one.
+    COMMAND replaces the image's. Waits until all tasks are healthy, and prints the URL of each route.
     Exit code 1 if they keep failing; the service stays, so that you can read its logs and update it.
     """
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}
@@ -108,7 +108,8 @@ def _deployed(target: AnyTarget, result: Json, detach: bool) -> None:
     line = f"service {row['service']}: {row['running']} of {row['desired']} tasks run {row['definition']}"
     if detach:
         line = f"service {row['service']}: deploying {row['definition']}"
-    emit(target.as_json, row | ({"url": url} if url else {}), line, url)
+    urls = result.get("urls", [url])  # an earlier API names only the first
+    emit(target.as_json, row | ({"url": url, "urls": urls} if url else {}), line, *urls)
 
 
 @service.command("list", epilog=examples("synod service list --json | jq -r '.services[] | .service'"))

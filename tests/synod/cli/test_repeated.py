@@ -124,13 +124,12 @@ def routes(state):
     )
 
 
-async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls, monkeypatch):
+async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls, monkeypatch, capsys):
     monkeypatch.setattr(deploy, "require_docker", lambda *_: None)
     async with shared_cluster(tmp_path, schedulers=0) as shared:
 
         async def synod(line):
-            for call in calls(line):
-                await shared.command("admin", **call)
+            return [await shared.command("admin", **call) for call in calls(line)]
 
         balancer = BalancerProcess(ports=(80, 81, 82, 83), troubles=("port 99 is busy",))
         await shared.here.journal.put(keys.balancer_process("p"), balancer.pack())
@@ -138,7 +137,7 @@ async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls
         with pytest.raises(Refused, match="port 99 is busy"):
             await synod(f"{create} --expose 99")
         assert not shared.state.listeners and not shared.state.target_groups
-        await synod(f"{create} --expose 81")
+        [created] = await synod(f"{create} --expose 81")
         assert routes(shared.state) == ["80 a", "80 b", "81 a", "81 b"]
         await synod("expose web --port 80 --host c --host d --path /x --path /y")
         await synod("expose web --port 80 --port 81 --host a --host b --remove")
@@ -146,6 +145,9 @@ async def test_every_combination_becomes_a_route(tmp_path, autojump_clock, calls
         await synod("service create db --image x -d -p 82:1 -p 83:2")
         entries = shared.state.service("default", "db").service.load_balancers
         assert [entry.container_port for entry in entries] == [1, 2]
+    monkeypatch.setattr(client, "_call_once", lambda *_, **__: created)
+    assert run([*create.split(), "--endpoints", "127.0.0.1:1"]) == 0
+    assert capsys.readouterr().out.endswith("web:1\nhttp://a:80/\nhttp://b:80/\nhttp://a:81/\nhttp://b:81/\n")
 
 
 async def test_filters_add_up_and_each_needs_its_permission(tmp_path, autojump_clock, calls):
