@@ -83,8 +83,7 @@ async def list_jobs(
 ) -> Json:
     """Send the jobs in pages, oldest first; at least one page."""
     await session.permissions.require_own_work(SEE, cluster)
-    await session.require_cluster(cluster)
-    state = (await session.feed()).state
+    state = await session.require_cluster(cluster)
     ids = [view.id for view in jobs.all_jobs(state, cluster) if {team, *more_team} & {"", view.job.team}]
     for start in range(0, len(ids) or 1, PAGE_ROWS):
         views = filter(None, (state.job(cluster, job_id) for job_id in ids[start : start + PAGE_ROWS]))

@@ -61,16 +61,14 @@ _PLACES = {
 
 async def list_pools(session: Session, *, cluster: str) -> Json:
     await session.permissions.require_all([Need("synod:ListPools")])
-    await session.require_cluster(cluster)
-    state = (await session.feed()).state
+    state = await session.require_cluster(cluster)
     forecast = Forecast(Census(state, cluster, session.wall()))
     return {"cluster": cluster, "pools": [_row(forecast.census, it) for it in forecast.outlooks]}
 
 
 async def describe_pool(session: Session, *, cluster: str, name: str) -> Json:
     await session.permissions.require_all([Need("synod:DescribePool")])
-    await session.require_cluster(cluster)
-    return _described((await session.feed()).state, cluster, name, session.wall())
+    return _described(await session.require_cluster(cluster), cluster, name, session.wall())
 
 
 async def create_pool(

@@ -160,8 +160,7 @@ async def _require_new_schedulers(session: Session) -> None:
 async def list_projects(session: Session, *, cluster: str, name: str = "") -> Json:
     """Return the projects whose services the caller may see; with ``name``, that one or an error."""
     await session.permissions.require_own_work("ecs:ListServices", cluster)
-    await session.require_cluster(cluster)
-    state = (await session.feed()).state
+    state = await session.require_cluster(cluster)
     found = [_find(session, state, cluster, name)] if name else _visible(session, state, cluster)
     rows = [_row(state, cluster, project) for project in found]
     return {"cluster": cluster, "revision": state.revision, "projects": rows}

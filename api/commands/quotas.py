@@ -37,8 +37,7 @@ async def list_quotas(session: Session, *, cluster: str) -> Json:
     """Return each team's share and use; for a tenant, only its own. The team "" is the operator."""
     permissions = session.permissions
     await permissions.require_own_work("ecs:ListTasks", cluster)
-    await session.require_cluster(cluster)
-    state = (await session.feed()).state
+    state = await session.require_cluster(cluster)
     rows = [
         row
         for row in _rows(state, cluster, session.wall())

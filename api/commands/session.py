@@ -172,11 +172,12 @@ class Session(ABC):
         if name != DEFAULT_CLUSTER and self.permissions.may("ecs:ListClusters"):
             self.warn_unknown("cluster", name, list((await self.feed()).state.clusters))
 
-    async def require_cluster(self, name: str) -> None:
+    async def require_cluster(self, name: str) -> ClusterState:
         """The same as an error, ``ClusterNotFound``: for commands that were not released with the warning."""
         state = (await self.feed()).state
         if name != DEFAULT_CLUSTER and not state.jobs(name):
             self.find_cluster(state, name)
+        return state
 
     def find_cluster(self, state: ClusterState, name: str) -> None:
         """Raise ``ClusterNotFound``, which suggests other names only to a caller who may list them."""

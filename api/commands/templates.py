@@ -49,8 +49,7 @@ async def put_template(
 
 async def list_templates(session: Session, *, cluster: str) -> Json:
     await session.permissions.require_own_work(SEE, cluster)
-    await session.require_cluster(cluster)
-    templates = _allowed(session, SEE, (await session.feed()).state, cluster)
+    templates = _allowed(session, SEE, await session.require_cluster(cluster), cluster)
     rows = [await _row(session, cluster, name, at.record) for name, at in templates.items()]
     return {"cluster": cluster, "templates": rows}
 
