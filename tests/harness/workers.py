@@ -8,6 +8,11 @@ from synod.local import state
 
 FIXED_PORTS = "tests/released/"
 """The addresses of a released cluster are part of its data, so one worker runs all of these."""
+LONG = (
+    *("tests/agent/enclosed/", "tests/api/console/", "tests/cluster/test_mutated_records.py", "tests/sim/"),
+    *("tests/synod/chaos/", "tests/synod/fuse/", "tests/synod/machine/"),
+)
+"""Files here take minutes. Started last, one would keep the other workers waiting."""
 NEIGHBOURS_MAX = 10
 """So many consecutive ports of a worker stay clear of the next worker's."""
 
@@ -51,7 +56,7 @@ def pytest_collection_modifyitems(config, items):
         item.add_marker(pytest.mark.xdist_group(name))
         groups[name].append(item)
 
-    def length(group):
-        return group[0].path in clusters, any(item.get_closest_marker("slow") for item in group)
+    def is_short(group):
+        return group[0].path not in clusters and not group[0].nodeid.startswith(LONG)
 
-    items[:] = [item for group in sorted(groups.values(), key=length, reverse=True) for item in group]
+    items[:] = [item for group in sorted(groups.values(), key=is_short) for item in group]

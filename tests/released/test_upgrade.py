@@ -34,7 +34,7 @@ from tests.released.make import Release
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
-pytestmark = [pytest.mark.system, pytest.mark.unforked]
+pytestmark = pytest.mark.system
 
 
 ORDER = ("node-1", "node-2", "node-3", "api", "scheduler-1", "agent-1", "agent-2", "balancer-1")
