@@ -12,17 +12,7 @@ from itertools import islice
 from api.aws.errors import invalid
 from api.blox import entities
 from api.blox.entities import Shown
-from api.blox.rest import (
-    JSON,
-    NO_PAGE,
-    answer,
-    arns_of,
-    cluster_named,
-    encoded,
-    filters,
-    need,
-    not_found,
-)
+from api.blox.rest import JSON, NO_PAGE, answer, arns_of, cluster_named, encoded, filters, need, not_found
 from api.core.ports import Call
 from api.core.routes import Visit
 from api.ecs import present

@@ -18,14 +18,7 @@ from api.ecs.find import TASKS, cluster_of
 from api.ecs.instances import NO_AGENT, heard
 from api.ecs.tasks import reporting
 from cluster.codec import RecordInvalid
-from cluster.records import (
-    ContainerStatus,
-    DesiredStatus,
-    LastStatus,
-    NetworkBinding,
-    StopCode,
-    TaskStatus,
-)
+from cluster.records import ContainerStatus, DesiredStatus, LastStatus, NetworkBinding, StopCode, TaskStatus
 from cluster.records.tasks import NOWHERE
 from cluster.records.transitions import TASK_LAST, may_become
 from cluster.state import ClusterState, TaskView

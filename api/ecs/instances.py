@@ -16,12 +16,7 @@ from api.ecs.calls import Call
 from api.ecs.clusters import creation
 from api.ecs.errors import ApiError, client, invalid
 from api.ecs.expressions import instance_filter
-from api.ecs.find import (
-    INSTANCES,
-    cluster_of,
-    require_cluster,
-    tags_of,
-)
+from api.ecs.find import INSTANCES, cluster_of, require_cluster, tags_of
 from api.ecs.tasks import give_up
 from cluster import keys, offers
 from cluster.codec import RecordInvalid

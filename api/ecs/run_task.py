@@ -27,12 +27,7 @@ from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, with_amounts
 from api.ecs.errors import ApiError, client, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
-from api.ecs.find import (
-    INSTANCES,
-    cluster_of,
-    definition_of,
-    tags_of,
-)
+from api.ecs.find import INSTANCES, cluster_of, definition_of, tags_of
 from api.ecs.network import FARGATE, check_launch, launch_type_of
 from api.ecs.security_groups import check_network, membership_for
 from api.ecs.strategies import check_strategy, items_of

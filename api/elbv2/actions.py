@@ -9,14 +9,8 @@ from typing import Any
 
 from api.aws.errors import ApiError, invalid
 from api.elbv2.lookup import Answer, Call, arn_of, group_of, not_served
-from cluster.records import (
-    Action,
-    Condition,
-    ForwardTo,
-)
-from cluster.records.balancing import (
-    REDIRECT_DEFAULTS,
-)
+from cluster.records import Action, Condition, ForwardTo
+from cluster.records.balancing import REDIRECT_DEFAULTS
 
 GROUPS_MAX = 5
 VALUES_MAX = 5

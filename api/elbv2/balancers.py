@@ -16,10 +16,7 @@ from api.elbv2.lookup import Answer, Call, Decision, NotFound
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.network.memberships import membership_of
-from cluster.records import (
-    Balancer,
-    Listener,
-)
+from cluster.records import Balancer, Listener
 from cluster.state import ClusterState
 from journal.offers import Delete
 

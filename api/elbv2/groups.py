@@ -13,13 +13,8 @@ from api.elbv2.lookup import Answer, Call, Decision, NotFound
 from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.network.targets import used_groups
-from cluster.records import (
-    TargetGroup,
-    TargetType,
-)
-from cluster.records.balancing import (
-    TCP_PROTOCOLS,
-)
+from cluster.records import TargetGroup, TargetType
+from cluster.records.balancing import TCP_PROTOCOLS
 from journal.offers import Delete, DeleteRange, prefix_range
 
 GROUPS_MAX = 1_000

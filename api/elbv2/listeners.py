@@ -17,15 +17,8 @@ from api.elbv2.tags import tags_of
 from cluster import keys
 from cluster.arn import unscoped
 from cluster.network.memberships import membership_of
-from cluster.records import (
-    Listener,
-)
-from cluster.records.balancing import (
-    ALPN_POLICIES,
-    TCP_PROTOCOLS,
-    TLS_PROTOCOLS,
-    is_ssl_policy,
-)
+from cluster.records import Listener
+from cluster.records.balancing import ALPN_POLICIES, TCP_PROTOCOLS, TLS_PROTOCOLS, is_ssl_policy
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ClusterState

@@ -13,12 +13,7 @@ from api.core import calls
 from api.core.quotas import share_refusal
 from cluster import keys
 from cluster.arn import Arn
-from cluster.records import (
-    Balancer,
-    Listener,
-    Rule,
-    TargetGroup,
-)
+from cluster.records import Balancer, Listener, Rule, TargetGroup
 from cluster.state import At, ClusterState
 from journal.offers import Mutation, Offer, Put, prefix_range
 

@@ -11,10 +11,7 @@ from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, conditions_of,
 from api.elbv2.listeners import RULES_MAX, checked
 from api.elbv2.lookup import Answer, Call, Decision
 from api.elbv2.tags import tags_of
-from cluster.records import (
-    Listener,
-    Rule,
-)
+from cluster.records import Listener, Rule
 
 _rule_parameters = acts_on(
     f"""ListenerArn RuleArn Priority Tags(Key Value) Actions({ACTION})

@@ -8,11 +8,7 @@ from api.aws import tags
 from api.aws.parameters import acts_on
 from api.elbv2 import lookup
 from api.elbv2.lookup import Answer, Call, Decision, Resource
-from cluster.records import (
-    Listener,
-    Rule,
-    Tag,
-)
+from cluster.records import Listener, Rule, Tag
 
 RESOURCES_MAX = 20
 

@@ -9,13 +9,7 @@ from api.aws.parameters import acts_on
 from api.elbv2.lookup import Answer, Call, Decision, changes, group_of
 from cluster import keys
 from cluster.network.targets import balanced_services, instance_named, targets_of, used_groups, verdict
-from cluster.records import (
-    RegisteredTarget,
-    SeenTarget,
-    TargetGroup,
-    TargetState,
-    TargetType,
-)
+from cluster.records import RegisteredTarget, SeenTarget, TargetGroup, TargetState, TargetType
 from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import Delete, Put

@@ -27,16 +27,7 @@ from cluster.records import Cluster, ContainerInstance, DefinitionStatus, Servic
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.records.tasks import TAKEN_IN
 from cluster.secrets import access
-from journal.offers import (
-    ADJUST,
-    DELETE,
-    DELETE_RANGE,
-    LEASE_GRANT,
-    LEASE_REVOKE,
-    PUT,
-    SET_ADD,
-    SET_REMOVE,
-)
+from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, PUT, SET_ADD, SET_REMOVE
 from journal.security.identity import Identity, Role
 from journal.security.policy import Caller, Read
 from journal.text import printable

@@ -19,14 +19,7 @@ from journal.node.recovery import Start
 from journal.node.tails import TailHub
 from journal.node.writer import Writer
 from journal.paxos.membership import Membership
-from journal.paxos.messages import (
-    Envelope,
-    Message,
-    SnapshotAsk,
-    SnapshotChunk,
-    SnapshotRefused,
-    Trimmed,
-)
+from journal.paxos.messages import Envelope, Message, SnapshotAsk, SnapshotChunk, SnapshotRefused, Trimmed
 from journal.snapshots.catchup import CatchUp
 from journal.snapshots.format import FORMAT, Header
 from journal.snapshots.install import has_room_to_install

@@ -10,21 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from journal.limits import (
-    FOLD_BINDINGS_MAX,
-    FOLD_LEASE_KEYS_MAX,
-    FOLD_LEASES_MAX,
-)
-from journal.offers import (
-    ADJUST,
-    DELETE,
-    DELETE_RANGE,
-    LEASE_GRANT,
-    PUT,
-    SET_ADD,
-    Reason,
-    Rejected,
-)
+from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASE_KEYS_MAX, FOLD_LEASES_MAX
+from journal.offers import ADJUST, DELETE, DELETE_RANGE, LEASE_GRANT, PUT, SET_ADD, Reason, Rejected
 from journal.space.ground import Ground
 from journal.space.mutations import Fields, Refused, adjust, set_add, set_remove
 from journal.space.reached import Reached

@@ -37,20 +37,8 @@ from journal.entries import (
     unpack_compaction,
     unpack_offers,
 )
-from journal.errors import (
-    ProtocolViolation,
-    RevisionCompacted,
-    RevisionInFuture,
-)
-from journal.offers import (
-    DELETE_RANGE,
-    EXPIRED,
-    LEASE_REVOKE,
-    RawBatch,
-    Rejected,
-    Verdict,
-    verdict_to_raw,
-)
+from journal.errors import ProtocolViolation, RevisionCompacted, RevisionInFuture
+from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Rejected, Verdict, verdict_to_raw
 from journal.pages import Page
 from journal.space import plain
 from journal.space.attempt import Attempt

@@ -22,15 +22,7 @@ except ImportError:
     from journal.space import interpreted as cython
 
 if not cython.compiled:
-    from journal.space.record import (
-        BOUND_TO,
-        CREATED,
-        MODIFIED,
-        PAYLOAD,
-        VERSION,
-        head_of,
-        succeed,
-    )
+    from journal.space.record import BOUND_TO, CREATED, MODIFIED, PAYLOAD, VERSION, head_of, succeed
 
 if TYPE_CHECKING:
     from journal.space.older import Page

@@ -53,16 +53,7 @@ from journal.space.unstored import Unsettled, Unstored
 from journal.space.work import OPERATION, ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
 from journal.storage.checksum import crc32
-from journal.storage.records import (
-    CHECKSUM,
-    CURRENT,
-    HISTORY,
-    NUMBER,
-    SWEPT,
-    family_end,
-    seal,
-    unseal,
-)
+from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, family_end, seal, unseal
 from journal.storage.state import State
 from journal.types import Revision, Slot
 from journal.versions import Record as Record

@@ -11,15 +11,7 @@ from math import inf
 
 from cluster import keys, offers
 from cluster.controller import Context, Controller, Key
-from cluster.records import (
-    Alive,
-    ContainerInstance,
-    ContainerStatus,
-    LastStatus,
-    StopCode,
-    Task,
-    TaskStatus,
-)
+from cluster.records import Alive, ContainerInstance, ContainerStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.state import ClusterState, TaskView
 from journal.commits import Commit, commits
 from journal.entries import pack_offers

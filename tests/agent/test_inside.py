@@ -15,13 +15,7 @@ import trio
 from agent.client.follow import Selection
 from agent.serve.task_metadata import PORT_FILE, listen_for_runtime
 from cluster.ops import ClusterError
-from cluster.records import (
-    ContainerDependency,
-    DependencyCondition,
-    LogConfiguration,
-    PortMapping,
-    StopCode,
-)
+from cluster.records import ContainerDependency, DependencyCondition, LogConfiguration, PortMapping, StopCode
 from journal.program.logs import get_logger
 from synod.cli.merged_logs import print_merged
 from synod.local import LocalCluster

@@ -18,9 +18,7 @@ from agent.docker.api import DockerApi
 from agent.host.folder import read_identity
 from agent.process import ProcessRuntime
 from cluster.feed import follow
-from cluster.records import (
-    resources,
-)
+from cluster.records import resources
 from cluster.state import ClusterState
 from journal.client import connect
 from synod.local import LocalCluster

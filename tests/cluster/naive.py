@@ -13,17 +13,7 @@ from typing import Any
 import msgpack
 
 from cluster.state import ClusterState
-from journal.offers import (
-    Adjust,
-    Delete,
-    DeleteRange,
-    LeaseGrant,
-    LeaseRevoke,
-    Offer,
-    Put,
-    SetAdd,
-    SetRemove,
-)
+from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put, SetAdd, SetRemove
 from journal.types import Revision
 
 

@@ -29,11 +29,7 @@ from cluster.records.transitions import IllegalTransition
 from journal.offers import Adjust, Delete, Offer, Put
 from journal.types import Revision
 from tests.cluster.naive import Refused
-from tests.support.cluster.anarchy import (
-    CLUSTER,
-    Anarchy,
-    Violation,
-)
+from tests.support.cluster.anarchy import CLUSTER, Anarchy, Violation
 
 
 def run(seed: int, steps: int = 150, spoil: Callable[[Offer], Offer] = lambda offer: offer) -> Anarchy:

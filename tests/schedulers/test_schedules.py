@@ -10,12 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from cluster.offers.schedules import delete_schedule, put_schedule
-from cluster.records import (
-    Overlap,
-    QueuedRun,
-    RunState,
-    Schedule,
-)
+from cluster.records import Overlap, QueuedRun, RunState, Schedule
 from schedulers.schedule import decide as deciding
 from schedulers.schedule.decide import MISSED
 from tests.cluster.naive import Refused

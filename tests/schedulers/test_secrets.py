@@ -7,15 +7,7 @@ from dataclasses import replace
 
 from cluster import keys
 from cluster.controller import Context
-from cluster.records import (
-    Cluster,
-    ContainerDefinition,
-    Deployment,
-    Secret,
-    Service,
-    Tag,
-    TaskDefinition,
-)
+from cluster.records import Cluster, ContainerDefinition, Deployment, Secret, Service, Tag, TaskDefinition
 from cluster.records.memberships import Membership
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets.versions import move, with_version

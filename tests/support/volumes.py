@@ -2,14 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.records import (
-    ContainerDefinition,
-    DockerVolume,
-    MountPoint,
-    PortMapping,
-    TaskDefinition,
-    Volume,
-)
+from cluster.records import ContainerDefinition, DockerVolume, MountPoint, PortMapping, TaskDefinition, Volume
 
 DATA = "shop_data"
 

@@ -26,17 +26,7 @@ from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from journal.types import Revision
 from tests.support.api.app import TARGET
-from tests.support.api.signed import (
-    ELSEWHERE,
-    HERE,
-    KEY,
-    NOW,
-    SECRET,
-    World,
-    of_user,
-    record,
-    signed,
-)
+from tests.support.api.signed import ELSEWHERE, HERE, KEY, NOW, SECRET, World, of_user, record, signed
 
 
 async def test_a_user_is_heard_and_known() -> None:

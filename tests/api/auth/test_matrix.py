@@ -18,15 +18,7 @@ from api import ecs
 from api.auth.policy.builtin import Builtin
 from api.core.calls import Service
 from api.services import SERVICES
-from tests.support.api.callers import (
-    CALLERS,
-    GIVEN,
-    GROUP,
-    USERS,
-    arn,
-    call_of,
-    guarded,
-)
+from tests.support.api.callers import CALLERS, GIVEN, GROUP, USERS, arn, call_of, guarded
 
 FREE = "sts:GetCallerIdentity"
 READS = r".*:(Simulate|Describe|List|Get|Filter|Test|DiscoverInstances).*"

@@ -9,13 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from journal.client import (
-    Journal,
-    OfferRejected,
-    OffersUnresolved,
-    OfferUnknown,
-    connect,
-)
+from journal.client import Journal, OfferRejected, OffersUnresolved, OfferUnknown, connect
 from journal.client import submitter as submitter_module
 from journal.client.pending import Pending
 from journal.connection import LOCAL, NotSent

@@ -32,14 +32,7 @@ from journal.paxos.messages import (
 from journal.storage import Write
 from journal.storage.log import LogStore, trimmed_slot
 from journal.storage.memory import MemoryStorage
-from journal.storage.records import (
-    ACCEPTED,
-    PROMISED,
-    SPACE_FAMILIES,
-    STAGED,
-    TRANSFER,
-    family_end,
-)
+from journal.storage.records import ACCEPTED, PROMISED, SPACE_FAMILIES, STAGED, TRANSFER, family_end
 from journal.types import Ballot, NodeId, Revision, Slot
 
 from .cluster import Cluster, barrier, put, running, submit, submit_somewhere

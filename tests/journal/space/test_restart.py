@@ -11,17 +11,7 @@ import pytest
 from journal.entries import NOOP, pack_compaction, pack_membership
 from journal.errors import RecordDamaged
 from journal.limits import Limits
-from journal.offers import (
-    Adjust,
-    Delete,
-    DeleteRange,
-    LeaseGrant,
-    LeaseRevoke,
-    Mutation,
-    Offer,
-    Put,
-    SetAdd,
-)
+from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, SetAdd
 from journal.paxos.membership import Member, Membership
 from journal.space import Space
 from journal.storage.leveldb import LevelDBStorage

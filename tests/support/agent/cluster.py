@@ -15,12 +15,7 @@ import trio
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import stop_task
-from cluster.records import (
-    ContainerDefinition,
-    KeyValue,
-    LinuxParameters,
-    TaskDefinition,
-)
+from cluster.records import ContainerDefinition, KeyValue, LinuxParameters, TaskDefinition
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal, connect
 from schedulers.run_task import RunRequest, run_tasks

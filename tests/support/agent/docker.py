@@ -17,9 +17,7 @@ from agent.docker import DockerRuntime, Pull
 from agent.docker import spec as docker_spec
 from agent.docker.api import DockerApi
 from agent.logs.engine import EngineLog
-from cluster.records import (
-    LinuxParameters,
-)
+from cluster.records import LinuxParameters
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE, Dockerd
 from tests.support.agent.processes import local_task

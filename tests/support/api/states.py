@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.codec import Record
-from cluster.records import (
-    Cluster,
-)
+from cluster.records import Cluster
 from cluster.state import ClusterState
 from journal.types import Revision
 

@@ -5,13 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import (
-    ContainerDefinition,
-    ContainerInstance,
-    TaskDefinition,
-    resources,
-    task_of,
-)
+from cluster.records import ContainerDefinition, ContainerInstance, TaskDefinition, resources, task_of
 
 DEFINITION = TaskDefinition(
     family="web", revision=1, cpu=1, memory=1, container_definitions=(ContainerDefinition(name="c"),)

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from journal.rpc.http2 import frames
 from journal.rpc.http2.client import Caller, Failure, headers_of
-from journal.rpc.http2.frames import (
-    DATA,
-    END_STREAM,
-)
+from journal.rpc.http2.frames import DATA, END_STREAM
 
 BLOCK = headers_of("/a.Service/Method", "host:1", [("synod-cluster", "c")])
 SETTLED = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}) + frames.window_update(0, 1 << 20)

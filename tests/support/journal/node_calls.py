@@ -6,9 +6,7 @@ from typing import Any
 
 import trio
 
-from journal.errors import (
-    JournalError,
-)
+from journal.errors import JournalError
 
 
 async def call(method: Any, *args: Any) -> Any:

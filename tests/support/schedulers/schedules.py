@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from cluster import keys, offers
 from cluster.offers.schedules import put_schedule
-from cluster.records import (
-    ContainerDefinition,
-    QueuedRun,
-    Schedule,
-    TaskDefinition,
-)
+from cluster.records import ContainerDefinition, QueuedRun, Schedule, TaskDefinition
 from cluster.records.jobs import JobState, JobStatus
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put

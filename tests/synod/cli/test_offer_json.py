@@ -8,17 +8,7 @@ from typing import Any
 import pytest
 
 from api.files.json_text import InputInvalid, decode
-from journal.offers import (
-    Adjust,
-    Delete,
-    DeleteRange,
-    LeaseGrant,
-    LeaseRevoke,
-    Offer,
-    Put,
-    SetAdd,
-    SetRemove,
-)
+from journal.offers import Adjust, Delete, DeleteRange, LeaseGrant, LeaseRevoke, Offer, Put, SetAdd, SetRemove
 from synod.cli.offer_json import parse_offers
 
 WHOLE = {

@@ -5,26 +5,11 @@ from __future__ import annotations
 import pytest
 
 from journal.rpc.http2 import frames
-from journal.rpc.http2.frames import (
-    DATA,
-    END_HEADERS,
-    END_STREAM,
-    HEADERS,
-    PING,
-    RST_STREAM,
-    Code,
-    frame,
-)
+from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, Code, frame
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import guest, served, served_fake
 from tests.support.journal.direct_port import is_idle, others_of
-from tests.support.journal.http2_client import (
-    GET_REQUEST,
-    VALUE,
-    call,
-    client_of,
-    head,
-)
+from tests.support.journal.http2_client import GET_REQUEST, VALUE, call, client_of, head
 from tests.support.waiting import eventually
 
 

@@ -29,15 +29,7 @@ from journal.rpc.http2.frames import (
 )
 from tests.journal.rpc.harness import guest, served
 from tests.support.journal.direct_port import is_idle, others_of
-from tests.support.journal.http2_client import (
-    A_TAIL,
-    BEGIN,
-    GET_REQUEST,
-    call,
-    client_of,
-    head,
-    more,
-)
+from tests.support.journal.http2_client import A_TAIL, BEGIN, GET_REQUEST, call, client_of, head, more
 from tests.support.waiting import eventually
 
 

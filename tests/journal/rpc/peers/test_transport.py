@@ -22,14 +22,7 @@ from journal.rpc.peers.codec import pack_message
 from journal.rpc.peers.transport import MD_REACHED, GrpcTransport
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.rpc.harness import CLUSTER, DIRECT, guest, make_transport
-from tests.support.journal.peers import (
-    Known,
-    Peer,
-    access_of,
-    learn,
-    peer,
-    send,
-)
+from tests.support.journal.peers import Known, Peer, access_of, learn, peer, send
 from tests.support.waiting import eventually
 
 BALLOT = Ballot(3, NodeId(1))
