@@ -157,6 +157,8 @@ def test_a_revoked_identity_is_out_at_once(node, agent):
                         await tail.read()
                 assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, "an offer's outcome would be open"
                 assert "was revoked" in caught.value.details()
+                # Until the client has seen the connection end, its next call would go there too.
+                await by_tls.wait_for_state_change(grpc.ChannelConnectivity.READY)
 
             await bridge.host().run(first)
             await here.put(revoked_key("agent/a1"), pack_revoked(1 << 200))
