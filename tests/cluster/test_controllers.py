@@ -253,9 +253,9 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         "sqs.upkeep.SWEEP_S",
         "sqs.upkeep.Upkeep.resync_s",
         "cloudwatch.store.SWEEP_S",
-        "cloudwatch.store.RENEW_S",
     ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
+    monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
         assert every.keys() == {*WITHIN_S, "log-mover"}  # it makes calls instead of offers: see test_mover.py
         controller, runtimes = every[name], []
