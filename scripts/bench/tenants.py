@@ -88,7 +88,8 @@ async def drive_framework(master: str, task_status: trio.TaskStatus[None]) -> No
             for offer in (await stream.next()).get("offers", {}).get("offers", ()):
                 accept = _accept(offer, [f"t{next(numbers)}" for _ in range(TASKS_A_CALL)])
                 call = {"type": "ACCEPT", "framework_id": framework, "accept": accept}
-                (await http.post(PATH, json=call, headers=headers)).raise_for_status()
+                with trio.CancelScope(shield=True):  # httpx would leak the generator of the body
+                    (await http.post(PATH, json=call, headers=headers)).raise_for_status()
                 if is_first:
                     task_status.started()
                 is_first = False
