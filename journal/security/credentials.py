@@ -96,7 +96,7 @@ class Credentials:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         try:
-            context.load_cert_chain(self.folder / OWN)
+            load_identity(context, self.folder / OWN)
             context.load_verify_locations(self.folder / TRUSTED)
         except (OSError, ssl.SSLError) as error:
             raise self._unusable(str(error)) from None
@@ -133,6 +133,14 @@ class Credentials:
 
     def is_expired(self, now: float | None = None) -> bool:
         return (time.time() if now is None else now) >= self.expires_at
+
+
+def load_identity(context: ssl.SSLContext, file: str | Path) -> None:
+    """OpenSSL opens the file for the certificate, and again for the key. A renewal may come in between."""
+    try:
+        context.load_cert_chain(file)
+    except ssl.SSLError:
+        context.load_cert_chain(file)
 
 
 def caller_of(address: Any, tls: ssl.SSLObject | ssl.SSLSocket | None) -> Caller:

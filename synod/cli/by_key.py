@@ -234,7 +234,9 @@ def _trust(api: KeyTarget) -> ssl.SSLContext:
         raise CommandFailed(f"the CA bundle {bundle} cannot be read: {error.strerror}") from None
     try:
         if api.certificate:
-            context.load_cert_chain(api.certificate)
+            from journal.security.credentials import load_identity
+
+            load_identity(context, api.certificate)
     except OSError as error:
         raise CommandFailed(f"the certificate {api.certificate} cannot be read: {error.strerror}") from None
     return context

@@ -56,3 +56,19 @@ def test_a_folder_without_an_identity_says_what_it_lacks(tmp_path):
     (tmp_path / "trusted.pem").write_text("nonsense")
     with pytest.raises(CredentialsUnusable, match="no certificate"):
         Credentials(tmp_path)
+
+
+def test_a_renewal_between_reading_the_certificate_and_the_key_does_no_harm(tmp_path, monkeypatch):
+    authority = Authority.new("prod")
+    credentials, load = made(tmp_path, authority), ssl.SSLContext.load_cert_chain
+
+    def renewed_halfway(context, path):
+        monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load)
+        old = path.rename(tmp_path / "old.pem")
+        made(tmp_path, authority)
+        load(context, old, path)
+
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", renewed_halfway)
+    node = made(tmp_path / "node", authority, "node", "1")
+    credentials.client_context()
+    assert shaken(node, credentials, host_name_of(Role.NODE)) == (credentials.identity, node.identity)
