@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
@@ -109,8 +110,10 @@ def apply(
     team: str,
     endpoint_url: str | None,
     profile: str | None,
+    identity: Path | None,
+    folder: Path,
+    timeout_s: float,
     as_json: bool,
-    **reach: Any,
 ) -> int:
     """Create or update services and task definitions from files.
 
@@ -125,7 +128,7 @@ def apply(
 
     def find_api() -> KeyTarget:
         try:
-            return api_target(endpoint_url, profile=profile, **reach)._replace(as_json=as_json)
+            return api_target(endpoint_url, folder, identity, profile, timeout_s)._replace(as_json=as_json)
         except CommandFailed as error:
             if profile and described.compose and not error.hint:
                 error.hint = "--profile is AWS's. For one of the Compose file, use --compose-profile."

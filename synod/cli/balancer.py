@@ -60,14 +60,23 @@ from synod.cli.output import warn
 @join_token_option
 @identity_options
 @program_options
-def balancer(cluster: str | None, stop: bool, bind: str, join_token: str | None, **given: Any) -> int | None:
+def balancer(
+    endpoints: tuple[str, ...] | None,
+    folder: Path,
+    cluster: str | None,
+    stop: bool,
+    bind: str,
+    join_token: str | None,
+    identity: Path | None,
+    tls: str | None,
+    **given: Any,
+) -> int | None:
     """Run a load balancer (HAProxy) on this machine.
 
     All balancers serve the same listeners. When this process exits, HAProxy keeps its last configuration,
     and the next balancer with the same directory takes it over.
     """
-    endpoints, folder, tls = given["endpoints"], given["folder"], given["tls"]
-    identity = own_identity(given.pop("identity"), "balancer", folder, join_token)
+    identity = own_identity(identity, "balancer", folder, join_token)
     if identity is None and (join_token or (folder / "identity").exists()):
         identity = folder / "identity"
     if stop:
@@ -81,7 +90,8 @@ def balancer(cluster: str | None, stop: bool, bind: str, join_token: str | None,
         raise misuse(f"--bind {bind!r} is not an IP address") from None
     if join_token:
         _join(join_token, folder, identity, endpoints)
-    return run(BalancerOptions(bind=bind, journal=cluster, identity=identity, **given))
+    given.update(endpoints=endpoints, folder=folder, bind=bind, journal=cluster, identity=identity, tls=tls)
+    return run(BalancerOptions(**given))
 
 
 def _join(token: str, folder: Path, identity: Path | None, endpoints: tuple[str, ...]) -> None:

@@ -63,10 +63,6 @@ class Target(NamedTuple):
         """Return the identity that the command authenticates with, if any."""
         return find_access(self.identity, self.tls)
 
-    def terms(self) -> dict[str, Any]:
-        """Return the arguments by which a client checks the cluster, and authenticates."""
-        return {"cluster": self.cluster, "identity": self.identity, "tls": self.tls}
-
 
 def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
@@ -182,7 +178,13 @@ def once(target: Target) -> Once:
     """Return a client for a single question or offer: it is there at once."""
     from journal.once import Once
 
-    return Once(target.endpoints, timeout_s=target.timeout_s, **target.terms())
+    return Once(
+        target.endpoints,
+        cluster=target.cluster,
+        timeout_s=target.timeout_s,
+        identity=target.identity,
+        tls=target.tls,
+    )
 
 
 def print_from(target: Target, use: Callable[[Journal], Awaitable[T]]) -> T:
@@ -215,7 +217,13 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
         async with trio.open_nursery() as nursery:
             if not forever:
                 nursery.start_soon(expire)
-            async with connect(target.endpoints, config=config, **target.terms()) as journal:
+            async with connect(
+                target.endpoints,
+                cluster=target.cluster,
+                config=config,
+                identity=target.identity,
+                tls=target.tls,
+            ) as journal:
                 result = await use(journal)
             nursery.cancel_scope.cancel()
         return result

@@ -154,7 +154,14 @@ def get(target: Target, keys: tuple[bytes, ...], at: int | None, consistency: Co
 @at_option
 @consistency_option
 def scan(
-    target: Target, prefix: str, start: str | None, end: str | None, keys_only: bool, **reading: Any
+    target: Target,
+    prefix: str,
+    start: str | None,
+    end: str | None,
+    limit: int | None,
+    keys_only: bool,
+    at: int | None,
+    consistency: Consistency,
 ) -> None:
     """List keys and values in order, at one revision."""
     from journal.offers import prefix_range
@@ -165,7 +172,7 @@ def scan(
     listing = Listing("records", _record_json, RECORD_COLUMNS, _record_row, RECORD_COLUMNS[2:])
 
     async def show(journal: Journal) -> None:
-        pages = journal.scan_pages(*bounds, **reading)
+        pages = journal.scan_pages(*bounds, at=at, consistency=consistency, limit=limit)
         if keys_only and not target.as_json:
             async for page in pages:
                 _print_keys(key for key, _ in page.items)

@@ -53,7 +53,14 @@ from synod.cli.tasks import mesos_name
     default=ACCOUNT_DEFAULT,
     help="Account in the ARNs of --json. With an access key, the API's applies.",
 )
-def events(target: AnyTarget, follow: bool, since_ms: int | None, after: str | None, **filters: Any) -> None:
+def events(
+    target: AnyTarget,
+    follow: bool,
+    since_ms: int | None,
+    after: str | None,
+    cluster_name: tuple[str, ...],
+    **filters: Any,
+) -> None:
     """Show events of tasks, instances, services, deployments and jobs.
 
     With --json, each line is an event in EventBridge's format.
@@ -64,7 +71,7 @@ def events(target: AnyTarget, follow: bool, since_ms: int | None, after: str | N
         Position.read("0" if after is None else after)
     if since_ms is None and not follow:
         since_ms = parse_since("1h")
-    names = repeated(cluster=filters.pop("cluster_name"), service=filters.pop("service"))
+    names = repeated(cluster=cluster_name, service=filters.pop("service"))
     params = {**names, "after": after, "since_ms": since_ms, "follow": follow, **filters}
 
     def show(part: Json) -> None:

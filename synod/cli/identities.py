@@ -8,7 +8,6 @@ import shlex
 import time
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -190,14 +189,22 @@ def ca() -> None:
 )
 @certificate_hours_option
 @json_option
-def issue(node_dir: Path, certificate_life: timedelta, as_json: bool, **identity: Any) -> None:
+def issue(
+    role: str,
+    name: str,
+    hosts: tuple[str, ...],
+    folder: Path,
+    node_dir: Path,
+    certificate_life: timedelta,
+    as_json: bool,
+) -> None:
     """Issue a certificate offline, from a node's CA key.
 
     Creates the identity NAME with a ROLE. No node needs to run, so it restores access when all other
     certificates are expired or lost.
     """
     keys = keys_of(node_dir) or node_dir / IDENTITY
-    _say_identity(enrolment.issue(keys, life=certificate_life, **identity), as_json)
+    _say_identity(enrolment.issue(keys, role, name, hosts, folder, certificate_life), as_json)
 
 
 def _say_identity(made: Credentials, as_json: bool) -> None:

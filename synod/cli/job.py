@@ -83,9 +83,11 @@ def wait_job(target: AnyTarget, name: str, cluster_name: str) -> int:
 @job_argument
 @option("--reason", default="", help="Reason to record with the job.")
 @wait_option
-def cancel_job(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> None:
+def cancel_job(target: AnyTarget, name: str, reason: str, wait: bool, cluster_name: str) -> None:
     """Stop a job's tasks, and start no others."""
-    _run(target, "CancelJob", cluster_name, {"job": name, **params}, "is being cancelled")
+    _run(
+        target, "CancelJob", cluster_name, {"job": name, "reason": reason, "wait": wait}, "is being cancelled"
+    )
 
 
 @job.command("retry", epilog=examples("synod job retry nightly --wait"))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import string
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 
 import click
 import trio
@@ -55,15 +54,23 @@ FOLLOW_INTERVAL_S = 0.2
 @since_option()
 @option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
 @option("--container", help="Filter by container.")
-def logs(target: AnyTarget, task: str | None, service: str | None, cluster_name: str, **which: Any) -> None:
+def logs(
+    target: AnyTarget,
+    task: str | None,
+    service: str | None,
+    follow: bool,
+    since_ms: int | None,
+    lines: int | None,
+    container: str | None,
+    cluster_name: str,
+) -> None:
     """Print the logs of a task or a service.
 
     Logs are fetched from the agents. Those of a task on this machine can be read even if its agent is down.
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
-    since_ms = which.pop("since_ms")
-    selection = Selection(since_ms=since_ms or 0, is_one_task=service is None, **which)
+    selection = Selection(container, since_ms or 0, lines, follow, is_one_task=service is None)
     name = task or service or ""
 
     async def show(journal: Journal) -> None:
@@ -133,7 +140,14 @@ def logs(target: AnyTarget, task: str | None, service: str | None, cluster_name:
 @click.argument("command", nargs=-1, required=True)
 @option("--container", help="Container to run in.  [default: the only one]")
 @option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
-def exec_in(target: AnyTarget, tty: bool | None, cluster_name: str, **wanted: Any) -> int:
+def exec_in(
+    target: AnyTarget,
+    task: str,
+    command: tuple[str, ...],
+    container: str | None,
+    tty: bool | None,
+    cluster_name: str,
+) -> int:
     """Run a command in a running task.
 
     COMMAND runs in the task's container, or beside its process, with its environment and working directory.
@@ -141,7 +155,7 @@ def exec_in(target: AnyTarget, tty: bool | None, cluster_name: str, **wanted: An
     ecs:ExecuteCommand. The exit code is the command's.
     """
     has_terminal = is_terminal() if tty is None else tty
-    return trio.run(way_into(target, cluster_name, has_terminal, **wanted))
+    return trio.run(way_into(target, cluster_name, has_terminal, task, container, command))
 
 
 def way_into(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -38,7 +37,14 @@ from synod.machine.restoring import Backup
 @option("--force", is_flag=True, help="Go on although an old node still runs, and may have newer data.")
 @machine_options
 def restore(
-    file: Path | None, keys_dir: Path | None, unknown_tasks: str, server: str, force: bool, **machine: Any
+    file: Path | None,
+    keys_dir: Path | None,
+    unknown_tasks: str,
+    server: str,
+    force: bool,
+    roles: tuple[str, ...],
+    address: str,
+    foreground: bool,
 ) -> None:
     """Bring back a lost journal, or follow a restored one.
 
@@ -51,7 +57,7 @@ def restore(
     if not all(map(is_endpoint, more)):
         raise misuse(f"--server {server!r} is not an address")
     if file is None:
-        if keys_dir or any(machine.values()) or unknown_tasks != "keep":
+        if keys_dir or roles or address or foreground or unknown_tasks != "keep":
             raise misuse("only --server and --force can be used without FILE")
         folder.read()
         with changing(folder, folder.read) as manager:
@@ -64,7 +70,7 @@ def restore(
             f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
         )
     backup = restoring.read_backup(file)
-    with changing(folder, partial(_plan, folder, backup, keys_dir, **machine)) as manager:
+    with changing(folder, partial(_plan, folder, backup, keys_dir, roles, address, foreground)) as manager:
         is_half_done = not force and restoring.is_half_done(folder, backup)
         nodes = restoring.answering(folder, [*backup.endpoints, *more], keys_dir)
         _require_gone(folder.read(), nodes, force=force, is_half_done=is_half_done)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import sys
 from operator import itemgetter
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 import click
 
@@ -58,7 +58,12 @@ secret.add_command(rotate_key)
 )
 @option("--description", help="Description; not encrypted.")
 def put(
-    target: AnyTarget, file: BinaryIO | None, value: str | None, stage: tuple[str, ...], **params: Any
+    target: AnyTarget,
+    name: str,
+    file: BinaryIO | None,
+    value: str | None,
+    stage: tuple[str, ...],
+    description: str | None,
 ) -> None:
     """Create or update a secret.
 
@@ -66,7 +71,8 @@ def put(
     an ARN, the secret gets that ARN, so existing task definitions find it.
     """
     data = base64.b64encode(_value(file, value)).decode()
-    result = call(target, "synod", "PutSecret", {**params, "value": data, **repeated(stage=stage)})
+    params = {"name": name, "value": data, "description": description, **repeated(stage=stage)}
+    result = call(target, "synod", "PutSecret", params)
     emit(target.as_json, result, result["version"])
 
 

@@ -220,12 +220,14 @@ def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
 @option("--reason", default="Task stopped by user", help="Reason to record with the task.")
 @option("--wait", is_flag=True, help="Wait until they have stopped.")
 @option("--scale-in", is_flag=True, help="Lower their service's count by as many, in the same step.")
-def stop(target: AnyTarget, wait: bool, scale_in: bool, cluster_name: str, **params: Any) -> None:
+def stop(
+    target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, scale_in: bool, cluster_name: str
+) -> None:
     """Stop tasks.
 
     Sends SIGTERM, then SIGKILL after their stop timeout.
     """
-    params |= {"cluster": cluster_name, "wait": wait}
+    params = {"cluster": cluster_name, "tasks": tasks, "reason": reason, "wait": wait}
     params |= {"scale_in": True} if scale_in else {}  # an earlier API does not know it
     result = call(target, "synod", "StopTasks", params, waits=wait)
     if target.as_json:
