@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from api.commands.session import Json, Misused, validating
-from cluster.codec import Record, empty_map
+from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.containers.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.keys import uuid_of
 from cluster.ops import near
@@ -140,7 +140,7 @@ def _set_ports(container: Json, ports: Iterable[int]) -> None:
 def _set_no_entrypoint(container: Json, is_cleared: bool) -> None:
     """To ECS, an empty ``entryPoint`` means the image's."""
     labels = container.get("dockerLabels", {})
-    with validating():
+    with validating(only=RecordInvalid):
         options = options_in(labels.pop(OPTIONS_LABEL, None) or "{}")
     if label := replace(options, no_entrypoint=is_cleared).label():
         container["dockerLabels"] = labels | {OPTIONS_LABEL: label}

@@ -225,11 +225,11 @@ class Session(ABC):
 
 
 @contextmanager
-def validating(place: str = "", hint: str = "") -> Iterator[None]:
+def validating(place: str = "", hint: str = "", *, only: type[ValueError] = ValueError) -> Iterator[None]:
     """Raise a ``ValueError``, such as that of a name, a query or a record, as ``Misused``."""
     try:
         yield
-    except ValueError as error:
+    except only as error:
         raise Misused(f"{place}: {error}" if place else str(error), hint) from None
 
 

@@ -38,11 +38,11 @@ def misuse(message: str, hint: str = "") -> CommandFailed:
 
 
 @contextlib.contextmanager
-def validating(place: str = "", hint: str = "") -> Iterator[None]:
+def validating(place: str = "", hint: str = "", *, only: type[ValueError] = ValueError) -> Iterator[None]:
     """Raise a ``ValueError`` as ``misuse``. ``place`` names the input, unless the error does."""
     try:
         yield
-    except ValueError as error:
+    except only as error:
         raise misuse(f"{place}: {error}" if place else str(error), hint) from None
 
 

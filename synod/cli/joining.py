@@ -61,9 +61,9 @@ def _role_in(folder: Path) -> str | None:
 
 def check_token(token: str, role: str) -> JoinToken:
     """Return a token for a process of ``role`` (empty: any). Raises ``CommandFailed``."""
-    from journal.security.tokens import parse_token
+    from journal.security.tokens import TokenInvalid, parse_token
 
-    with validating("--join-token"):
+    with validating("--join-token", only=TokenInvalid):
         parsed = parse_token(token)
     if role and parsed.role != role:
         raise misuse(f"--join-token: it is for role {parsed.role}, and this is role {role}")

@@ -15,6 +15,7 @@ from balancer.haproxy import HaproxyError, find_haproxy
 from journal.rpc.client.identity import JOINED
 from journal.security.credentials import Credentials
 from journal.security.identity import Role
+from journal.security.tokens import TokenInvalid
 from synod.cli.failures import misuse, validating
 from synod.cli.joining import check_token, join
 from synod.cli.output import warn
@@ -120,7 +121,7 @@ def join_machine(
     text: str, roles: Sequence[str], address: str, foreground: bool, placement: Sequence[str] = ()
 ) -> None:
     """``synod join`` with a machine's token."""
-    with validating():
+    with validating(only=TokenInvalid):
         token = parse_machine_token(text)
     if more := [role for role in roles if role not in token.roles]:
         raise misuse(f"--roles {more[0]}: this token gives only {', '.join(token.roles)}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from cluster.reports.sql import TABLES, query
+from cluster.reports.sql import TABLES, SqlInvalid, query
 from synod.cli.common import Target, load_state, target_options
 from synod.cli.failures import validating
 from synod.cli.options import examples
@@ -34,7 +34,7 @@ def sql(target: Target, statement: str | None) -> None:
         )
         return
     state = load_state(target)
-    with validating():
+    with validating(only=SqlInvalid):
         answer = query(state, statement)
     listing = Listing[list[object]](
         "rows", list, answer.columns, lambda row: ["" if it is None else it for it in row]
