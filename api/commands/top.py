@@ -8,7 +8,7 @@ from functools import cache
 from typing import Annotated
 
 from api.auth.policy.charging import denied, on_work
-from api.aws.errors import ApiError, translate
+from api.aws.errors import ApiError
 from api.commands.session import Json, Misused, Session
 from cluster.measure.gather import Gatherer
 from cluster.measure.history import DAY_S
@@ -36,8 +36,11 @@ async def get_usage(
     permissions, now = session.permissions, session.wall()
     await permissions.require_own_work(LIST, cluster)
     if view == "machines":  # their totals include every team's work
-        with translate(ApiError, denied, "Machines' usage includes every team's; try `synod top teams`. {}"):
+        try:
             await permissions.require_all([on_work(permissions.arns, LIST, cluster, "")])
+        except ApiError as error:
+            advice = "Machines' usage includes every team's; try `synod top teams`."
+            raise denied(f"{advice} {error.message}") from None
     since, at = (None if it is None else it / 1_000 for it in (since_ms, at_ms))
     _check(view, now, since, at)
     await session.require_cluster(cluster)

@@ -12,7 +12,8 @@ import pytest
 import structlog
 import trio
 
-from api.auth.policy.charging import TEAM
+from api.auth.policy.charging import TEAM, denied
+from api.aws.errors import ApiError
 from api.commands.session import Misused, Permissions
 from api.commands.top import get_usage
 from cluster.measure import gather
@@ -204,7 +205,7 @@ class Tenant(Permissions):
 
     async def require_all(self, needs):
         if not all(map(self.allows, needs)):
-            raise PermissionError
+            raise denied("Not authorized.")
 
 
 async def top(machines, view, permissions=None, **given):
@@ -239,5 +240,5 @@ async def test_top_now_over_a_span_and_in_the_past(machines):
 async def test_top_shows_a_tenant_its_own_team_and_no_machine(machines):
     seen = [row[0] for view in ("tasks", "services", "teams") for row in await top(machines, view, Tenant())]
     assert seen == ["w2", "w1", "web", "shop"]
-    with pytest.raises(PermissionError):
+    with pytest.raises(ApiError, match=r"top teams`\. Not authorized"):
         await top(machines, "machines", Tenant())
