@@ -17,6 +17,7 @@ import time
 from contextlib import closing, suppress
 from pathlib import Path
 
+from journal.security.credentials import load_identity
 from synod.chaos.mesos.messages import ENDS, Json, scalars, value
 from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 
@@ -138,7 +139,7 @@ class Framework:
 
 def tls_of(trusted: str, own: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=trusted)
-    context.load_cert_chain(own)
+    load_identity(context, own)
     return context
 
 

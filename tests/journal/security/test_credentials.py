@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +11,7 @@ from journal.security.authority import Authority
 from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
 from journal.security.identity import Role
 from tests.journal.security.identities import made, shaken
+from tests.released.promises import sources
 
 
 def test_both_sides_see_who_the_other_one_is(tmp_path):
@@ -72,3 +74,9 @@ def test_a_renewal_between_reading_the_certificate_and_the_key_does_no_harm(tmp_
     node = made(tmp_path / "node", authority, "node", "1")
     credentials.client_context()
     assert shaken(node, credentials, host_name_of(Role.NODE)) == (credentials.identity, node.identity)
+
+
+def test_every_identity_is_loaded_in_that_way():
+    files = sources(Path(__file__).parents[3])
+    loaders = [module for module, file in files if b"load_cert_chain" in file.read_bytes()]
+    assert loaders == ["journal.security.credentials"]
