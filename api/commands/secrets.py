@@ -85,7 +85,7 @@ async def put_secret(
             raise Misused(f"the value must have 1 to {VALUE_BYTES_MAX} bytes, not {len(data)}")
         fresh = new_secret(name, session.wall(), random.SystemRandom(), suffix)
         await store.change(session.journal, keys.secret(name), decide, f"synod secret put {name}")
-    return {"name": name, "version": version, "stage": stage}
+    return {"name": name, "version": version, "stage": stage, "stages": [stage, *more_stage]}
 
 
 async def delete_secrets(session: Session, *, names: tuple[str, ...]) -> Json:

@@ -369,7 +369,8 @@ def test_a_secret_comes_from_a_file_or_standard_input(
     synod(served, "secret", "put", "cli/db", "-", given=value("input").encode())
     assert synod(served, "secret", "get", "cli/db") == value("input")
     assert synod(served, "secret", "get", "cli/db", "--stage", "AWSPREVIOUS") == value("file")
-    synod(served, "secret", "put", "cli/db", "--value", "staged", "--stage", "a", "--stage", "b")
+    put = synod(served, "secret", "put", "cli/db", "--value=staged", "--stage=a", "--stage=b", "--json")
+    assert (json.loads(put)["stage"], json.loads(put)["stages"]) == ("a", ["a", "b"])
     assert [synod(served, "secret", "get", "cli/db", "--stage", stage) for stage in "ab"] == ["staged"] * 2
     assert json.loads(aws(served, "get-secret-value", "--secret-id", "cli/db", service="secretsmanager"))[
         "SecretString"
