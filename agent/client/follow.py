@@ -10,7 +10,7 @@ from typing import NamedTuple
 from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.client.merge import Stream, merged
-from agent.client.places import definition_of, names_of
+from agent.client.places import definition_of, is_listed, names_of
 from agent.logs.lines import Wanted
 from cluster.records import LastStatus
 from cluster.records.tasks import SERVICE_GROUP
@@ -23,6 +23,7 @@ class Selection(NamedTuple):
     """Which lines are wanted."""
 
     container: str | None
+    """Names, with commas; None for all."""
     since_ms: int
     lines: int | None
     """Only the last so many of each container."""
@@ -66,13 +67,14 @@ async def written(
         views = {view.id: view for view in choose(state())}  # before reading: what was written last is seen
         for view in views.values():
             for name in names_of(state(), view, None):
-                if selection.container in (None, name) and (view.id, name) not in numbers:
+                if is_listed(name, selection.container) and (view.id, name) not in numbers:
                     numbers[view.id, name] = len(numbers)
                     streams[view.id, name] = Stream(
                         view, name, Wanted(since_ms=selection.since_ms), last=last
                     )
-        if views and not numbers:
-            names_of(state(), next(iter(views.values())), selection.container)  # raises, with their names
+        if views and selection.container is not None:
+            for unknown in sorted(set(selection.container.split(",")) - {name for _, name in numbers}):
+                names_of(state(), next(iter(views.values())), unknown)  # raises, with their names
         for stream in streams.values():
             stream.view = views.get(stream.view.id, stream.view)
         if deletions is not None:

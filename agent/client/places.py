@@ -47,14 +47,17 @@ class Place:
 
 
 def names_of(state: ClusterState, view: TaskView, container: str | None) -> tuple[str, ...]:
-    """Return the containers of a task that are meant: ``container``, or all. Raises ``ClusterError``."""
+    """Return a task's containers that ``container`` lists, with commas, or all. Raises ``ClusterError``."""
     definition = state.definition(view.task.task_definition)
     names = tuple(c.name for c in definition.record.container_definitions) if definition else ("main",)
-    if container is None:
-        return names
-    if container not in names:
-        raise ClusterError(f"task {view.id} has no container {container}, only {', '.join(names)}")
-    return (container,)
+    for name in container.split(",") if container is not None else ():
+        if name not in names:
+            raise ClusterError(f"task {view.id} has no container {name}, only {', '.join(names)}")
+    return tuple(name for name in names if is_listed(name, container))
+
+
+def is_listed(name: str, containers: str | None) -> bool:
+    return containers is None or name in containers.split(",")
 
 
 def definition_of(state: ClusterState, view: TaskView, container: str) -> ContainerDefinition | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
+from agent.client.places import is_listed
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.tenants import TEAM, team_of, team_of_schedule
@@ -75,11 +76,11 @@ class Viewer(NamedTuple):
         )
 
     def to_read_task_logs(self, state: ClusterState, view: TaskView, container: str | None) -> Iterator[Need]:
-        """Yield the needs to read the logs of a task's container; None: of all its containers."""
+        """Yield the needs to read the logs of a task's containers, listed with commas; None: of all."""
         at = state.definition(view.task.task_definition)
         yield self.in_state(state, "tasks", view.id)
         containers = at.record.container_definitions if at else ()
-        for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
+        for group in [group_of(each) for each in containers if is_listed(each.name, container)] or [""]:
             yield self.to_read_logs(group, view.task.team)
 
     def seen_among(self, state: ClusterState, kind: str, names: Iterable[str]) -> Callable[[str], bool]:

@@ -53,7 +53,7 @@ FOLLOW_INTERVAL_S = 0.2
 @option("--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C.")
 @since_option()
 @option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
-@option("--container", help="Filter by container.")
+@option("--container", is_list=True, metavar="NAME,…", help="Filter by container.")
 def logs(
     target: AnyTarget,
     task: str | None,

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
+from unittest.mock import Mock
+from urllib.parse import urlencode
 
 import click
 import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
+from agent.client.logs import LogReader
+from agent.logs.lines import Line, Lines
 from api.commands import deploy
+from api.console.viewer import Viewer
 from api.core.settings import LOGS_PATH
+from api.ecs.arns import EcsArns
 from cluster import keys
 from cluster.records.balancing import BalancerProcess
 from cluster.records.events import Delivery
@@ -22,6 +29,7 @@ from synod.jobs.file import read_job
 from synod.local.commands import agent_words, node_words, program_words
 from synod.local.state import AgentPlan, NodePlan, State
 from synod.machine.plan import PROBE_PORTS, Machine, options_of
+from tests.support.api import tenants
 from tests.support.api.callers import signed_by
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.support.commands import parameters, parsed
@@ -187,3 +195,33 @@ def test_dead_letters_of_two_rules(synod, here):
     assert "no rule d" in synod("undelivered", "--rule", "a", "--rule", "d", "--drop").err
     assert synod("undelivered", "--rule", "a", "--rule", "b", "--drop", "--json").json == {"dropped": 2}
     assert synod("undelivered", "--drop", "--json").json == {"dropped": 1}
+
+
+async def test_logs_of_two_containers_need_the_permission_for_each(tmp_path, autojump_clock, monkeypatch):
+    async def read(_reader, _state, _view, container, _wanted):
+        return Lines((Line(0, 1, 1, f"{container} wrote".encode()),), 1)
+
+    def container(name):
+        options = {"awslogs-group": name, "awslogs-region": "us-east-1"}
+        logging = {"logDriver": "awslogs", "options": options}
+        return {"name": name, "image": "x", "command": ["x"], "memory": 10, "logConfiguration": logging}
+
+    monkeypatch.setattr(LogReader, "read", read)
+    both = parsed("logs t --container a --container c")["container"]
+    async with shared_cluster(tmp_path, teams=()) as shared:
+        containers = [*map(container, "abc")]
+        await shared.aws("admin", "RegisterTaskDefinition", family="f", containerDefinitions=containers)
+        await shared.aws("admin", "CreateService", serviceName="s", taskDefinition="f", desiredCount=1)
+        await trio.sleep(2)
+        [task] = shared.state.tasks("default")
+
+        async def logs(**query):
+            request = AWSRequest("GET", f"http://api.example{LOGS_PATH}?cluster=default&{urlencode(query)}")
+            return str(await tenants.read(await shared.app.respond(signed_by("admin", "synod", request))))
+
+        for which in ({"id": task.id}, {"service": "s"}):
+            assert re.findall(r"(.) wrote", await logs(container=both, **which)) == ["a", "c"]
+            assert "no container d, only a, b, c" in await logs(container="a,d", **which)
+        viewer = Viewer(Mock(), EcsArns("us-east-1", "1"), "default")
+        _, *needs = viewer.to_read_task_logs(shared.state, task, both)
+        assert needs == [viewer.to_read_logs("a"), viewer.to_read_logs("c")]
