@@ -9,7 +9,7 @@ import resource
 import signal
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from agent.supervision.state import is_alive, read_json, write_all
+from agent.supervision.state import call_libc, is_alive, read_json, write_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -77,20 +77,12 @@ def forbid_new_privileges() -> None:
 
 
 def _prctl(option: int, value: int) -> None:
-    import ctypes
-
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    call_libc("prctl", option, value, 0, 0, 0)
 
 
 def join_network(namespace: int) -> None:
     """Move this process into a network namespace, an open file."""
-    import ctypes
-
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.setns(namespace, CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    call_libc("setns", namespace, CLONE_NEWNET)
 
 
 def network_of(folder: str) -> int | None:
@@ -123,11 +115,7 @@ def variables_of(folder: str) -> dict[str, str]:
 
 def hold_variables(variables: Mapping[str, str]) -> int:
     """Return an open file that has these variables, and is in memory only."""
-    import ctypes
-
-    file: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"variables", MFD_CLOEXEC)
-    if file < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    file = call_libc("memfd_create", b"variables", MFD_CLOEXEC)
     try:
         write_all(file, json.dumps(variables).encode())
     except OSError:
@@ -196,19 +184,12 @@ def mount_table() -> list[tuple[str, list[str]]]:
 def protect(folders: list[str], files: dict[str, str]) -> None:
     """Make folders read-only for this process and its children alone, in a mount namespace of its own, and
     have ``files`` there, by their paths, in place of the machine's."""
-    import ctypes  # takes longer than the rest, and most have nothing to protect
-
-    libc = ctypes.CDLL(None, use_errno=True)
-
-    def call(function: Any, *arguments: Any) -> None:
-        if function(*arguments) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
     def mount(source: str | None, target: str, flags: int) -> None:
         names = [name if name is None else os.fsencode(name) for name in (source, target)]
-        call(libc.mount, *names, None, ctypes.c_ulong(flags), None)
+        call_libc("mount", *names, None, flags, None)
 
-    call(libc.unshare, CLONE_NEWNS)
+    call_libc("unshare", CLONE_NEWNS)
     mount(None, "/", MS_REC | MS_SLAVE)  # what the machine mounts later is seen here, and not the reverse
     for path, own in files.items():
         mount(own, os.path.realpath(path), MS_BIND)

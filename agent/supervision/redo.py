@@ -18,7 +18,7 @@ import zlib
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
 
-from agent.supervision.state import put_text, read_bytes, write_all
+from agent.supervision.state import call_libc, put_text, read_bytes, sync_by, write_all
 
 REDO = "redo"
 CHECKPOINT_S = 30.0
@@ -215,7 +215,7 @@ def _delete(folder: str, numbers: list[int], opened: int) -> None:
 def _flush(root: str, paths: Collection[str]) -> None:
     """Make files durable as they are now, and the directories that lead to them."""
     if len(paths) > SYNCED_SINGLY_MAX:
-        _sync(root, _sync_file_system)
+        sync_by(lambda file: call_libc("syncfs", file), root)
         return
     names = set()
     for path in paths:
@@ -224,19 +224,4 @@ def _flush(root: str, paths: Collection[str]) -> None:
             path = os.path.dirname(path)
     for name in sorted(names, reverse=True):
         with suppress(FileNotFoundError):
-            _sync(name, os.fsync)
-
-
-def _sync(path: str, how: Callable[[int], None]) -> None:
-    file = os.open(path, os.O_RDONLY)
-    try:
-        how(file)
-    finally:
-        os.close(file)
-
-
-def _sync_file_system(file: int) -> None:
-    import ctypes
-
-    if ctypes.CDLL(None, use_errno=True).syncfs(file) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            sync_by(os.fsync, name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -15,11 +16,15 @@ STATE, START_TIME, EXIT_STATUS = 0, 19, 49
 def write_json(path: str, value: dict[str, Any]) -> None:
     """Write a file whole or not at all, durably."""
     os.replace(stage_text(path, json.dumps(value), sync=True), path)
-    folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+    sync_by(os.fsync, os.path.dirname(path) or ".")
+
+
+def sync_by(sync: Callable[[int], object], path: str) -> None:
+    file = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        sync(file)
     finally:
-        os.close(folder)
+        os.close(file)
 
 
 def put_text(path: str, text: str) -> None:
@@ -105,3 +110,14 @@ def is_alive(process: dict[str, Any] | None) -> bool:
         and process["bootId"] == boot_id()
         and start_time(process["pid"]) == process["startTime"] is not None
     )
+
+
+def call_libc(function: str, *arguments: object) -> int:
+    """Make a system call that Python lacks. Numbers are passed as longs. Raises ``OSError``."""
+    import ctypes  # slow to import, and most containers do not need it
+
+    values = [ctypes.c_ulong(value) if isinstance(value, int) else value for value in arguments]
+    result: int = ctypes.CDLL(None, use_errno=True)[function](*values)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
