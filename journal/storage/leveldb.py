@@ -72,7 +72,31 @@ _SYNCED = b"\xff\xffsynced"
 """A record of this module's own, behind all others and not shown: how many batches were synced."""
 
 
-class LevelDBStorage:
+class _Reads:
+    _path: Path
+    _db: plyvel.DB | plyvel.Snapshot
+
+    def get(self, key: bytes) -> bytes | None:
+        try:
+            value: bytes | None = self._db.get(key, verify_checksums=True)
+        except (plyvel.Error, RuntimeError) as error:
+            raise _failed(self._path, error) from error
+        return value
+
+    def iterate(
+        self, start: bytes, stop: bytes | None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        # The iterator is made here, not on the first next(): its view is that of this moment.
+        try:
+            found = self._db.iterator(
+                start=start, stop=stop or _SYNCED, reverse=reverse, verify_checksums=True
+            )
+        except (plyvel.Error, RuntimeError) as error:
+            raise _failed(self._path, error) from error
+        return _iterated(self._path, found)
+
+
+class LevelDBStorage(_Reads):
     """An ordered map in a folder, locked by this process while it is open. See ``Storage``."""
 
     def __init__(self, path: Path | str, *, create: bool = True) -> None:
@@ -133,25 +157,6 @@ class LevelDBStorage:
                     raise
                 if not self._ballast.give_half():
                     raise
-
-    def get(self, key: bytes) -> bytes | None:
-        try:
-            value: bytes | None = self._db.get(key, verify_checksums=True)
-        except (plyvel.Error, RuntimeError) as error:
-            raise _failed(self._path, error) from error
-        return value
-
-    def iterate(
-        self, start: bytes, stop: bytes | None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        # The iterator is made here, not on the first next(): its view is that of this moment.
-        try:
-            found = self._db.iterator(
-                start=start, stop=stop or _SYNCED, reverse=reverse, verify_checksums=True
-            )
-        except (plyvel.Error, RuntimeError) as error:
-            raise _failed(self._path, error) from error
-        return _iterated(self._path, found)
 
     def view(self) -> LevelDBView:
         try:
@@ -332,33 +337,15 @@ class LevelDBStorage:
             self._folder = -1
 
 
-class LevelDBView:
+class LevelDBView(_Reads):
     """A LevelDB snapshot. See ``journal.storage.View``."""
 
     def __init__(self, path: Path, snapshot: plyvel.Snapshot) -> None:
         self._path = path
-        self._snapshot = snapshot
-
-    def get(self, key: bytes) -> bytes | None:
-        try:
-            value: bytes | None = self._snapshot.get(key, verify_checksums=True)
-        except (plyvel.Error, RuntimeError) as error:
-            raise _failed(self._path, error) from error
-        return value
-
-    def iterate(
-        self, start: bytes, stop: bytes | None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        try:
-            found = self._snapshot.iterator(
-                start=start, stop=stop or _SYNCED, reverse=reverse, verify_checksums=True
-            )
-        except (plyvel.Error, RuntimeError) as error:
-            raise _failed(self._path, error) from error
-        return _iterated(self._path, found)
+        self._db = snapshot
 
     def close(self) -> None:
-        self._snapshot.close()
+        self._db.close()
 
 
 def capacity_bytes(path: Path) -> int:
