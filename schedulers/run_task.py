@@ -34,7 +34,7 @@ from cluster.records import (
     TaskOverride,
     task_of,
 )
-from cluster.state import ClusterState, TaskView
+from cluster.state import ClusterState
 from cluster.syntax.networks import NETWORKS_LABEL, networks_label
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
@@ -259,27 +259,14 @@ async def run_command(
     return await run_tasks(journal, feed, request, rng=rng, wall=wall)
 
 
-async def wait_tasks(
-    feed: Feed, cluster: str, tasks: Sequence[str], *, stopped: bool = True
-) -> list[TaskView]:
-    """Return the tasks, in the order asked for, once all have stopped (or run, ``stopped=False``).
-
-    A task that is forgotten meanwhile is left out. Waits for as long as it takes.
-    """
-    state = await feed.until(have_stopped(cluster, tasks, or_run=not stopped))
-    return [view for task in tasks if (view := state.task(cluster, task)) is not None]
-
-
-def have_stopped(
-    cluster: str, tasks: Sequence[str], *, or_run: bool = False
-) -> Callable[[ClusterState], bool]:
-    """Return the condition of ``wait_tasks``, for ever newer states."""
+def have_stopped(cluster: str, tasks: Sequence[str]) -> Callable[[ClusterState], bool]:
+    """Return whether all tasks have stopped or are deleted, as a condition for ever newer states."""
     pending = list(tasks)
 
     def is_done(state: ClusterState) -> bool:
         while pending:  # no task goes back, so a commit costs one lookup however many there are
             view = state.task(cluster, pending[-1])
-            if view is not None and not view.stopped and (not or_run or view.last_status == "PENDING"):
+            if view is not None and not view.stopped:
                 return False
             pending.pop()
         return True

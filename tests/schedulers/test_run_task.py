@@ -37,9 +37,9 @@ from schedulers.run_task import (
     RunResult,
     definition_of_command,
     family_of_command,
+    have_stopped,
     run_command,
     run_tasks,
-    wait_tasks,
 )
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 
@@ -300,8 +300,8 @@ async def test_tasks_are_waited_for_listed_and_found(tmp_path: Path, autojump_cl
         definition = await here.define()
         result = await here.run(definition, count=2, started_by="me")
         ids = [placed.task for placed in result.placed]
-        views = await wait_tasks(here.feed, CLUSTER, ids, stopped=False)
-        assert [view.last_status for view in views] == ["RUNNING", "RUNNING"]
+        for task in ids:
+            await here.until_status(task, "RUNNING")
         runtime.finish(ids[1], "main", exit_code=5)
         await here.until_status(ids[1], "STOPPED")
         rows = {row.task: row for row in list_tasks(here.feed.state, CLUSTER)}
@@ -310,7 +310,8 @@ async def test_tasks_are_waited_for_listed_and_found(tmp_path: Path, autojump_cl
         assert rows[ids[0]].started_by == "me"
         assert [row.task for row in list_tasks(here.feed.state, CLUSTER, include_stopped=False)] == [ids[0]]
         runtime.finish(ids[0], "main")
-        views = await wait_tasks(here.feed, CLUSTER, ids)
+        state = await here.feed.until(have_stopped(CLUSTER, ids))
+        views = [view for task in ids if (view := state.task(CLUSTER, task))]
         assert [view.status.exit_code for view in views if view.status] == [0, 5]
         assert find_task(here.feed.state, CLUSTER, ids[0][:8]).id == ids[0]
         for unknown in ("", "nothing"):
@@ -362,5 +363,5 @@ async def test_waiting_for_many_tasks_costs_one_lookup_a_commit() -> None:
         return state
 
     state = SimpleNamespace(task=task)
-    assert len(await wait_tasks(SimpleNamespace(state=state, until=until), CLUSTER, sorted(running))) == 100
-    assert not running and len(lookups) <= 300
+    await until(have_stopped(CLUSTER, sorted(running)))
+    assert not running and len(lookups) <= 200
