@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from api.aws.errors import invalid, shortened
-from api.cloudwatch.forms import METRIC, read_metric, shown_metric
+from api.cloudwatch.forms import METRIC, read_metric, read_query, shown_metric
 from cluster.measure.queries import cost_problem, problem
 from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import Measure, Tracking
@@ -84,7 +84,7 @@ def _customized(given: Json) -> Tracking:
     if len(given["Metrics"]) > QUERIES_MAX:
         raise invalid(f"{CUSTOMIZED}: Metrics can have at most {QUERIES_MAX} items.")
     queries = tuple(
-        _query(it, f"Metrics[{index}].MetricStat.Metric.") for index, it in enumerate(given["Metrics"])
+        read_query(it, f"Metrics[{index}].MetricStat.Metric.") for index, it in enumerate(given["Metrics"])
     )
     if why := problem(queries):
         raise invalid(f"{why}.")
@@ -93,19 +93,6 @@ def _customized(given: Json) -> Tracking:
     if (returning := sum(query.return_data is not False for query in queries)) != 1:
         raise invalid(f"Exactly one of Metrics must return data, not {returning}.")
     return Tracking(measure=Measure.AVERAGE, target=1, queries=queries)
-
-
-def _query(given: Json, where: str) -> MetricQuery:
-    stat = given.get("MetricStat") or {}
-    return MetricQuery(
-        id=given["Id"],
-        metric=read_metric(stat["Metric"], where) if stat else None,
-        stat=stat.get("Stat") or "",
-        unit=stat.get("Unit") or "",
-        expression=given.get("Expression") or "",
-        label=given.get("Label") or "",
-        return_data=given.get("ReturnData"),
-    )
 
 
 def metrics_of(tracking: Tracking) -> Iterator[Metric]:

@@ -56,12 +56,17 @@ def _query(given: Json, where: str) -> MetricQuery:
     stat = given.get("MetricStat") or {}
     if stat and given.get("Period") not in (None, stat["Period"]):
         raise combination(f"{where}Period differs from {where}MetricStat.Period.")
+    return read_query(given, f"{where}MetricStat.Metric.", (stat or given).get("Period"))
+
+
+def read_query(given: Json, where_metric: str, period_s: int | None = None) -> MetricQuery:
+    stat = given.get("MetricStat") or {}
     return MetricQuery(
         id=given["Id"],
-        metric=read_metric(stat["Metric"], f"{where}MetricStat.Metric.") if stat else None,
+        metric=read_metric(stat["Metric"], where_metric) if stat else None,
         stat=stat.get("Stat") or "",
         unit=stat.get("Unit") or "",
-        period_s=(stat or given).get("Period"),
+        period_s=period_s,
         expression=given.get("Expression") or "",
         label=given.get("Label") or "",
         return_data=given.get("ReturnData"),

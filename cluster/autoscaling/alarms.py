@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
 from cluster.kinds import Kind, digest
-from cluster.offers.common import label_of
+from cluster.offers.common import label_of, put_if
 from cluster.records.alarms import Alarm, AlarmHistoryItem, AlarmState, BaseAlarm, CompositeAlarm, HistoryType
 from cluster.state import ClusterState
 from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
@@ -98,10 +98,7 @@ def put(old: AnyView | None, alarm: BaseAlarm) -> Offer:
 
 
 def retag(old: AnyView, alarm: BaseAlarm) -> Offer:
-    key = _key(alarm)
-    return Offer(
-        (Put(key, alarm.pack()),), expect=((key, old.revision),), label=label_of(f"tag {alarm.name}")
-    )
+    return put_if(_key(alarm), old.revision, alarm, f"tag {alarm.name}")
 
 
 def set_state(old: AnyView, new: AlarmState, now: float) -> Offer:
