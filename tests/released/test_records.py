@@ -1,0 +1,18 @@
+"""A release's data holds only some fields, and mostly their defaults. So its declarations are compared."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.released.conftest import HERE, Released
+
+
+def stored_form(source: Path) -> set[str]:
+    command = [sys.executable, "-c", (HERE / "records.py").read_text()]
+    return set(subprocess.check_output(command, cwd=source, text=True).splitlines())
+
+
+def test_every_field_and_enum_value_keeps_its_stored_name(third: Released) -> None:
+    released = stored_form(third.source())
+    assert {"Step.retryDelayS", "Share.priorityMax may be absent"} <= released
+    assert sorted(released - stored_form(HERE.parents[1])) == []
