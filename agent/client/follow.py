@@ -10,9 +10,10 @@ from typing import NamedTuple
 from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.client.merge import Stream, merged
-from agent.client.places import definition_of, is_listed, names_of
+from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
 from cluster.records import LastStatus
+from cluster.records.containers import is_listed
 from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 

@@ -12,6 +12,7 @@ from agent.supervision.state import read_json
 from cluster.containers.runtimes import DOCKER
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
+from cluster.records.containers import is_listed
 from cluster.state import ClusterState, TaskView
 
 
@@ -54,10 +55,6 @@ def names_of(state: ClusterState, view: TaskView, container: str | None) -> tupl
         if name not in names:
             raise ClusterError(f"task {view.id} has no container {name}, only {', '.join(names)}")
     return tuple(name for name in names if is_listed(name, container))
-
-
-def is_listed(name: str, containers: str | None) -> bool:
-    return containers is None or name in containers.split(",")
 
 
 def definition_of(state: ClusterState, view: TaskView, container: str) -> ContainerDefinition | None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from agent.client.places import is_listed
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.tenants import TEAM, team_of, team_of_schedule
 from api.ecs.arns import EcsArns
 from cluster.iam.documents import Statement, Verdict, judge
+from cluster.records.containers import is_listed
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, TaskView
 

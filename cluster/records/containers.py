@@ -409,3 +409,8 @@ class TaskOverride(Record):
         if not isinstance(given, list | tuple) or not all(isinstance(each, Mapping) for each in given):
             return "inferenceAcceleratorOverrides: expected a list of maps"
         return None
+
+
+def is_listed(name: str, containers: str | None) -> bool:
+    """Say whether a filter selects a container: it has names, with commas, or is None for all."""
+    return containers is None or name in containers.split(",")

@@ -16,7 +16,6 @@ from journal.repair.old_copies import OLD_COPY
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId
 from synod.admin.words import enumerated, named_nodes
-from synod.local.view import ballot_of
 
 SILENT_S = 3.0
 """Peers ping each other every second: who was not heard for three has a link that is down."""
@@ -223,7 +222,7 @@ class _Case:
     def _leader(self) -> tuple[NodeId | None, str]:
         """Return who leads, and the words for it or for why nobody does."""
         claims = [status.node for status in self.said.values() if status.role == "leader"]
-        claims.sort(key=lambda node: ballot_of(self.said[node]), reverse=True)
+        claims.sort(key=lambda node: _ballot(self.said[node]), reverse=True)
         for node in claims:
             if len(self._reached(node)) >= self.needed:
                 return node, f"node {node} is the leader"
@@ -296,6 +295,11 @@ class _Case:
                 yield f"node {node} still follows node {status.leader}"
             if status.health != "ok":
                 yield f"node {node}: {status.health}"
+
+
+def _ballot(status: NodeStatus) -> tuple[int, int]:
+    ballot_round, _, node = status.ballot.partition(".")
+    return int(ballot_round), int(node or 0)
 
 
 def _are(count: int) -> str:
