@@ -5,7 +5,7 @@ production code (or of what it stands on); ``hunt`` runs seed after seed until a
 planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around
 them. They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
 
-``witnesses.json`` has the seed that caught each one last. ``confirm`` tries it first, so that CI checks every
+``witnesses.json`` has a cheap seed that catches each one. ``confirm`` tries it first, so that CI checks every
 mutant at the cost of about one run each, and searches only where a change has made that seed miss.
 """
 
@@ -103,9 +103,22 @@ def _without_bug(options: Options) -> str:
 
 
 def witnesses() -> dict[str, int]:
-    """Return, by mutant, the seed that caught it last."""
+    """Return, by mutant, the seed to try first."""
     seeds: dict[str, int] = json.loads(WITNESSES.read_text())
     return seeds
+
+
+def cheap_witness(name: str) -> int:
+    """Return the seed with the least work that catches a mutant, or 0. Runs differ widely in cost."""
+
+    def work(seed: int) -> float:
+        options = MUTANTS[name].options(seed)
+        operations_per_s = options.clients * options.workers / options.pause_s
+        ticks_per_s = 20 / options.election_timeout_s
+        return options.nodes * options.storm_s * (operations_per_s + ticks_per_s)
+
+    seeds = sorted(range(1, MUTANTS[name].seeds + 1), key=work)
+    return next((seed for seed in seeds if hunt(name, seeds=1, first=seed).seed), 0)
 
 
 def keep_witness(name: str, seed: int) -> None:

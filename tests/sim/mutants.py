@@ -11,7 +11,7 @@ import os
 import sys
 
 from tests.sim import planted_core, planted_disks, planted_turns
-from tests.sim.hunt import MUTANTS, Catch, hunt, keep_witness
+from tests.sim.hunt import MUTANTS, Catch, cheap_witness, hunt, keep_witness
 
 __all__ = ["MUTANTS", "hunt", "planted_core", "planted_disks", "planted_turns"]
 
@@ -28,7 +28,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, help="look so far, instead of as far as is stated")
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--verbose", action="store_true", help="show what each was caught by")
-    parser.add_argument("--keep", action="store_true", help="write the catching seeds into witnesses.json")
+    parser.add_argument("--keep", action="store_true", help="write a cheap seed for each into witnesses.json")
     o = parser.parse_args(arguments)
     names = o.names or list(MUTANTS)
     unknown = [name for name in names if name not in MUTANTS]
@@ -44,10 +44,12 @@ def main(arguments: list[str] | None = None) -> int:
             rule = catch.rule or "NOT CAUGHT"
             within = o.seeds or MUTANTS[catch.name].seeds
             print(f"{catch.name:<{width}}  {seed:>5}  {within:>6}  {catch.cpu_s:6.1f}  {rule}", flush=True)
-            if o.keep and catch.seed:
-                keep_witness(catch.name, o.first + catch.seed - 1)
             if o.verbose and catch.text:
                 print(f"    {catch.text[:300]}")
+        if o.keep:
+            for name, witness in zip(names, pool.imap(cheap_witness, names), strict=True):
+                if witness:
+                    keep_witness(name, witness)
     print(f"{len(names)} planted bugs, {missed} not caught")
     return 1 if missed else 0
 
