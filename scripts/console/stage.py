@@ -27,8 +27,9 @@ FLAGS = (
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """Start the machine's own Chromium: the one on the PATH, or the one that CHROMIUM names."""
-    program = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+    """Start the machine's own Chromium: the one that CHROMIUM names, else the lightest on the PATH."""
+    lightest = shutil.which("chromium-headless-shell") or "chromium"
+    program = shutil.which(os.environ.get("CHROMIUM", lightest))
     if program is None:
         raise RuntimeError("chromium is not on the PATH: install it, or set CHROMIUM")
     with (
