@@ -28,7 +28,8 @@ IMPORTS = {
     "agent": f"{_PROGRAM} agent.main {_CLIENT}",
     "scheduler": f"{_PROGRAM} schedulers.main {_CLIENT}",
     "api": f"{_PROGRAM} api.main {_CLIENT}",
-    "command": f"synod.cli.common cluster.ops {_CLIENT}",
+    "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
+    "command": f"synod.cli.api_client cluster.ops botocore.session {_CLIENT}",
 }
 """What each server imports. A process imports the rest as it always does."""
 READ_AT_START = ("PYTHON", "GRPC_", "LC_", "LANG", "TZ", "LD_")
@@ -107,7 +108,8 @@ class ForkServers:
         unusual = (call.executable, call.preexec_fn, call.pass_fds, call.uid, call.gid, call.gids)
         if any(unusual) or (call.umask, call.process_group) != (-1, -1) or not arguments:
             return None
-        if _settings(environment) != _settings(self.environment) or not directory.is_dir():
+        # A server of its own pays for a stripped environment, but not for a setting that one test adds.
+        if _settings(environment).items() - _settings(self.environment).items() or not directory.is_dir():
             return None
         return {
             "arguments": arguments,
@@ -117,7 +119,7 @@ class ForkServers:
         }
 
     def fork(self, request, descriptors):
-        requests = self.server_for(request["arguments"][0])
+        requests = self.server_for(request["arguments"][0], _settings(request["environment"]))
         prctl = ctypes.CDLL(None).prctl
         prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # only for now: other orphans are not ours to collect
         try:
@@ -129,13 +131,16 @@ class ForkServers:
         finally:
             prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
 
-    def server_for(self, command):
+    def server_for(self, command, settings):
         program = command if command in IMPORTS else "command"
-        key = program, next(self.hash_seeds) if program == "node" else 0
+        key = program, frozenset(settings), next(self.hash_seeds) if program == "node" else 0
         if key not in self.servers:
             requests, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             requests.settimeout(START_TIMEOUT_S)
             script = Path(__file__).with_name("fork_server.py")
+            usual = {
+                name: self.environment[name] for name in self.environment.keys() - _settings(self.environment)
+            }
             with theirs:
                 process = subprocess.Popen(
                     [
@@ -148,7 +153,7 @@ class ForkServers:
                         *IMPORTS[program].split(),
                     ],
                     stdin=theirs,
-                    env=self.environment | {"PYTHONPATH": str(ROOT)},
+                    env=usual | settings | {"PYTHONPATH": str(ROOT)},
                 )
             assert requests.recv(32), f"the fork server for {program} did not start: see its standard error"
             self.servers[key] = process, requests

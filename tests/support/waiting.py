@@ -19,10 +19,13 @@ def until(holds: Callable[[], T], what: str = "", *, ignoring: tuple[type[Except
     """Poll until ``holds`` returns something true, and return that."""
     began = time.monotonic()
     while True:
+        asked = time.monotonic()
         with suppress(*ignoring):
             if result := holds():
                 return result
-        time.sleep(_pause_s(began, what or holds, least_s=0.02))
+        # Asking may cost a whole command: leave the processor to what is awaited for as long again.
+        cost_s = min(time.monotonic() - asked, 2.0)
+        time.sleep(max(cost_s, _pause_s(began, what or holds, least_s=0.02)))
 
 
 async def eventually(holds: Callable[[], T]) -> T:
