@@ -26,7 +26,7 @@ def metrics_of(runtime: Runtime) -> Iterator[Metric]:
     yield counter_by("synod_controller_offers_accepted", "Its accepted offers.", "controller", accepted)
     rejected = counts(runtime, "rejected")
     yield counter_by("synod_controller_offers_rejected", "Its rejected offers.", "controller", rejected)
-    failing = {worker.controller.name: worker.failing() for worker in runtime.workers}
+    failing = {worker.controller.name: worker.failing(public=True) for worker in runtime.workers}
     yield gauge_by(
         "synod_controller_failing_keys",
         "Keys of a controller that are denied, raise an error or keep conflicting.",

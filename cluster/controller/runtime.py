@@ -213,8 +213,10 @@ class Worker:
                 self._shell_failed = reason, trio.current_time()
             await trio.sleep(SHELL_AGAIN_S)
 
-    def failing(self) -> list[tuple[Key, str]]:
+    def failing(self, *, public: bool = False) -> list[tuple[Key, str]]:
         calls = self.controller.runner.failing if isinstance(self.controller, Calling) else {}
+        if public:  # only the error's type: its text may quote a program's output, with credentials
+            calls = {key: reason.partition(":")[0] for key, reason in calls.items()}
         return sorted([*self.queue.failing(), *calls.items()])
 
     def shell_error(self) -> str:

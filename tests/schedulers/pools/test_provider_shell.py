@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from cluster.controller.metrics import metrics_of
 from cluster.controller.runtime import Runtime
 from cluster.kinds import Kind
 from cluster.pools import pool_view
@@ -148,6 +149,8 @@ async def test_a_start_fails_a_few_times_and_a_stop_is_retried_until_it_works(
         await trio.sleep(30)
         assert 4 < cloud.count("stop") < 12 and await cloud.here.journal.revision() == revision
         assert cloud.runtimes[0].errors() == ["provider c/p/m: ProviderFailed: stop is broken"]
+        [errors] = (it for it in metrics_of(cloud.runtimes[0]) if it.name == "synod_controller_error")
+        assert [sample.labels["error"] for sample in errors.samples] == ["ProviderFailed"]
         cloud.broken = set()
         await cloud.until(lambda it: it.has_ended and not it.error)
 
