@@ -73,7 +73,9 @@ def _broken(was: Any, now: Any) -> Iterator[str]:
         for member, called in was.items():
             for why in _broken(called, now.get(member, "gone") if isinstance(now, dict) else "gone"):
                 yield f"{member} {why}"
-    elif was is not None and now is not None:
+    elif was is not None and now is None:
+        yield "cannot be called"
+    elif was is not None:
         yield from _uncallable(was, now["()"] if isinstance(now, dict) else now)
 
 
