@@ -95,12 +95,14 @@ def _options() -> Iterator[str]:
     yield (
         "A duration is `500ms`, `90s`, `10m`, `1h30m` or `2d`, and a size `64K`, `512M` or `1.5G` (powers of"
         " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
-        " rounded to the nearest MiB; an option that counts whole seconds or days refuses a fraction.\n"
+        " rounded to the nearest MiB (in jobs and quotas: up). An option that counts whole seconds or days"
+        " refuses a fraction.\n"
     )
     yield (
         "A repeatable option takes effect each time, and lists with commas (`--members`,"
         " `--roles`, `--runtime`) are joined. Of `--endpoints`, of any other option, and of one NAME in"
-        " `NAME=VALUE`, only the last counts, with a warning.\n"
+        " `NAME=VALUE`, only the last counts, with a warning. Quotas and `--provider` refuse the same NAME"
+        " twice.\n"
     )
     yield "`synod COMMAND --help` has examples. Many commands share these:\n"
     yield from _table(("option", "default", "what"), shared)
