@@ -5,19 +5,19 @@
 
 import json
 import os
+import runpy
 import socket
 import sys
 from importlib import import_module
 
 from journal.collector import load_calmly
-from synod.cli import main
 from synod.cli.lean import import_libraries
 
 REQUEST_BYTES_MAX = 1 << 20
 
 
 def serve():
-    """Return only in a new process, which is then set up as its request says."""
+    """Return only in a new process, which is then set up as its request says: the module to run."""
     with socket.socket(fileno=os.dup(0)) as requests:
         requests.send(b"ready")
         while True:
@@ -27,9 +27,11 @@ def serve():
             if (middle := os.fork()) == 0:
                 if os.fork():
                     os._exit(0)  # the orphan becomes a child of the test
-                become(descriptors, **json.loads(request))
+                settings = json.loads(request)
+                module = settings.pop("module")
+                become(descriptors, **settings)
                 requests.send(b"%d" % os.getpid())
-                return
+                return module
             os.waitpid(middle, 0)
             for descriptor in descriptors:
                 os.close(descriptor)
@@ -61,5 +63,4 @@ if __name__ == "__main__":
     import_libraries(sys.argv[2:3])
     for module in sys.argv[3:]:
         import_module(module)
-    serve()
-    main()
+    runpy.run_module(serve(), run_name="__main__", alter_sys=True)

@@ -29,9 +29,12 @@ IMPORTS = {
     "scheduler": f"{_PROGRAM} schedulers.main {_CLIENT}",
     "api": f"{_PROGRAM} api.main {_CLIENT}",
     "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
-    "command": f"synod.cli.api_client cluster.ops botocore.session {_CLIENT}",
+    "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs api.core.calls {_CLIENT}"
+    " cluster.ops botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""
+MODULES = {"synod": None, "tests.agent.mortal": "agent", "synod.history.load": "command"}
+"""What may follow ``-m``, and its server. For ``synod``, the first argument says which."""
 READ_AT_START = ("PYTHON", "GRPC_", "LC_", "LANG", "TZ", "LD_")
 """Prefixes of the variables that a fork cannot change."""
 PR_SET_CHILD_SUBREAPER = 36
@@ -96,14 +99,16 @@ class ForkServers:
         """Return what a server needs for this start, or None if a fork would differ from it."""
         directory = Path(call.cwd or "").resolve()
         match call.args:
-            case [sys.executable, "-P", "-m", "synod", *arguments]:
+            case [sys.executable, "-P", "-m", module, *arguments]:
                 pass
-            case [sys.executable, "-m", "synod", *arguments] if directory == ROOT or not any(
+            case [sys.executable, "-m", module, *arguments] if directory == ROOT or not any(
                 directory.glob("*/__init__.py")
             ):
                 pass  # without -P, the directory's packages come first
             case _:
                 return None
+        if module not in MODULES:
+            return None
         environment = dict(os.environ if call.env is None else call.env)
         unusual = (call.executable, call.preexec_fn, call.pass_fds, call.uid, call.gid, call.gids)
         if any(unusual) or (call.umask, call.process_group) != (-1, -1) or not arguments:
@@ -112,6 +117,7 @@ class ForkServers:
         if _settings(environment).items() - _settings(self.environment).items() or not directory.is_dir():
             return None
         return {
+            "module": module,
             "arguments": arguments,
             "directory": directory,
             "environment": environment,
@@ -119,7 +125,8 @@ class ForkServers:
         }
 
     def fork(self, request, descriptors):
-        requests = self.server_for(request["arguments"][0], _settings(request["environment"]))
+        command = MODULES[request["module"]] or request["arguments"][0]
+        requests = self.server_for(command, _settings(request["environment"]))
         prctl = ctypes.CDLL(None).prctl
         prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # only for now: other orphans are not ours to collect
         try:

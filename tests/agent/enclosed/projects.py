@@ -38,6 +38,7 @@ from tests.names.world import BEYOND, Beyond
 from tests.support.waiting import eventually
 
 SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
+FETCHES = "until timeout 1 wget -qO- {}:8080; do sleep 0.1; done"
 LOOKS_UP = "nslookup -type=a {}. | sed -n '/^Name/,$s/^Address: //p' | sort"
 COMPOSE = f"""
 x-server: &server
@@ -163,9 +164,7 @@ class Project:
         return await self.says(name, LOOKS_UP.format(other))
 
     async def reaches(self, name: str, other: str, patience_s: int = 20) -> bool:
-        asks = (
-            f"timeout {patience_s} sh -c 'until timeout 1 wget -qO- {self.address(other)}:8080; do :; done'"
-        )
+        asks = f"timeout {patience_s} sh -c '{FETCHES.format(self.address(other))}'"
         return await self.says(name, asks) == [self.tasks[other]]
 
     async def cannot_reach(self, name: str, other: str) -> None:
@@ -291,7 +290,7 @@ async def test_two_projects_of_one_file_span_the_machines_and_follow_a_move(mach
             on = {name: await it.adopt(name) for name in ("shop-web", "shop-db", "blog-web", "blog-db")}
 
             async def answers(name: str, other: str) -> list[str]:
-                return await it.says(name, f"until timeout 1 wget -qO- {other}:8080; do :; done")
+                return await it.says(name, FETCHES.format(other))
 
             for name in ("shop", "blog"):
                 assert await answers(f"{name}-web", "sql") == [it.tasks[f"{name}-db"]]
