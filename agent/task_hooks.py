@@ -1,7 +1,8 @@
 """The hooks of a task's life on a machine, after those of Nomad's allocation runner.
 
 The control loop and the runtimes call them; ``agent.features`` implements them. An agent can be killed at any
-point, and the next one repeats the step, so every hook must be idempotent.
+point, and the next one repeats the step, so every hook must be idempotent. An ``OSError`` in ``prepare`` or
+``give`` fails the task. Any other error that a hook's docstring does not name is a bug, and ends the agent.
 """
 
 from __future__ import annotations
@@ -83,11 +84,14 @@ class HookRunner:
 
     async def prepare(self, local: LocalTask) -> Given:
         given, needed = Given(), [hook for hook in self.hooks if hook.needs_preparing(local)]
-        for hook in needed:
-            if problem := await hook.prepare(local):
-                return Given(problem=problem)
-        for hook in needed:
-            given = await hook.give(local, given)
+        try:
+            for hook in needed:
+                if problem := await hook.prepare(local):
+                    return Given(problem=problem)
+            for hook in needed:
+                given = await hook.give(local, given)
+        except OSError as error:
+            return Given(problem=f"ResourceInitializationError: {error}")
         return given
 
     def runtime_for(self, task: str) -> Runtime | None:

@@ -119,6 +119,12 @@ async def test_a_hook_that_refuses_keeps_later_ones_from_running():
         hook.assert_not_called()
 
 
+@pytest.mark.parametrize("step", ["prepare", "give"])
+async def test_an_error_of_the_machine_while_preparing_fails_only_the_task(step):
+    hook = Mock(TaskHooks, **{"prepare.return_value": "", f"{step}.side_effect": OSError("disk full")})
+    assert (await HookRunner([hook]).prepare(Mock())).problem == "ResourceInitializationError: disk full"
+
+
 def test_volumes_are_prepared_before_inputs_and_logs_are_closed_last():
     ordered = [main.Logs, main.Volumes, main.JobDirectories]
     assert [kind for kind in main.FEATURES if kind in ordered] == ordered
