@@ -116,8 +116,15 @@ class Duration(Number):
         self.name = unit
 
     def with_unit(self, text: str) -> float | None:
+        if self.name in ("hours", "days") and re.search(r"M(?![A-Za-z])", text):
+            self.fail(f"{text[:60]!r} could mean minutes or months: write min, or a number of days with d")
         seconds = units.seconds(text)
         return seconds and seconds / units.SECONDS[self.name]
+
+
+class Timeout(Duration):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        return min(super().convert(value, param, ctx), 1e9)  # 31 years: sockets overflow on "inf"
 
 
 class InSeconds(Duration):
@@ -151,8 +158,10 @@ class Size(click.IntRange):
             return units.amount(text, units.MIB if self.name == "MiB" else units.BYTES)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        if (exact := self.exact(str(value))) is None or 0 < exact <= 0.5:
+        if (exact := self.exact(str(value))) is None:
             self.fail(f"expected {self.name}, or a size such as 512M or 2G, got {value[:60]!r}", param, ctx)
+        if 0 < exact <= 0.5:
+            self.fail(f"expected {self.name}, and {value[:60]!r} rounds to 0", param, ctx)
         return int(super().convert(round(exact), param, ctx))
 
 
@@ -257,12 +266,13 @@ def resource_option(text: str) -> Decorator:
 
 def amounts_option(*names: str, help: str, **types: Duration | Size) -> Decorator:
     """Return a repeatable option; the command gets a dict of numbers. ``types``: of those with a unit."""
+    hint = f"; only {', '.join(types)} take a unit" if types else ""
 
     def amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, Any]:
         pairs = parse_pairs(given)
         for name, value in pairs.items():
             if name not in types and not (value.isascii() and value.isdecimal()):
-                raise click.BadParameter(f"{name}={value}: expected a number")
+                raise click.BadParameter(f"{name}={value}: expected a number{hint}")
         return {name: types.get(name, click.INT)(value) for name, value in pairs.items()}
 
     return option(*names, multiple=True, callback=amounts, metavar="NAME=NUMBER", help=f"{help}; repeatable.")
@@ -316,7 +326,7 @@ def members_option(text: str, **settings: Any) -> Decorator:
 
 
 def timeout_option(default_s: float, text: str = "How long to wait for a response.") -> Decorator:
-    return option("--timeout", "timeout_s", type=Duration(0, min_open=True), default=default_s, help=text)
+    return option("--timeout", "timeout_s", type=Timeout(0, min_open=True), default=default_s, help=text)
 
 
 def unknown_tasks_option(text: str) -> Decorator:

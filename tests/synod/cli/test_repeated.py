@@ -25,6 +25,7 @@ from journal import sync
 from synod.cli import client
 from synod.cli.app import run
 from synod.cli.options import Option
+from synod.cli.service_options import routes_of
 from synod.jobs.file import read_job
 from synod.local.commands import agent_words, node_words, program_words
 from synod.local.state import AgentPlan, NodePlan, State
@@ -225,3 +226,8 @@ async def test_logs_of_two_containers_need_the_permission_for_each(tmp_path, aut
         viewer = Viewer(Mock(), EcsArns("us-east-1", "1"), "default")
         _, *needs = viewer.to_read_task_logs(shared.state, task, both)
         assert needs == [viewer.to_read_logs("a"), viewer.to_read_logs("c")]
+
+
+def test_an_empty_certificate_is_warned_of(capsys):
+    routes_of({"host": (), "path": (), "certificate": ("",)})
+    assert "not encrypted" in capsys.readouterr().err

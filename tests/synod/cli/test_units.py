@@ -46,7 +46,7 @@ def test_whatever_reads_like_a_duration_or_a_size_has_its_type():
         ("service update web --drain-timeout", "drain_timeout", "90 90s 1m30 1m30s 1.5min", 90),
         ("pool create x --idle", "idle_s", "0.5 500ms", 0.5),
         ("get k --timeout", "timeout_s", "1e3 1_000 +1000 16m40s", 1000.0),
-        ("get k --timeout", "timeout_s", "inf", float("inf")),
+        ("get k --timeout", "timeout_s", "inf 1e10", 1e9),
         ("lease grant", "ttl", "120 2m", 120.0),
         ("machine backup --hours", "every_s", "0.1 6m", 360.0),
         ("retention set --hours", "hours", "48 2d", 48.0),
@@ -72,7 +72,9 @@ def test_a_bare_number_is_in_the_options_unit(line, name, texts, expected):
     [
         ("agent --keep-logs-days 1h", "in whole days"),
         ("agent --keep-logs-days inf", "in whole days"),
-        ("agent --keep-logs-mib 1K", "expected MiB"),
+        ("agent --keep-logs-mib 1K", "expected MiB, and '1K' rounds to 0"),
+        ("retention set --hours 6M", "minutes or months"),
+        ("run x --limit time=1m", "only timeout, .* take a unit"),
         ("agent --memory 1.5", "expected MiB"),
         ("agent --lease-ttl 2h", "7200.0 is not in the range"),
         ("agent --lease-ttl 1h30", "expected a duration"),
@@ -82,6 +84,11 @@ def test_a_bare_number_is_in_the_options_unit(line, name, texts, expected):
 def test_what_could_be_misread_is_refused(line, why):
     with pytest.raises(click.BadParameter, match=why):
         parsed(line)
+
+
+def test_an_endless_timeout_reaches_the_nodes(synod, here):
+    done = synod("status", "--timeout", "inf")
+    assert done.code == 0 and "unreachable" not in done.out, done
 
 
 def test_options_read_what_job_files_read(monkeypatch):
