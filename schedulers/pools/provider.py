@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings
 from cluster.keys import Kind
 from schedulers.pools.provider_plan import PROVIDER_CALLS_MAX, Timing, served_pools
+
+if TYPE_CHECKING:
+    from schedulers.pools.provider_shell import ProviderShell
 
 
 class ProviderController(Calling):
@@ -22,7 +26,7 @@ class ProviderController(Calling):
         backoff_s = self.timing.retry_s, self.timing.retry_s_max
         self.runner = Runner(team_calls_max=PROVIDER_CALLS_MAX, backoff_s=backoff_s)
         """Its keys are (pool,) and ``Host``. Each pool counts as a team."""
-        self._dispatch: Callable[[set[str]], None] = lambda _served: None
+        self._shell: ProviderShell | None = None
 
     def keys(self, context: Context) -> Iterable[Key]:
         return [("all",)]
@@ -31,13 +35,13 @@ class ProviderController(Calling):
         served = served_pools(context.state, self.commands)
         for pool in sorted(served):
             self.runner.add((pool,))
-        self._dispatch(served)
+        if self._shell is not None:
+            self._shell.dispatch(served)
         return Result()
 
     async def shell(self, surroundings: Surroundings) -> None:
         await self.runner.needed.wait()
         from schedulers.pools.provider_shell import ProviderShell
 
-        shell = ProviderShell(self.commands, self.timing, surroundings, self.runner)
-        self._dispatch = shell.dispatch
-        await shell.run()
+        self._shell = ProviderShell(self.commands, self.timing, surroundings, self.runner)
+        await self._shell.run()
