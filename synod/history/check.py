@@ -75,7 +75,6 @@ class _Check:
         self.last = history.base.revision
         self.offers: dict[str, Operation] = {}  # by label
         self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), in time
-        self.invocations: list[int] = []
         self.lowest_later: list[int] = []  # by index of an invocation: the lowest revision from there on
         self.observations = [each for operation in history.operations for each in observations(operation)]
         self.seen = Seen(self.observations)
@@ -160,10 +159,7 @@ class _Check:
 
     def _offer_at(self, revision: int) -> Operation | None:
         """Return the offer that was told it was accepted at ``revision``."""
-        for operation in self.offers.values():
-            if isinstance(operation.answer, Accepted) and operation.answer.revision == revision:
-                return operation
-        return None
+        return next((offer for offer in self.offers.values() if offer.answer == Accepted(revision)), None)
 
     def _filtered_tails(self) -> None:
         for operation in self.history.operations:
@@ -180,14 +176,10 @@ class _Check:
             commit = self.commits[revision]
             operation = self.offers.get(commit.label)
             time = (operation.completed or operation.invoked) if operation else self._first_seen(revision)
-            for earlier in (
-                ids.get((commit.client, commit.sequence)) if commit.client else None,
-                labels.get(commit.label) if operation else None,
-            ):
-                if earlier is not None:
-                    text = f"{_name(commit)} is committed at {earlier.revision} and again at {revision}"
-                    self.violated(time, Rule.DOUBLED, text, operation)
-                    break
+            same_id = ids.get((commit.client, commit.sequence)) if commit.client else None
+            if earlier := same_id or labels.get(commit.label):
+                text = f"{_name(commit)} is committed at {earlier.revision} and again at {revision}"
+                self.violated(time, Rule.DOUBLED, text, operation)
             ids.setdefault((commit.client, commit.sequence), commit)
             if operation is None:
                 if not self.history.foreign_any and commit.client:
@@ -234,7 +226,6 @@ class _Check:
 
     def _real_time(self) -> None:
         self.committed.sort(key=lambda item: item[0])
-        self.invocations = [invoked for invoked, _, _ in self.committed]
         backwards = (revision for _, revision, _ in reversed(self.committed))
         self.lowest_later = list(accumulate(backwards, min, initial=self.last + 1))[::-1]
         for invoked, revision, operation in self.committed:
@@ -251,7 +242,7 @@ class _Check:
         """Return the (lowest, highest) revision at which ``operation`` may have taken effect."""
         lowest = max(self.base, self.seen.before(operation.invoked)[0])
         end = operation.completed if operation.completed is not None else operation.invoked
-        index = bisect_right(self.invocations, end)
+        index = bisect_right(self.committed, end, key=itemgetter(0))
         highest = self.lowest_later[index] - 1
         return min(lowest, self.last), max(min(highest, self.last), min(lowest, self.last))
 
@@ -278,11 +269,10 @@ class _Check:
         state = self.model.now
         time = operation.completed or operation.invoked
         where = f"{operation.name} was accepted at revision {commit.revision}"
-        for failure in failed_conditions(asked, state):
+        if failure := next(failed_conditions(asked, state), None):
             culprit = self.commits.get(failure.revision)
             other = self.offers.get(culprit.label) if culprit else None
             self.violated(time, Rule.CONDITIONS, f"{where}, although {failure.text}", operation, other)
-            break
         effects = effects_of(asked, state)
         if isinstance(effects, Failure):
             self.violated(time, Rule.CONDITIONS, f"{where}, although {effects.text}", operation)
@@ -539,11 +529,10 @@ class _Check:
     def _shown(self) -> Callable[[int], tuple[int, Operation]]:
         """Return a function from a revision to when it was first seen to exist, and by whom."""
         seen = sorted(self.observations, key=itemgetter(1, 0))
-        revisions = [revision for _, revision, _ in seen]
         backwards = ((time, operation) for time, _, operation in reversed(seen))
         earliest: list[tuple[int, Operation]] = list(accumulate(backwards, partial(min, key=itemgetter(0))))
         earliest.reverse()
-        return lambda revision: earliest[bisect_left(revisions, revision)]
+        return lambda revision: earliest[bisect_left(seen, revision, key=itemgetter(1))]
 
     def _chains(self) -> None:
         by_slot: dict[int, tuple[int, str]] = {}

@@ -61,15 +61,18 @@ class Invariants:
     def _wrong(self, commit: Commit, text: str) -> None:
         self.violations.append(f"revision {commit.revision} ({commit.label}): {text}")
 
+    def _once(self, commit: Commit, element: str, text: str) -> None:
+        if element in self._elements:
+            self._wrong(commit, text)
+        self._elements.add(element)
+
     def _list(self, commit: Commit, change: Change) -> None:
         before, after = self.space.get(change.key, ""), change.value
         if after is None or not after.startswith(before) or after.count(",") != before.count(",") + 1:
             self._wrong(commit, f"{change.key} was {before!r} and became {after!r}: not one element more")
             return
         element = after[len(before) :]
-        if element in self._elements:
-            self._wrong(commit, f"{change.key}: {element!r} is appended a second time")
-        self._elements.add(element)
+        self._once(commit, element, f"{change.key}: {element!r} is appended a second time")
 
     def _built(self, commit: Commit, change: Change) -> None:
         """Judge a write under a lock, a count, or a number that was got by counting."""
@@ -79,9 +82,7 @@ class Invariants:
         elif change.key == "tally/all" and decode(after) != ({"count": _count(before) + 1} if before else {}):
             self._wrong(commit, f"the count went from {_count(before)} to {_count(after)}")
         elif change.key == "tally/got":
-            if f"got {after}" in self._elements:
-                self._wrong(commit, f"two have counted to {after}")
-            self._elements.add(f"got {after}")
+            self._once(commit, f"got {after}", f"two have counted to {after}")
 
     def _queue(self, commit: Commit) -> None:
         """Judge what a commit does to the queue, before it is done."""
@@ -94,9 +95,7 @@ class Invariants:
             elif key.startswith("queue/item/") and value is None:
                 removed.append(self.space.get(key))
             elif key.startswith("queue/item/"):
-                if f"item {value}" in self._elements:
-                    self._wrong(commit, f"item {value} is in the queue a second time")
-                self._elements.add(f"item {value}")
+                self._once(commit, f"item {value}", f"item {value} is in the queue a second time")
         if removed != done:
             self._wrong(commit, f"items {removed} left the queue, and {done} were done")
 

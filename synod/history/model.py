@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgpack
@@ -18,16 +19,14 @@ import msgpack
 from synod.history.format import Change, HistoryInvalid, OfferAsked, Record
 
 INT_MIN, INT_MAX = -(2**63), 2**63 - 1
+_MOD = attrgetter("mod")
 
 
 class Version(NamedTuple):
-    """A key from revision ``mod`` on. ``value`` None: deleted at ``mod``."""
+    """A key from revision ``mod`` on. ``record`` None: deleted at ``mod``."""
 
     mod: int
-    create: int
-    version: int
-    lease: int
-    value: str | None
+    record: Record | None
 
 
 class Failure(NamedTuple):
@@ -75,12 +74,8 @@ class Model:
     def __init__(self, revision: int = 0, items: Iterable[tuple[str, Record]] = ()) -> None:
         """Begin at ``revision``, where the space held ``items``."""
         self.revision = revision
-        self._versions: dict[str, list[Version]] = {}
-        self._mods: dict[str, list[int]] = {}
+        self._versions = {key: [Version(record.mod, record)] for key, record in items}
         self._leases: dict[int, list[tuple[int, bool]]] = {}  # lease -> (revision, exists from there on)
-        for key, record in items:
-            version = Version(record.mod, record.create, record.version, record.lease, record.value)
-            self._versions[key], self._mods[key] = [version], [record.mod]
 
     def at(self, revision: int) -> State:
         """Return the state after ``revision``."""
@@ -96,16 +91,12 @@ class Model:
         now = self.now
         deleted = effects.deleted if effects is not None else set()
         for key, change in changes.items():
-            old = now.version(key)
-            if change.value is None and (old is None or old.value is None):
+            old = now.get(key)
+            if change.value is None and old is None:
                 continue  # it came and went within the offer: nothing that others could read was changed
-            live = old is not None and old.value is not None and key not in deleted
-            create = old.create if old is not None and live else revision
-            count = old.version + 1 if old is not None and live else 1
-            lease = change.lease if change.value is not None else 0
-            version = Version(revision, create, count if change.value is not None else 0, lease, change.value)
-            self._versions.setdefault(key, []).append(version)
-            self._mods.setdefault(key, []).append(revision)
+            create, nth = (old.create, old.version + 1) if old and key not in deleted else (revision, 1)
+            new = None if change.value is None else Record(create, revision, nth, change.lease, change.value)
+            self._versions.setdefault(key, []).append(Version(revision, new))
         if effects is not None:
             for lease in sorted(effects.granted):
                 self._leases.setdefault(lease, []).append((revision, True))
@@ -115,8 +106,9 @@ class Model:
 
     def modifications(self, key: str, after: int, upto: int) -> list[int]:
         """Return the revisions in (after, upto] that changed ``key``."""
-        mods = self._mods.get(key, [])
-        return mods[bisect_right(mods, after) : bisect_right(mods, upto)]
+        versions = self._versions.get(key, [])
+        first, end = bisect_right(versions, after, key=_MOD), bisect_right(versions, upto, key=_MOD)
+        return [version.mod for version in versions[first:end]]
 
 
 class State:
@@ -126,27 +118,18 @@ class State:
         self._model = model
         self.revision = revision
 
-    def version(self, key: str) -> Version | None:
-        """Return the latest version, a deletion included; None if the key never was."""
-        mods = self._model._mods.get(key)
-        if not mods:
-            return None
-        index = bisect_right(mods, self.revision)
-        return self._model._versions[key][index - 1] if index else None
-
-    def mod(self, key: str) -> int:
-        version = self.version(key)
-        return version.mod if version else 0
+    def version(self, key: str) -> Version:
+        """Return the latest version, a deletion included. A key that never was counts as deleted at 0."""
+        versions = self._model._versions.get(key, [])
+        index = bisect_right(versions, self.revision, key=_MOD)
+        return versions[index - 1] if index else Version(0, None)
 
     def get(self, key: str) -> Record | None:
-        version = self.version(key)
-        if version is None or version.value is None:
-            return None
-        return Record(version.create, version.mod, version.version, version.lease, version.value)
+        return self.version(key).record
 
     def keys(self, start: str, end: str) -> Iterator[str]:
         """Yield the keys of start <= key < end (end "": no bound) that ever were, in order."""
-        yield from sorted(key for key in self._model._mods if start <= key and (not end or key < end))
+        yield from sorted(key for key in self._model._versions if start <= key and (not end or key < end))
 
     def scan(self, start: str, end: str) -> list[tuple[str, Record]]:
         found = ((key, self.get(key)) for key in self.keys(start, end))
@@ -166,12 +149,12 @@ def failed_conditions(offer: OfferAsked, state: State) -> Iterator[Failure]:
         yield Failure("future", "", 0, f"at {offer.at} is beyond revision {state.revision}")
         return
     for key in offer.reads:
-        mod = state.mod(key)
+        mod = state.version(key).mod
         if mod > offer.at:
             yield Failure("read", key, mod, f"{key!r} was read at {offer.at} but modified at {mod}")
     for start, end in offer.ranges:
         for key in state.keys(start, end):
-            mod = state.mod(key)
+            mod = state.version(key).mod
             if mod > offer.at:
                 text = f"{key!r} of range [{start!r}, {end!r}) read at {offer.at} was modified at {mod}"
                 yield Failure("range", key, mod, text)

@@ -56,7 +56,7 @@ class Placements:
         if len(parts) < 4 or parts[0] != "cluster":
             return None
         kind, name = parts[2], parts[3]
-        record = decode(value) if value is not None else None
+        record = decode(value)
         instance = self.instances.setdefault(name, Instance())
         if kind == "instance" and record is not None:
             resources = record["registeredResources"]
@@ -89,16 +89,15 @@ class Placements:
         if instance.left is None or not instance.registered:
             return
         claims = instance.claims()
+        where = f"revision {revision}: instance {name}"
         for resource in ("cpu", "memory"):
             left, claimed = instance.left[resource], sum(task[resource] for task in claims)
             left += sum(hold[resource] * hold["tasks"] for hold in instance.holds.values())
             registered = instance.registered[resource]
             if left < 0 or left + claimed != registered:
                 text = f"{resource}: {left} left and {claimed} claimed of {registered}"
-                self.violations.append(f"revision {revision}: instance {name}: {text}")
+                self.violations.append(f"{where}: {text}")
         ports = sorted(port for task in claims for port in task.get("ports", ()))
-        if len(set(ports)) != len(ports) or sorted(instance.left.get("ports", ())) != ports:
-            taken = sorted(instance.left.get("ports", ()))
-            self.violations.append(
-                f"revision {revision}: instance {name}: ports {taken} taken, {ports} claimed"
-            )
+        taken = sorted(instance.left.get("ports", ()))
+        if len(set(ports)) != len(ports) or taken != ports:
+            self.violations.append(f"{where}: ports {taken} taken, {ports} claimed")
