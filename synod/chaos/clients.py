@@ -85,8 +85,7 @@ class ClientProcess:
             raise ClientFailed(self._explain("failed"))
 
     def kill(self) -> None:
-        if self.process.poll() is None:
-            self.process.kill()
+        self.process.kill()
         self.process.wait()
         self._close()
 

@@ -348,11 +348,11 @@ class ControlChaos:
         if wrong := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
             raise Broken(wrong[0])
         self._end_moves()
-        commits, running = self._history()
+        commits = trio.run(commits_of, self.cluster)
         self.report.revisions = len(commits)
         self.report.rebalanced = check_history(commits)
         self._check_frameworks(commits)
-        self._check_tasks(running)
+        self._check_tasks(folded(commits))
         self._check_jobs(commits)
         return self.report
 
@@ -391,15 +391,9 @@ class ControlChaos:
         if wrong := [*history.violations, *history.leftovers(), *heard]:
             raise Broken(wrong[0])
 
-    def _history(self) -> tuple[list[Commit], set[str]]:
-        """Return every commit there ever was, and the tasks that run."""
-        commits = trio.run(commits_of, self.cluster)
-        state = folded(commits)
-        running = {view.id for view in state.tasks("default") if view.last_status == "RUNNING"}
-        return commits, running
-
-    def _check_tasks(self, running: set[str]) -> None:
+    def _check_tasks(self, state: ClusterState) -> None:
         """Compare what the tasks themselves wrote down."""
+        running = {view.id for view in state.tasks("default") if view.last_status == "RUNNING"}
         lines = [line.split() for line in self.file.read_text().splitlines()]
         begun = Counter(task for what, task in lines if what == "begin")
         ended = {task for what, task in lines if what == "end"}

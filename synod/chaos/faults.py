@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import product
 
@@ -29,7 +29,7 @@ async def round_of(arena: Arena, each: Round) -> float:
         await trio.sleep(fault.after_s)
         try:
             if nodes := arena.by_rank(fault.ranks):
-                await _KINDS[fault.kind](arena, fault, nodes)
+                await INJECTORS[fault.kind](arena, fault, nodes)
         except (NoProgress, ClientFailed, LocalClusterError) as error:
             failures.append(error)
 
@@ -38,7 +38,7 @@ async def round_of(arena: Arena, each: Round) -> float:
             nursery.start_soon(attempt, fault)
     await arena.heal()
     # While another harm goes on, no progress is no fault; it must come when all of it is undone.
-    if failures and not all(isinstance(failure, NoProgress) for failure in failures):
+    if not all(isinstance(failure, NoProgress) for failure in failures):
         raise failures[0]
     after_s = await arena.progress()
     await arena.all_vote_again()
@@ -207,8 +207,7 @@ async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 def _on_fuse(arena: Arena, nodes: list[int]) -> int | None:
     """Return the node that is meant, or another one whose disk can be told to fail."""
-    able = [node for node in [*nodes, *arena.nodes] if node in arena.fuse and node in arena.nodes]
-    return able[0] if able else None
+    return next((node for node in [*nodes, *arena.nodes] if node in arena.fuse and node in arena.nodes), None)
 
 
 async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
@@ -308,7 +307,7 @@ async def _put_back(arena: Arena, fault: Fault, nodes: list[int]) -> None:
             await arena.restore(able[0], copy)
 
 
-_KINDS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
+INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
     "split": _split,
     "isolate": _isolate,
     "one-way": _one_way,
@@ -333,8 +332,3 @@ _KINDS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
     "disk-error": _disk_error,
     "slow-disk": _slow_disk,
 }
-
-
-def kinds() -> Iterator[str]:
-    """Yield the kinds that can be inflicted."""
-    yield from _KINDS

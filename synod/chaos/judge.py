@@ -37,15 +37,13 @@ class Verdict:
 
 def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
     """Judge the history in these files. One that says too little to judge by is a problem, no pass."""
-    verdict = Verdict("", list(problems))
     try:
         history = load(files)
         report = check(history)
     except (HistoryInvalid, OSError) as error:
-        verdict.problems.append(f"the history cannot be judged: {error}")
-        verdict.text = verdict.problems[-1]
-        return verdict
-    verdict.text, verdict.counts = str(report), dict(report.counts)
+        text = f"the history cannot be judged: {error}"
+        return Verdict(text, [*problems, text])
+    verdict = Verdict(str(report), list(problems), dict(report.counts))
     violated = Counter(violation.rule for violation in report.violations)
     verdict.rules = {rule.value: violated[rule] for rule in Rule}
     if not report.ok:

@@ -12,7 +12,7 @@ from typing import Any
 
 from synod.chaos import timeline as timelines
 from synod.chaos.tables import duration, facts, faults_table, kinds_table, rules_table
-from synod.chaos.timeline import OUTCOMES, Span, Timeline, percentile
+from synod.chaos.timeline import OUTCOMES, Timeline, percentile
 
 WIDTH = 1200
 LEFT, RIGHT = 118, 16
@@ -33,6 +33,7 @@ COLOURS = {
 FAULT_COLOUR = "#b0563c"
 NODE_COLOURS = ("#1f5fa8", "#2a7f62", "#c2452d", "#e0a526", "#7a6a8a", "#4c9bb5", "#8a8a8a")
 SAMPLES_APART_S = 2.0
+AXIS_STEPS_S = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600, 36000)
 LATENCIES = ((0.5, "median", "#2a7f62"), (0.95, "95 %", "#e0a526"), (0.99, "99 %", "#c2452d"))
 STYLE = """
  body { font: 15px/1.5 system-ui, sans-serif; color: #1d2329; background: #fff; margin: 2rem auto;
@@ -287,16 +288,14 @@ def _memory(drawn: _Picture) -> None:
     drawn.y = bottom + 6
 
 
-def _unbroken(samples: Sequence[tuple[float, int]]) -> Iterator[list[tuple[float, int]]]:
-    """Yield stretches in which the process ran without a pause between samples."""
-    run: list[tuple[float, int]] = []
+def _unbroken(samples: Sequence[tuple[float, int]]) -> list[list[tuple[float, int]]]:
+    """Return the stretches in which the process ran without a pause between samples."""
+    runs: list[list[tuple[float, int]]] = []
     for at, rss in samples:
-        if run and at - run[-1][0] > SAMPLES_APART_S:
-            yield run
-            run = []
-        run.append((at, rss))
-    if run:
-        yield run
+        if not runs or at - runs[-1][-1][0] > SAMPLES_APART_S:
+            runs.append([])
+        runs[-1].append((at, rss))
+    return runs
 
 
 def _faults(drawn: _Picture) -> None:
@@ -312,23 +311,15 @@ def _faults(drawn: _Picture) -> None:
                 drawn.box(span.begin, span.end, drawn.y + 3, 12, FAULT_COLOUR, title)
         drawn.y += 18
     for span in timeline.problems:
-        _mark(drawn, span)
-
-
-def _mark(drawn: _Picture, span: Span) -> None:
-    x = drawn.x(span.begin)
-    drawn.shapes.append(
-        f"<line x1='{x:.1f}' y1='20' x2='{x:.1f}' y2='{drawn.y:.1f}' stroke='#c2452d' stroke-width='2' "
-        f"stroke-dasharray='5 3'><title>{escape(span.text)}</title></line>"
-    )
+        x = drawn.x(span.begin)
+        drawn.shapes.append(
+            f"<line x1='{x:.1f}' y1='20' x2='{x:.1f}' y2='{drawn.y:.1f}' stroke='#c2452d' stroke-width='2' "
+            f"stroke-dasharray='5 3'><title>{escape(span.text)}</title></line>"
+        )
 
 
 def _axis(drawn: _Picture) -> None:
-    step = next(
-        s
-        for s in (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600, 36000)
-        if drawn.timeline.seconds / s <= 14
-    )
+    step = next(step for step in AXIS_STEPS_S if drawn.timeline.seconds / step <= 14)
     drawn.y += 4
     drawn.line(LEFT, drawn.y, WIDTH - RIGHT, drawn.y, "#9aa3ab")
     for number in range(int(drawn.timeline.seconds / step) + 1):

@@ -61,7 +61,7 @@ class Options:
         """Return what to type to run this again."""
         words = f"make chaos MINUTES={self.seconds / 60:g} SEED={self.seed} NODES={self.nodes}"
         more = [] if self.tls == "off" else [f"--tls {self.tls}"]
-        if set(self.kinds) != set(faults.kinds()):
+        if set(self.kinds) != set(faults.INJECTORS):
             more.append(f"--kinds {','.join(self.kinds)}")
         return f"{words} {shlex.quote('ARGS=' + ' '.join(more))}" if more else words
 
@@ -93,18 +93,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _run_inside(options)
 
 
-def with_or_without_fuse(
-    options: Options,
-) -> tuple[Options, tuple[list[str], str] | None]:
+def with_or_without_fuse(options: Options) -> tuple[Options, tuple[list[str], str] | None]:
     """Leave out the kinds that need FUSE where there is none and none was asked for; return why as well.
 
     Raises ``FuseMissing``.
     """
     needing = [kind for kind in options.kinds if BY_NAME[kind].fuse]
-    if not needing:
-        return options, None
     try:
-        python()
+        if needing:
+            python()
     except FuseMissing as missing:
         if options.fuse == "yes" or len(needing) == len(options.kinds):
             raise
@@ -136,9 +133,9 @@ def _parse(arguments: list[str]) -> Options:
         parser.error(f"--seed: expected an integer, got {o.seed!r}")
     kinds = tuple(o.kinds.split(","))
     if not o.kinds:
-        kinds = tuple(kind for kind in faults.kinds() if o.fuse != "no" or not BY_NAME[kind].fuse)
-    if unknown := [kind for kind in kinds if kind not in set(faults.kinds())]:
-        parser.error(f"--kinds: there is no kind {unknown[0]!r}: {', '.join(faults.kinds())}")
+        kinds = tuple(kind for kind in faults.INJECTORS if o.fuse != "no" or not BY_NAME[kind].fuse)
+    if unknown := [kind for kind in kinds if kind not in faults.INJECTORS]:
+        parser.error(f"--kinds: there is no kind {unknown[0]!r}: {', '.join(faults.INJECTORS)}")
     if not 0.1 <= o.minutes <= 600:
         parser.error("--minutes: between 0.1 and 600")
     name = time.strftime(f"synod-chaos-%Y%m%d-%H%M%S-seed-{seed}")
@@ -263,4 +260,4 @@ def _merge(files: Sequence[Path], target: Path) -> None:
     target.write_text("".join(line for _, line in lines), encoding="utf-8")
 
 
-assert set(faults.kinds()) <= set(BY_NAME), "every kind of fault can be drawn"
+assert set(faults.INJECTORS) <= set(BY_NAME), "every kind of fault can be drawn"

@@ -22,7 +22,7 @@ OUTCOMES = ("accepted", "rejected", "unknown", "refused")
 
 @dataclass(slots=True)
 class Bucket:
-    """One stretch of time."""
+    """The offers of one stretch of time, or of one kind of client."""
 
     outcomes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(OUTCOMES, 0))
     latencies_s: list[float] = field(default_factory=list)
@@ -44,14 +44,12 @@ class Span:
 
 
 @dataclass(slots=True)
-class Kind:
+class Kind(Bucket):
     """What the clients of one kind went through."""
 
     clients: set[str] = field(default_factory=set)
-    outcomes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(OUTCOMES, 0))
     others: int = 0
     """Reads, keep-alives and tails."""
-    latencies_s: list[float] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -136,9 +134,7 @@ def _operations(
     timeline.acknowledged_s = sorted((at - zero) / 1e9 for at in acknowledged)
     gaps = (later - earlier for earlier, later in pairwise(timeline.acknowledged_s))
     timeline.longest_gap_s = max(gaps, default=0.0)
-    for each in timeline.kinds.values():
-        each.latencies_s.sort()
-    for bucket in timeline.buckets:
+    for bucket in (*timeline.kinds.values(), *timeline.buckets):
         bucket.latencies_s.sort()
 
 
@@ -151,20 +147,17 @@ def _notes(timeline: Timeline, events: Iterable[Mapping[str, Any]], zero: int) -
         if event.get("phase") == "begin":
             begun[event["number"]] = event
         elif event.get("phase") == "end" and event["number"] in begun:
-            first = begun.pop(event["number"])
-            begin = (first["t"] - zero) / 1e9
-            timeline.faults.append(_harm(timeline, begin, at, first))
+            timeline.faults.append(_harm(timeline, begun.pop(event["number"]), at, zero))
         elif "problem" in event:
             timeline.problems.append(Span(at, at, "problem", event["problem"]))
         elif "recovery_s" in event:
             timeline.recoveries_s.append(event["recovery_s"])
-    for first in begun.values():
-        begin = (first["t"] - zero) / 1e9
-        timeline.faults.append(_harm(timeline, begin, timeline.seconds, first))
+    timeline.faults += [_harm(timeline, first, timeline.seconds, zero) for first in begun.values()]
     timeline.faults.sort(key=lambda span: span.begin)
 
 
-def _harm(timeline: Timeline, begin: float, end: float, first: Mapping[str, Any]) -> Span:
+def _harm(timeline: Timeline, first: Mapping[str, Any], end: float, zero: int) -> Span:
+    begin = (first["t"] - zero) / 1e9
     times = timeline.acknowledged_s
     inside = times[bisect_left(times, begin) : bisect_right(times, end)]
     silence_s = max(later - earlier for earlier, later in pairwise([begin, *inside, end]))

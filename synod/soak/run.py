@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
@@ -145,15 +145,11 @@ def _churn_and_measure(cluster: LocalCluster, churn: Churn, seconds: float) -> t
             number = due.index(min(due))
             time.sleep(max(began + due[number] - time.monotonic(), 0.0))
             period_s, step = steps[number]
-            problems += _attempt(step, time.monotonic() - began)
+            at = time.monotonic() - began
+            try:
+                step()
+            except (BotoCoreError, ClientError, JournalError, RuntimeError) as error:
+                problems.append(f"after {at:.0f} s, {step.__name__} failed: {error}")
             due[number] = max(due[number] + period_s, time.monotonic() - began)
     problems += [f"{name} exited" for name in sorted(processes.keys() - cluster.running().keys())]
     return [Series(*what, values) for what, values in points.items()], problems
-
-
-def _attempt(step: Callable[[], None], at: float) -> list[str]:
-    try:
-        step()
-    except (BotoCoreError, ClientError, JournalError, RuntimeError) as error:
-        return [f"after {at:.0f} s, {step.__name__} failed: {error}"]
-    return []

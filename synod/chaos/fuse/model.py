@@ -233,8 +233,6 @@ class Disk:
         root = File(ROOT, old[ROOT].mode, {}, changed_ns=old[ROOT].changed_ns)
         self.files[ROOT] = root
         self._revive(old, old[ROOT], root, keep, rng)
-        for file in self.files.values():
-            file.kept = bytearray(file.data)
         return lost
 
     def _revive(self, old: dict[int, File], before: File, now: File, keep: str, rng: random.Random) -> None:
@@ -248,8 +246,8 @@ class Disk:
             if was.names is not None:
                 self._revive(old, was, found, keep, rng)
             else:
-                found.kept = was.kept
                 found.data = _survivors(was, keep, rng)
+                found.kept = bytearray(found.data)
 
 
 def _survivors(file: File, keep: str, rng: random.Random) -> bytearray:

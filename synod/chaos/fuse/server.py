@@ -222,7 +222,7 @@ class _errors:
             raise pyfuse3.FUSEError(error.number) from None
 
 
-def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
+async def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
     """Do what one line of the input says; return the answer."""
     disk = shown.disk
     match told.pop("do"):
@@ -237,6 +237,10 @@ def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
             shown.healed()
         case "leave":
             disk.capacity_bytes = disk.used_bytes + told["bytes"]
+        case "forget-pages":  # the kernel drops the files' bytes, so the next read comes here
+            for number in list(disk.files):
+                with suppress(OSError):  # the kernel does not know it
+                    await trio.to_thread.run_sync(pyfuse3.invalidate_inode, number)
         case "look":
             return {
                 "counts": dict(shown.counts),
@@ -260,23 +264,11 @@ async def _listen(shown: Shown) -> None:
         while b"\n" in left:
             line, _, left = left.partition(b"\n")
             try:
-                told = json.loads(line)
-                if told.get("do") == "forget-pages":
-                    await _forget_pages(shown.disk)
-                    answer: dict[str, Any] = {}
-                else:
-                    answer = _obey(shown, told)
+                answer = await _obey(shown, json.loads(line))
             except (ValueError, KeyError, TypeError, DiskError) as error:
                 answer = {"error": f"{type(error).__name__}: {error}"}
             print(json.dumps(answer), flush=True)
         assert len(left) < LINE_BYTES_MAX
-
-
-async def _forget_pages(disk: Disk) -> None:
-    """Have the kernel drop what it remembers of the files' bytes: the next read comes here."""
-    for number in list(disk.files):
-        with suppress(OSError):  # the kernel does not know it
-            await trio.to_thread.run_sync(pyfuse3.invalidate_inode, number)
 
 
 async def _serve(shown: Shown) -> None:

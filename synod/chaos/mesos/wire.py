@@ -50,10 +50,9 @@ class Peer:
 
     def _connect(self) -> HTTPConnection:
         for endpoint in random.sample(self._endpoints, len(self._endpoints)):
+            connection: HTTPConnection
             if self._tls:
-                connection: HTTPConnection = HTTPSConnection(
-                    endpoint, timeout=self._timeout_s, context=self._tls
-                )
+                connection = HTTPSConnection(endpoint, timeout=self._timeout_s, context=self._tls)
             else:
                 connection = HTTPConnection(endpoint, timeout=self._timeout_s)
             with suppress(ConnectionRefusedError):

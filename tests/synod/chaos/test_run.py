@@ -145,8 +145,8 @@ def test_the_leader_is_hit_more_often_than_by_chance() -> None:
 
 
 def test_every_kind_that_is_drawn_can_be_done() -> None:
-    assert set(faults.kinds()) <= set(BY_NAME)
-    assert set(MILD) <= set(faults.kinds())
+    assert set(faults.INJECTORS) <= set(BY_NAME)
+    assert set(MILD) <= set(faults.INJECTORS)
     assert not [name for name in MILD if BY_NAME[name].network]
 
 
