@@ -501,9 +501,8 @@ class LocalCluster(ClusterPlan):
         from journal.errors import JournalError
         from synod.admin.probe import alive_instances
 
-        state = self._file.read()
         try:
-            return alive_instances(self.endpoints, state.cluster, timeout_s, self.access)
+            return alive_instances(self.endpoints, self.cluster_id, timeout_s, self.access)
         except JournalError:
             return set()
 

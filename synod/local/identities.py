@@ -31,9 +31,8 @@ def provide(folder: Path, who: Identity, hosts: Iterable[str] = ()) -> None:
         Vault.make(folder)
         Keyring(folder).take_in([Authority.new(who.cluster).pack()])
         signer = Registrar(folder)
-    if _is_good(folder, who, signer):
-        return
-    signer.write(who, hosts, folder)
+    if not _is_good(folder, who, signer):
+        signer.write(who, hosts, folder)
 
 
 def _signer(home: Path) -> Registrar | None:

@@ -41,6 +41,7 @@ class ClusterPlan:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self._file = StateFile(folder)
+        self._log_folder = folder / "logs"
 
     # -- making and finding it ----------------------------------------------------
 
@@ -267,9 +268,8 @@ class ClusterPlan:
         """Return an agent's ``--runtime``, and its Docker socket or ""."""
         state = self._file.read()
         plan = state.agent(agent)
-        return state.runtimes.get(
-            plan.name, "docker"
-        ) if plan.docker_socket else "process", plan.docker_socket
+        runtime = state.runtimes.get(plan.name, "docker") if plan.docker_socket else "process"
+        return runtime, plan.docker_socket
 
     @property
     def declined(self) -> list[str]:
@@ -319,10 +319,6 @@ class ClusterPlan:
                 plan.created = True
             if new:
                 self._file.write(state)
-
-    @property
-    def _log_folder(self) -> Path:
-        return self.folder / "logs"
 
     def _plan(self, state: State, node: int) -> NodePlan:
         for plan in state.nodes:

@@ -21,6 +21,8 @@ TEND = "machine"
 TEND_S = 60
 RESTARTS_MAX = 4
 """A program that is started again so often while a command waits for it has failed."""
+_MARK = "# Written by `synod machine`, which replaces it. For changes use `systemctl edit`."
+_USERADD = ("useradd", "--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin")
 
 UnitsOf = Callable[[str, Sequence[str], MachineFolder], dict[str, str]]
 """Returns a program's unit files by name, for its options. The last is the one to start."""
@@ -72,11 +74,8 @@ class Systemd:
         if facts.get("ActiveState") == "failed":
             return "its unit has failed"
         restarts = int(facts.get("NRestarts") or 0)  # a unit that is always restarted never counts as failed
-        return (
-            "it keeps exiting"
-            if restarts - self._restarts.setdefault(program, restarts) >= RESTARTS_MAX
-            else ""
-        )
+        before = self._restarts.setdefault(program, restarts)
+        return "it keeps exiting" if restarts - before >= RESTARTS_MAX else ""
 
     def log(self, program: str) -> str:
         return f"journalctl -u synod-{program}"
@@ -86,15 +85,7 @@ class Systemd:
         try:
             pwd.getpwnam(user)
         except KeyError:
-            _run(
-                "useradd",
-                "--system",
-                "--user-group",
-                "--no-create-home",
-                "--shell",
-                "/usr/sbin/nologin",
-                user,
-            )
+            _run(*_USERADD, user)
         if program == "balancer" and own.exists() and own.stat().st_uid != pwd.getpwnam(user).pw_uid:
             self.remove(program)
             Haproxy(own).stop()  # it would go on as the former user, and could not reload
@@ -103,18 +94,14 @@ class Systemd:
             if (UNITS / name).exists() and not self._is_ours(UNITS / name):
                 hint = "Disable and remove that unit, or go on by hand: docs/deploy-by-hand.md."
                 raise MachineError(f"{UNITS / name} exists, and was not written by this command", hint)
-            replace_file(UNITS / name, f"{self._mark}\n{text}\n")
+            replace_file(UNITS / name, f"{_MARK}\n{text}\n")
         unit = list(units)[-1]
         _run("systemctl", "daemon-reload")
         _run("systemctl", "enable", unit)
         return unit
 
-    @property
-    def _mark(self) -> str:
-        return "# Written by `synod machine`, which replaces it. For changes use `systemctl edit`."
-
     def _is_ours(self, file: Path) -> bool:
-        return file.is_file() and file.read_bytes().startswith(self._mark.encode())
+        return file.is_file() and file.read_bytes().startswith(_MARK.encode())
 
 
 def _run(*command: str) -> str:
