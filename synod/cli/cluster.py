@@ -435,7 +435,6 @@ def _stop_in_order(cluster: LocalCluster, quiet: bool) -> None:
     running, tasks = cluster.running(), len(cluster.tasks())
     if not (running or tasks):
         return
-    killed: list[str]
     try:
         with progress(f"stopping {_count(running, tasks)}", quiet=quiet):
             killed = cluster.stop()

@@ -16,7 +16,6 @@ from journal.errors import JournalError, Unavailable
 from journal.rpc import methods
 from journal.rpc.client import identity as client
 from journal.rpc.client.ask import ask
-from journal.rpc.client.identity import refresh
 from journal.rpc.pb import identity_pb2
 from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest
@@ -240,7 +239,7 @@ def renew(target: Target) -> None:
     so does any command whose certificate is past half its lifetime.
     """
     credentials = credentials_of(target)
-    refresh(credentials, target.endpoints, is_due=True)
+    client.refresh(credentials, target.endpoints, is_due=True)
     update_bundle(credentials)
     _say_identity(credentials, target.as_json)
 

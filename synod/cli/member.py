@@ -285,11 +285,8 @@ async def _command(
         each for each, status in await steps.statuses_of(journal, others) if not isinstance(status, str)
     ]
     words = steps.start_words(node, endpoint, folder, await journal.status())
-    words += [
-        "--members",
-        ",".join(f"{each.node}={each.endpoint}" for each in responding or others),
-        "--join",
-    ]
+    peers = ",".join(f"{each.node}={each.endpoint}" for each in responding or others)
+    words += ["--members", peers, "--join"]
     if local is None and journal.credentials is not None:
         words += ["--join-token", str(await create_token(journal, Role.NODE, str(node), [host_of(endpoint)]))]
     return shlex.join(words)

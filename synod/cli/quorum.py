@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -84,10 +85,7 @@ def _ask(
                 asked[endpoint] = Asked(endpoint, answer, answer.node)
         more = []
     # Who was asked before anybody had said its number.
-    return [
-        Asked(one.endpoint, one.said, one.node or numbers.get(one.endpoint), one.state, one.why)
-        for one in asked.values()
-    ]
+    return [replace(one, node=one.node or numbers.get(one.endpoint)) for one in asked.values()]
 
 
 def _show(found: Diagnosis, asked: Sequence[Asked]) -> None:

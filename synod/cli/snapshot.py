@@ -51,8 +51,6 @@ from synod.cli.survivors import (
     salvage_text,
 )
 
-file_argument = click.argument("file", type=FILE)
-
 
 @click.group(
     epilog=examples(
@@ -76,7 +74,7 @@ def snapshot() -> None:
 @from_folder_option
 @offline_or
 @target_options
-@file_argument
+@click.argument("file", type=FILE)
 def save(target: Target, file: Path) -> None:
     """Save a consistent snapshot of the journal.
 

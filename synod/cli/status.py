@@ -142,9 +142,7 @@ def show_views(
     votes = votes_of(views)
     if as_json:
         leader = next((view.node for view in views if view.role == "leader"), None)
-        nodes: list[dict[str, Any]] = [
-            {**view.as_json(), "member": votes.get(view.endpoint), **_tls_of(view)} for view in views
-        ]
+        nodes = [{**view.as_json(), "member": votes.get(view.endpoint)} for view in views]
         further: dict[str, Any] = {"api": api.as_json()} if api else {}
         if programs:
             further["programs"] = [program.as_json() for program in programs]
@@ -181,10 +179,6 @@ def show_views(
     if api is not None:
         click.echo(f"\nECS API  {api.scheme}://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
         click.echo(f"Console  {api.scheme}://{api.endpoint}/console/")
-
-
-def _tls_of(view: NodeView) -> dict[str, Any]:
-    return {"tls": view.said.tls, "plain_callers": view.said.plain_callers} if view.said else {}
 
 
 def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:

@@ -120,10 +120,8 @@ def _given(command: click.Command, context: click.Context, words: Sequence[str])
 
 def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> None:
     """Refuse what the program would refuse."""
-    needed = {"node": ("--listen",), **dict.fromkeys(("agent", "balancer"), ("--endpoints", "--dir"))}.get(
-        program, ["--endpoints"]
-    )
-    for flag in needed:
+    needed = {"node": ["--listen"], "agent": ["--endpoints", "--dir"], "balancer": ["--endpoints", "--dir"]}
+    for flag in needed.get(program, ["--endpoints"]):
         if not given.get(flag):
             raise misuse(f"{flag} is needed")
     if "--join-token" in given:

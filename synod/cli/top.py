@@ -64,10 +64,8 @@ def _cells(row: Json) -> dict[str, str]:
     }
     for name in ("cpu", "memory"):
         whole = row[f"{name}_offered"] or row[f"{name}_reserved"]
-        cells[name], cells[f"{name} %"] = (
-            f"{row[name]:.0f}",
-            f"{100 * row[name] / whole:.0f}" if whole else "",
-        )
+        cells[name] = f"{row[name]:.0f}"
+        cells[f"{name} %"] = f"{100 * row[name] / whole:.0f}" if whole else ""
         cells[f"{name} peak"] = f"{row[f'{name}_max'] or 0:.0f}"
         cells[f"{name} reserved"] = f"{row[f'{name}_reserved']:.0f}"
     return cells
