@@ -34,7 +34,7 @@ from journal.security.access import Access
 from journal.status import Counters, NodeStatus
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
-from tests.support.waiting import eventually
+from tests.support.waiting import DEADLINE_S, eventually
 
 P = ParamSpec("P")
 
@@ -61,7 +61,7 @@ def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
     @functools.wraps(test)
     def run(*arguments: P.args, **named: P.kwargs) -> None:
         async def main() -> None:
-            with trio.fail_after(20):
+            with trio.fail_after(DEADLINE_S):
                 await test(*arguments, **named)
 
         with silence():
