@@ -11,6 +11,9 @@ import inspect
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import chdir
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import psutil
@@ -127,6 +130,14 @@ def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in os.environ:
         if name.startswith("SYNOD_") and name not in ("SYNOD_REWRITE", "SYNOD_DETECT"):
             monkeypatch.delenv(name)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _outside_the_checkout() -> Iterator[None]:
+    """There a command would find the cluster of a person's own ``make up``, and could change it."""
+    with TemporaryDirectory(prefix="synod-cwd-") as directory, chdir(directory):
+        Path(directory).chmod(0o755)  # tasks of other users start in it
+        yield
 
 
 @pytest.fixture(scope="session")

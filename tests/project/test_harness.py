@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from synod.cli.common import LOCAL_FOLDER
 from synod.local.state import DIRECT_PORT_ABOVE, HTTP_PORT_ABOVE
 from tests.harness.complete import not_run
 from tests.harness.workers import NEIGHBOURS_MAX, first_ports
@@ -128,3 +129,7 @@ def test_a_fork_is_a_child_and_is_not_used_with_other_settings(variables, pytest
         assert (child.ppid(), os.getsid(child.pid)) == (os.getpid(), child.pid)
         process.kill()
     assert process.returncode == -signal.SIGKILL
+
+
+def test_commands_look_for_a_cluster_outside_the_checkout(pytestconfig):
+    assert not LOCAL_FOLDER.resolve().is_relative_to(pytestconfig.rootpath)

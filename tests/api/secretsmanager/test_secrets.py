@@ -19,7 +19,7 @@ from botocore.exceptions import ClientError
 from tests.agent.world import world
 from tests.api.virtual import Client as VirtualClient
 from tests.api.virtual import Failed, api_process, call_with
-from tests.api.world import KEYS, ROOT, Ecs, Served, aws, define
+from tests.api.world import KEYS, Ecs, Served, aws, define
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -355,7 +355,7 @@ def test_parameters_keep_their_rules(store: Client) -> None:
 
 def synod(served: Served, *arguments: str, given: bytes | None = None, code: int = 0) -> str:
     command = [sys.executable, "-m", "synod", *arguments, "--endpoints", ",".join(served.cluster.endpoints)]
-    done = subprocess.run(command, cwd=ROOT, input=given, capture_output=True, timeout=60, check=False)
+    done = subprocess.run(command, input=given, capture_output=True, timeout=60, check=False)
     assert done.returncode == code, done.stderr.decode()
     return (done.stdout + done.stderr).decode()
 

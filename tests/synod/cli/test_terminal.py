@@ -32,7 +32,6 @@ def on_a_terminal(*arguments: str) -> str:
         stdin=subprocess.DEVNULL,
         stdout=there,
         stderr=there,
-        cwd=Path(__file__).resolve().parents[3],
         env={**os.environ, "TERM": "xterm", "COLUMNS": "200"},
     ):
         os.close(there)
