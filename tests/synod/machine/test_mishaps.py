@@ -20,7 +20,7 @@ from synod.cli.systemd import machine_units
 from synod.machine import host, leaving, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
-from synod.machine.managers import Systemd
+from synod.machine.managers import _MARK, Systemd
 from synod.machine.plan import Machine
 from tests.dockerd import IMAGE, Dockerd
 from tests.support.waiting import until
@@ -182,7 +182,7 @@ def test_a_removed_unit_is_not_left_as_failed(folder: MachineFolder, monkeypatch
     script.chmod(0o755)
     monkeypatch.setenv("PATH", f"{folder.path}:{os.environ['PATH']}")
     monkeypatch.setattr("synod.machine.managers.UNITS", folder.path)
-    (folder.path / "synod-agent.service").write_text(manager._mark)
+    (folder.path / "synod-agent.service").write_text(_MARK)
     manager.remove("agent")
     assert "reset-failed synod-agent.service\n" in (folder.path / "calls").read_text()
     assert not (folder.path / "synod-agent.service").exists()
