@@ -94,12 +94,27 @@ class Presence:
         """Whether this is a pool's machine that is drained or deregistered."""
         self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._alive = Alive(incarnation=self.incarnation)
+        self._troubles: dict[str, tuple[str, bool]] = {}
+        """By source: the reason, and whether processes can still start."""
         self._trouble_changed = trio.Event()
 
-    def set_trouble(self, why: str, *, takes_processes: bool = False) -> None:
-        """Have no task placed here, or only processes, for this reason; "": have all placed again."""
-        if why != self._alive.trouble:
-            self._alive = replace(self._alive, trouble=why, takes_processes=takes_processes and bool(why))
+    def set_trouble(self, why: str, *, source: str = "engine", takes_processes: bool = False) -> None:
+        """Have no task placed here, or only processes, for this reason; "": ``source`` has none any more.
+
+        Each source, such as the disk or the network, sets and clears only its own reason.
+        """
+        if why:
+            self._troubles[source] = why, takes_processes
+        else:
+            self._troubles.pop(source, None)
+        troubles = [self._troubles[name] for name in sorted(self._troubles)]
+        alive = replace(
+            self._alive,
+            trouble="; ".join(reason for reason, _ in troubles),
+            takes_processes=bool(troubles) and all(takes for _, takes in troubles),
+        )
+        if alive != self._alive:
+            self._alive = alive
             self._trouble_changed.set()
 
     def is_rival(self, alive: Alive, revision: Revision) -> bool:

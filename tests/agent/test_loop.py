@@ -207,7 +207,11 @@ async def test_an_agent_in_trouble_gets_no_tasks_and_keeps_its_own(
         assert plan.unplaced and plan.why == "instance i-a cannot start tasks: Docker cannot be reached"
         assert presence.is_connected and presence.not_ready() == "Docker cannot be reached"
         await here.until_status(task, "RUNNING")
+        presence.set_trouble("the disk is full", source="disk")
+        assert presence.not_ready() == "the disk is full; Docker cannot be reached"
         presence.set_trouble("")
+        assert presence.not_ready() == "the disk is full"
+        presence.set_trouble("", source="disk")
         await trio.sleep(1)
         await here.now()
         await here.until_status(await here.run_one(definition), "RUNNING")
