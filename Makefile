@@ -70,6 +70,11 @@ test-system: needs-root setup-tests ## Run the other tests, as root: Docker, nam
 test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of namespaces, with and without a provider
 	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)
 
+.PHONY: test-hosts
+test-hosts: needs-root setup-tests ## Run the tests of whole machines, which are too slow for CI, as root
+	@$(MAKE) -s --no-print-directory $(STAMP)
+	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
+
 conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
