@@ -2,12 +2,14 @@
 
 It is ``scripts/install`` and an archive of the wheel's files and the packages in ``requirements.lock``. Those
 are taken from this environment, where ``make setup`` has checked their hashes: neither step needs a network.
+A package that was compiled here, as plyvel may be, takes along the libraries that it was linked with.
 """
 
 from __future__ import annotations
 
 import compileall
 import hashlib
+import os
 import platform
 import re
 import shutil
@@ -16,13 +18,17 @@ import sys
 import tarfile
 import tempfile
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib import metadata
 from pathlib import Path
 
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parents[1]
+LIBRARIES = "synod.libs"
+"""The directory in ``site-packages`` for those that are taken along."""
+EVERYWHERE = re.compile(r"(.*/)?(ld-linux|lib(c|m|dl|rt|pthread|util|resolv|gcc_s|stdc\+\+|z|python3))[-.].*")
+"""Libraries that any machine with this Python has. They must be the machine's own."""
 
 
 def locked_files() -> Iterator[tuple[Path, str]]:
@@ -63,6 +69,39 @@ def wheel_files(wheel: Path, work: Path) -> Iterator[tuple[Path, str]]:
             yield path, str(path.relative_to(work))
 
 
+def linked_with(module: Path) -> dict[str, Path]:
+    """Return the libraries that a compiled module loads, directly or not, and that a machine may lack."""
+    listed = subprocess.run(["ldd", module], capture_output=True, text=True, check=False).stdout
+    libraries = {}
+    for name, place in re.findall(r"^\s*(\S+) => (.*?)(?: \(0x\w+\))?$", listed, re.MULTILINE):
+        if EVERYWHERE.fullmatch(name):
+            continue
+        if place == "not found":
+            sys.exit(f"dist: {module} needs {name}, which is not installed here: make clean setup")
+        libraries[name] = Path(place).resolve()
+    return libraries
+
+
+def with_libraries(files: Mapping[str, Path], work: Path) -> dict[str, Path]:
+    """Return ``files``, by their places in ``site-packages``, and the other libraries that they need."""
+    packed = {path.resolve() for place, path in files.items() if ".so" in place}
+    linked: dict[str, Path] = {}
+    for place, path in files.items():
+        needed = linked_with(path) if place.endswith(".so") else {}
+        if outside := {f"{LIBRARIES}/{name}": file for name, file in needed.items() if file not in packed}:
+            linked |= {place: path, **outside}
+    if linked and not shutil.which("patchelf"):
+        names = ", ".join(Path(place).name for place in linked if place.startswith(LIBRARIES))
+        sys.exit(f"dist: install patchelf, which it takes to pack {names} (Debian: apt-get install patchelf)")
+    for place, path in linked.items():
+        copy = work / place
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, copy)
+        search = f"$ORIGIN/{os.path.relpath(work / LIBRARIES, copy.parent)}"
+        subprocess.run(["patchelf", "--set-rpath", search, copy], check=True)
+    return {**files, **{place: work / place for place in linked}}
+
+
 def as_roots(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
     member.mode, member.mtime = 0o755 if member.mode & 0o100 else 0o644, int(member.mtime)
@@ -81,8 +120,9 @@ def build(folder: Path) -> Path:
     made = folder / "synod-{version}-{processor}-python{python}.run".format(**facts)
     with tempfile.TemporaryFile() as packed, tempfile.TemporaryDirectory() as work:
         wheel = build_wheel(packages, folder, Path(work, "source"))
+        files = {name: path for path, name in (*locked_files(), *wheel_files(wheel, Path(work, "unpacked")))}
         with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=3, dereference=True) as archive:
-            for path, name in (*locked_files(), *wheel_files(wheel, Path(work, "unpacked"))):
+            for name, path in with_libraries(files, Path(work, "linked")).items():
                 archive.add(path, name, filter=as_roots)
         packed.seek(0)
         facts["sha256"] = hashlib.file_digest(packed, "sha256").hexdigest()
