@@ -100,7 +100,7 @@ class NewRoute:
     def url(self, state: ClusterState) -> str:
         wish = self._wish
         processes = (at.record for _, at in sorted(state.balancer_processes.items()) if at.record.serves)
-        host = next((each.address or each.host for each in processes), "localhost")
+        host = next((each.reached_at for each in processes), "localhost")
         if wish.host and not set(wish.host) & set("*?"):
             host = wish.host
         path = "" if wish.tcp else (wish.path or "/").partition("*")[0] or "/"

@@ -46,7 +46,7 @@ def _balancers(state: ClusterState) -> Iterator[Json]:
         yield {
             "name": name,
             "state": str(State.SERVING if health.state is State.DEGRADED else health.state),  # as released
-            "at": at.record.address or at.record.host if at else "",
+            "at": at.record.reached_at if at else "",
             "holds": len(state.holds.get(name, ())),
             "trouble": health.reason,
             "health": str(health.state),

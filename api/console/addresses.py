@@ -34,7 +34,7 @@ def _balanced(state: ClusterState, view: ServiceView) -> Iterator[Json]:
                 states = Counter(it["State"] for name in groups for it in health_in(state, name).values())
                 yield {
                     "protocol": listener.protocol.lower(),
-                    "host": asked.get("host-header") or next((it.address or it.host for it in serving), ""),
+                    "host": asked.get("host-header") or next((it.reached_at for it in serving), ""),
                     "port": listener.port,
                     "path": asked.get("path-pattern", ""),
                     "balancer": listener.balancer,

@@ -17,7 +17,7 @@ from cluster.records import InstanceStatus, ServiceStatus
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.status.health import Health, service_health, tasks_health
+from cluster.status.health import Health, State, instance_health, service_health, tasks_health
 from schedulers.job.runs import owner_of
 from schedulers.job.why import why_waiting
 from schedulers.placement import ZONE_ATTRIBUTE
@@ -142,14 +142,15 @@ def _offered(state: ClusterState, cluster: str, instance: str) -> Json:
 def _machine(view: InstanceView | None, offered: Json) -> Json | None:
     if view is None or view.status is InstanceStatus.INACTIVE:
         return None
-    record = view.record
+    record, health = view.record, instance_health(view)
     left = view.capacity.record if view.capacity else record.capacity()
     return {
         "id": view.id,
         "host": record.host or record.ec2_instance_id,
         "zone": view.attributes.get(ZONE_ATTRIBUTE, ""),
         **({"pool": pool} if (pool := view.attributes.get(POOL_ATTRIBUTE)) else {}),
-        "state": record.status.lower() if view.connected else "away",
+        "state": health.state,
+        **({"reason": health.reason} if health.state is State.NOT_READY else {}),
         "draining": record.status is InstanceStatus.DRAINING,
         "since": view.alive.record.connected_at if view.alive else view.away_since,
         "has": {"cpu": record.cpu, "memory": record.memory},

@@ -132,7 +132,7 @@ def _shown(call: Call, network: Network, balancer: Balancer) -> Answer:
     return {
         "LoadBalancerArn": lookup.arn_of(call, balancer),
         "LoadBalancerName": balancer.name,
-        "DNSName": next((one.address or one.host for one in processes), None),
+        "DNSName": next((one.reached_at for one in processes), None),
         "CanonicalHostedZoneId": HOSTED_ZONE_ID,
         "CreatedTime": balancer.created_at,
         "Scheme": balancer.scheme,

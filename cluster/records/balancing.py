@@ -274,6 +274,11 @@ class BalancerProcess(Record):
     enforces_groups: bool = False
     """Those of release 0.2.0 do not."""
 
+    @property
+    def reached_at(self) -> str:
+        """Return what to put into a URL. Its host's name comes last: clients may not resolve that."""
+        return self.address or self.source or self.host
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenTarget(Record):

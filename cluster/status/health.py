@@ -1,4 +1,4 @@
-"""What state a task, a service and a load balancer is in, and why. PURE.
+"""What state a task, a service, a machine and a load balancer is in, and why. PURE.
 
 The console, live and past, and the commands all show what these functions return; none has a rule of its own.
 They read only the cluster's records and no clock, so a revision has the same health whenever it is viewed.
@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cluster.network import targets
-from cluster.records import HealthStatus, LastStatus, RolloutState, ServiceStatus, TargetState
+from cluster.records import HealthStatus, InstanceStatus, LastStatus, RolloutState, ServiceStatus, TargetState
 from cluster.records.services import (
     FAILED_HEALTH_CHECKS,
     SCALED,
@@ -52,6 +52,9 @@ class State(StrEnum):
     SERVING = "serving"
     NOT_SERVING = "not serving"
     DEAD = "dead"
+
+    ACTIVE = "active"
+    NOT_READY = "not ready"
 
 
 class Health(NamedTuple):
@@ -234,6 +237,18 @@ def _waiting(view: ServiceView, missing: int, missing_of_newest: int) -> Health 
 
 def _tasks(count: int) -> str:
     return f"{count} task{'' if count == 1 else 's'}"
+
+
+# -- machines -------------------------------------------------------------------------
+
+
+def instance_health(view: InstanceView) -> Health:
+    """Return the health of an instance that was not deregistered."""
+    if view.alive is None:
+        return Health(State.AWAY, AGENT_AWAY, view.away_since)
+    if reason := view.alive.record.trouble:
+        return Health(State.NOT_READY, reason)
+    return Health(State.DRAINING if view.status is InstanceStatus.DRAINING else State.ACTIVE)
 
 
 # -- load balancers -------------------------------------------------------------------

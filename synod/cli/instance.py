@@ -12,7 +12,9 @@ from api.commands.session import Session
 from api.commands.waiting import wait_showing
 from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
+from cluster.status.health import State
 from cluster.status.progress import service_progress, tasks_progress
+from journal.text import printable
 from schedulers.service.placing import desired_count
 from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
 from synod.cli.client import show_progress
@@ -195,7 +197,8 @@ def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_j
             row["instance"][:SHOWN_INSTANCE],
             row["host"] or "-",
             row["status"],
-            away(not row["agent_connected"], row["agent_away_since"]).removeprefix("agent ") or "ok",
+            away(not row["agent_connected"], row["agent_away_since"]).removeprefix("agent ")
+            or (State.NOT_READY if row["agent_not_ready"] else "ok"),
             row["running"] + row["pending"] + row["stopping"],
             f"{row['cpu_left']} of {row['cpu']}",
             f"{row['memory_left']} of {row['memory']}",
@@ -204,6 +207,9 @@ def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_j
     ]
     document = {"cluster": cluster, "revision": state.revision, "instances": rows}
     emit_table(as_json, document, columns, cells, right=columns[-3:])
+    for row in () if as_json else rows:
+        if reason := row["agent_not_ready"]:
+            warn(printable(f"instance {row['instance'][:SHOWN_INSTANCE]} is not ready: {reason}"))
 
 
 def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
@@ -216,6 +222,7 @@ def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
         "status": str(record.status),
         "agent_connected": view.connected,
         "agent_away_since": view.away_since,
+        "agent_not_ready": view.alive.record.trouble if view.alive else "",
         "running": tasks.running,
         "pending": tasks.pending,
         "stopping": tasks.stopping,

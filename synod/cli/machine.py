@@ -8,6 +8,7 @@ import shlex
 import time
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -16,6 +17,7 @@ from journal.endpoints import host_of
 from journal.errors import JournalError
 from journal.security.identity import Role, identity
 from journal.security.tokens import LIFE_S
+from journal.text import printable
 from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
@@ -24,7 +26,7 @@ from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, Duration, InSeconds, examples, machine_options, option, roles_option
-from synod.cli.output import clock, emit, emit_table
+from synod.cli.output import clock, emit, emit_table, warn
 from synod.cli.providers import parse_providers
 from synod.local.state import NoCluster
 from synod.machine import backups, enrol, host, leaving, roster, running
@@ -142,27 +144,24 @@ def start() -> None:
 def list_(target: Target) -> None:
     """List the machines, with their roles and health."""
 
-    async def ask(journal: Journal) -> list[dict[str, object]]:
+    async def ask(journal: Journal) -> list[dict[str, Any]]:
         known = await leaving.machines(journal)
         nodes = dict(await statuses_of(journal, [it.member for it in known.values() if it.member], 2.0))
-        rows: list[dict[str, object]] = []
+        rows: list[dict[str, Any]] = []
         for it in known.values():
-            status = nodes[it.member] if it.member else "not a member"
-            faults = {
-                "node": it.server and (isinstance(status, str) or not status.leader),
-                "agent": it.instance and not it.instance.connected,
-                "balancer": it.is_edge and not it.is_serving,
-            }
-            down = ", ".join(program for program, is_down in faults.items() if is_down)
+            health, reasons = it.health(nodes[it.member] if it.member else "not a member")
             node = it.member and f"{it.member.node} ({'voter' if it.member.voter else 'learner'})"
             facts = {"name": it.name, "address": it.address, "roles": it.roles, "node": node}
-            is_draining = it.instance is not None and it.instance.status == "DRAINING"
-            rows.append({**facts, "health": f"down: {down}" if down else "draining" if is_draining else "ok"})
+            rows.append({**facts, "health": health, "reasons": reasons})
         return rows
 
     rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "health")
-    cells = [[",".join(it) if isinstance(it, list) else it or "-" for it in row.values()] for row in rows]
+    shown = ({**row, "roles": ",".join(row["roles"])} for row in rows)
+    cells = [[row[column] or "-" for column in columns] for row in shown]
     emit_table(target.as_json, {"machines": rows}, columns, cells)
+    for row in () if target.as_json else rows:
+        for reason in row["reasons"]:
+            warn(printable(f"{row['name']}: {reason}"))
 
 
 @machine.command(epilog=examples("synod machine remove db3", "synod machine remove 10.0.0.3 --force"))

@@ -1,7 +1,8 @@
-"""``synod status``: how the nodes of a cluster are, and the other processes of a local one."""
+"""``synod status``: how the nodes of a cluster are, its other processes here, and what is wrong elsewhere."""
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -13,7 +14,7 @@ import click
 from journal.once import statuses
 from journal.security.access import Access, find_access
 from journal.status import Alarm
-from synod.cli.common import find_target, load_local, or_machine
+from synod.cli.common import find_target, load_local, machine_here, or_machine
 from synod.cli.failures import UNAVAILABLE, unavailable
 from synod.cli.options import (
     Duration,
@@ -78,6 +79,10 @@ def status(
     if they are not ready in time.
     """
     api, programs = None, []
+    if endpoints is None and os.geteuid() == 0 and (here := machine_here(folder)):
+        from synod.machine.probes import view_machine
+
+        programs = view_machine(here, timeout_s)
     endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         access = find_access(identity, tls)

@@ -12,7 +12,7 @@ from journal.once import statuses
 from journal.retention import SET_IT
 from journal.security.access import Access
 from journal.status import Alarm, NodeStatus
-from synod.admin.absent_agents import clusters_without_agents, scan_at
+from synod.admin.absent_agents import scan_at, troubles
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed
 from synod.local.cluster import NodeView
@@ -38,7 +38,7 @@ def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Acce
 
 
 def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access | None) -> list[Alarm]:
-    """Return a warning for each ECS cluster whose agents are all unreachable, or why that is unknown."""
+    """Return a warning for each agent and balancer that is not well, or why that is unknown."""
     ready = [
         (view.said.lag, view.endpoint, view.said.cluster) for view in views if view.said and view.said.leader
     ]
@@ -46,11 +46,9 @@ def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access |
         return []  # nothing current can be read, and the nodes' rows say so
     _lag, endpoint, cluster = min(ready)
     try:
-        names = clusters_without_agents(scan_at(endpoint, cluster, timeout_s, access))
+        return troubles(scan_at(endpoint, cluster, timeout_s, access))
     except JournalError as error:
         return [Alarm("agents_unknown", f"could not check whether agents are connected: {error}")]
-    advice = "no task can start there. Start its agents, or deregister the instances that are gone"
-    return [Alarm("no_agent", f"No agent of cluster {name} is reachable: {advice}") for name in names]
 
 
 def is_agent(access: Access | None) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from synod.local.api import health, trusted_by
@@ -52,8 +52,13 @@ def view_programs(cluster: LocalCluster, timeout_s: float = 2.0) -> list[Program
         said = health(programs[name], timeout_s, trusted_by(cluster)) if pid else "down"
         return ProgramView(name, pid, programs[name], said, cluster.scheme)
 
-    views = {name: view(name) for name in programs if name not in running}
-    waiting = [name for name in programs if name in running]
+    return view_each(list(programs), view)
+
+
+def view_each(programs: Sequence[str], view: Callable[[str], ProgramView]) -> list[ProgramView]:
+    """Return the view of each program. They are asked together, so that their timeouts do not add up."""
+    views: dict[str, ProgramView] = {}
+    waiting = list(programs)
 
     def ask() -> None:
         while waiting:

@@ -13,6 +13,7 @@ from balancer.main import release
 from cluster.feed import follow
 from cluster.ops import near
 from cluster.state import InstanceView
+from cluster.status.health import Health, State, instance_health, process_health
 from journal.client import Journal
 from journal.offers import Delete, Offer
 from journal.once import statuses
@@ -42,8 +43,8 @@ class Known:
     member: NodeMember | None = None
     instance: InstanceView | None = None
     is_edge: bool = False
-    is_serving: bool = False
-    """Whether its balancer runs."""
+    balancer: Health | None = None
+    """None unless its balancer runs."""
 
     @property
     def roles(self) -> list[str]:
@@ -53,6 +54,32 @@ class Known:
     @property
     def address(self) -> str:
         return self.server.address if self.server else self.instance.record.address if self.instance else ""
+
+    def health(self, node: NodeStatus | str) -> tuple[str, list[str]]:
+        """Return its state and the reasons. ``node``: a server's status, or why there is none."""
+        agent = instance_health(self.instance) if self.instance else Health(State.ACTIVE)
+        is_down = {
+            "node": self.server and (isinstance(node, str) or not node.leader),
+            "agent": agent.state is State.AWAY,
+            "balancer": self.is_edge and self.balancer is None,
+        }
+        complaints = {
+            "node": "" if isinstance(node, str) or node.health == "ok" else node.health,
+            "agent": agent.reason if agent.state is State.NOT_READY else "",
+            "balancer": self.balancer.reason if self.balancer else "",
+        }
+        down = [program for program, is_so in is_down.items() if is_so]
+        unwell = [program for program, reason in complaints.items() if reason and program not in down]
+        groups = {
+            "down": down,
+            State.NOT_READY: [program for program in unwell if program == "agent"],
+            State.DEGRADED: [program for program in unwell if program != "agent"],
+        }
+        states = "; ".join(
+            f"{state}: {', '.join(programs)}" for state, programs in groups.items() if programs
+        )
+        reasons = [f"{program}: {complaints[program]}" for program in unwell]
+        return states or ("draining" if agent.state is State.DRAINING else "ok"), reasons
 
 
 async def machines(journal: Journal) -> dict[str, Known]:
@@ -73,7 +100,8 @@ async def machines(journal: Journal) -> dict[str, Known]:
     for role, _, name in (who.partition("/") for who in valid):
         if role == "balancer":
             known = found.setdefault(name, Known(name))
-            known.is_edge, known.is_serving = True, name in state.balancer_processes
+            known.is_edge = True
+            known.balancer = process_health(state, name) if name in state.balancer_processes else None
     return dict(sorted(found.items()))
 
 

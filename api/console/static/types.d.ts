@@ -23,6 +23,8 @@ interface Machine {
   host: string;
   zone: string;
   state: string;
+  /** Why it is not ready. */
+  reason?: string;
   draining: boolean;
   since: number | null;
   has: Amounts;

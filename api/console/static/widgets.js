@@ -11,7 +11,7 @@ const TONES = {
   good: "running,steady,serving,active,healthy,succeeded,finished,completed,leader,follower,enabled".split(
     ",",
   ),
-  bad: "failed,failing,exited,waiting,away,unhealthy,degraded,down,dead,not serving".split(","),
+  bad: "failed,failing,exited,waiting,away,unhealthy,degraded,down,dead,not serving,not ready".split(","),
   off: "stopped,replaced,inactive,paused,skipped,unused,unknown".split(","),
 };
 /** @param {string} state */

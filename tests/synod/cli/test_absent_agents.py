@@ -1,4 +1,4 @@
-"""`synod status` warns of an ECS cluster whose agents are all unreachable."""
+"""`synod status` and the lists show agents and balancers that are not well."""
 
 from __future__ import annotations
 
@@ -7,12 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from api.console import rows
 from cluster import keys
-from cluster.records import ContainerInstance, InstanceStatus
+from cluster.records import Alive, BalancerProcess, Cluster, ContainerInstance, InstanceStatus
+from cluster.state import At, InstanceView
+from cluster.status.health import Health, State
 from journal import sync
-from journal.offers import Offer, Put
+from journal.offers import Delete, Offer, Put
+from journal.types import Revision
 from synod.admin import absent_agents
 from synod.local import LocalCluster
+from synod.machine.leaving import Known
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
@@ -80,10 +85,49 @@ def test_each_cluster_is_judged_without_reading_its_tasks(
         pages.append(start)
         return scan(start, end, with_values)
 
-    assert absent_agents.clusters_without_agents(counted) == ["drains", "up-not", "up0"]
-    assert len(pages) <= 6 * len(names)
+    alarms = absent_agents.troubles(counted)
+    assert [it.text.split()[4] for it in alarms if it.name == "no_agent"] == ["drains", "up-not", "up0"]
+    assert [it.text.split()[4] for it in alarms if it.name == "agent_away"] == ["a"]
+    assert len(pages) <= 7 * len(names)
+    assert not any(b"/task/" in start or b"/away/" in start for start in pages)
+
+
+def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster: LocalCluster) -> None:
+    full = Alive(incarnation="x", trouble="the disk is full")
+    record = ContainerInstance(registered_resources=(), host="db3")
+    puts = {
+        keys.cluster("ill"): Cluster(cluster_name="ill").pack(),
+        keys.alive("ill", "full"): full.pack(),
+        keys.alive("ill", "well"): Alive(incarnation="x").pack(),
+        **{keys.instance("ill", id_): record.pack() for id_ in ("full", "well", *map(str, range(12)))},
+        absent_agents.BALANCERS + b"edge": BalancerProcess(troubles=("port 80 is taken",)).pack(),
+    }
+    here = ("--dir", str(cluster.folder), "--timeout", "60")
+    with sync.connect(cluster.endpoints) as journal:
+        journal.offer(Offer(tuple(Put(*each) for each in puts.items())), timeout_s=60)
+        try:
+            status, listed = synod("status", *here), synod("instance", "list", "--cluster-name", "ill", *here)
+        finally:
+            journal.offer(Offer(tuple(map(Delete, puts))), timeout_s=60)
+    assert "the agent of instance full on db3 is not ready: the disk is full" in status.err
+    assert "the agent of instance 0 on db3 is disconnected" in status.err and "and 2 more" in status.err
+    assert "balancer edge: port 80 is taken" in status.err and "instance well" not in status.err
+    assert [line.split()[0] for line in listed.out.splitlines() if " ok " in line] == ["well"]
+    assert "instance full is not ready: the disk is full" in listed.err
+
+    view = InstanceView(
+        cluster="ill", id="full", registration=At(record, Revision(1)), alive=At(full, Revision(1))
+    )
+    machine = Known("db3", instance=view, is_edge=True, balancer=Health(State.DEGRADED, "port 80 is taken"))
+    assert machine.health("not a member") == (
+        "not ready: agent; degraded: balancer",
+        ["agent: the disk is full", "balancer: port 80 is taken"],
+    )
+    assert rows._machine(view, {}).items() >= {"state": "not ready", "reason": "the disk is full"}.items()
 
 
 def test_its_prefixes_are_those_of_the_keys() -> None:
     assert keys.alive("c", "i") == absent_agents.CLUSTERS + b"c/" + absent_agents.ALIVE + b"i"
     assert keys.instance("c", "i") == absent_agents.CLUSTERS + b"c/" + absent_agents.INSTANCE + b"i"
+    assert keys.Kind.BALANCER_PROCESS.key("p") == absent_agents.BALANCERS + b"p"
+    assert keys.Kind.LISTENER.key("l") == absent_agents.LISTENERS + b"l"

@@ -29,7 +29,7 @@ export const machineTexts = ({ id, host, zone, state, pool }) => [id, host, zone
 /** @type {Column<Machine>[]} */
 const COLUMNS = [
   ["Machine", ({ id }) => machineLink(id)],
-  ["State", ({ state }) => badge(state)],
+  ["State", ({ state, reason }) => [badge(state), reason && ` ${reason}`]],
   ["Zone", ({ zone }) => zone, "minor"],
   [
     "CPU",
@@ -69,6 +69,7 @@ export function machinePage(id) {
     null,
     title(machineName(id), badge(machine.state), buttons([drainAction(machine)], more?.may)),
     problem(trouble),
+    problem(machine.reason ?? ""),
     h(
       "div.cards",
       null,

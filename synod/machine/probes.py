@@ -1,0 +1,21 @@
+"""What this machine's programs say of themselves. Asking them needs neither the journal nor a role."""
+
+from __future__ import annotations
+
+from journal.security.credentials import TRUSTED
+from synod.local.api import health
+from synod.local.programs import ProgramView, view_each
+from synod.machine.folder import MachineFolder
+from synod.machine.plan import PROBE_PORTS
+
+
+def view_machine(folder: MachineFolder, timeout_s: float) -> list[ProgramView]:
+    """Return the readiness of each program but the node, whose status says more."""
+    machine = folder.read()
+
+    def view(program: str) -> ProgramView:
+        endpoint = machine.at(PROBE_PORTS[program])
+        said = health(endpoint, timeout_s, folder.identity(program) / TRUSTED)
+        return ProgramView(program, None, endpoint, said, "https")
+
+    return view_each([program for program in machine.programs if program != "node"], view)
