@@ -21,6 +21,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.both import BothRuntimes
 from agent.control.loop import Agent
+from agent.control.shutdown import Exit
 from agent.control.surroundings import Surroundings
 from agent.decide.resolvers import Resolvers
 from agent.decide.subnets import AUTO
@@ -54,6 +55,7 @@ from agent.serve.task_metadata import (
 from agent.sessions import command
 from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers
+from agent.supervision.boot_notes import this_boot
 from agent.task_hooks import HookRunner, Link, TaskHooks
 from agent.volumes.both import BothStores
 from agent.volumes.directories import DirectoryStore
@@ -113,7 +115,7 @@ async def assemble(
         stack.push_async_callback(leave_network, agent, log)
     log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
     nursery = await stack.enter_async_context(trio.open_nursery())
-    program.on_stop = nursery.cancel_scope.cancel  # so that what is on the stack is cleaned up
+    program.on_stop = Exit(agent, folder.path, nursery, log).on_signal  # so that the stack is cleaned up
     wake = opened.routed_bridges.wake if opened.routed_bridges else None
     context: Context = Context(
         options=options,
@@ -235,6 +237,7 @@ class _Builder:
             lease_ttl_s=options.lease_ttl_s,
             keep_stopped_s=options.keep_stopped_s,
             file_systems=options.task_file_systems,
+            boot=this_boot(),
         )
         return agent
 

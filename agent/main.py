@@ -61,7 +61,7 @@ FEATURES: tuple[type[Feature], ...] = (
 
 
 def run(options: AgentOptions) -> int:
-    """Run an agent until SIGTERM or SIGINT; return the exit code. Its tasks go on running."""
+    """Run an agent until SIGTERM or SIGINT; return the exit code. Only a shutdown stops its tasks."""
     return run_with("agent", options, _run_in_folder, expected=(AgentError, FolderError, NameInvalid))
 
 

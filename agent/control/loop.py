@@ -32,6 +32,7 @@ from agent.control.reports import Reporter
 from agent.control.succession import take_in
 from agent.decide.admission import Room, waiting_ports
 from agent.decide.bursts import Bursts
+from agent.decide.machine_end import BootEnd, Boots, Shutdown
 from agent.decide.model import LEFT, NOTHING_GIVEN, ContainerState, Given, LocalTask
 from agent.decide.reconcile import (
     KEEP_STOPPED_S_DEFAULT,
@@ -55,6 +56,7 @@ from agent.decide.reconcile import (
 from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
+from agent.host.boots import read_ends
 from agent.host.folder import AgentFolder
 from agent.host.task_inputs import Giver
 from agent.net.ports import busy_ports
@@ -114,6 +116,7 @@ class Agent:
         keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT,
         measured: Collection[str] = (),
         file_systems: Mapping[str, str] | None = None,
+        boot: str = "",
     ) -> None:
         identity = folder.identity
         self.cluster, self.instance = identity.cluster, identity.instance
@@ -198,6 +201,9 @@ class Agent:
             log=log,
         )
         self.machine.expect(self._local)
+        ends = read_ends(folder.path, {local.boot for local in self._local.values()} - {"", boot})
+        self.boots = Boots(current=boot, ends=ends, containers=self.machine.containers)
+        self._shutdown: Shutdown | None = None
 
     @property
     def local(self) -> Mapping[str, LocalTask]:
@@ -225,6 +231,13 @@ class Agent:
             nursery.start_soon(self._records.follow)
             nursery.start_soon(self._act)
             self._empty_trash()
+
+    def shut_down(self, began_at: float) -> Shutdown:
+        """Begin to stop all tasks: the machine is going down since ``began_at``, by its own clock."""
+        ends = {**self.boots.ends, self.boots.current: BootEnd(shutdown_at=began_at)}
+        self.boots, self._shutdown = replace(self.boots, ends=ends), Shutdown(trio.current_time())
+        self._look_at_all()
+        return self._shutdown
 
     async def _stay(self, attributes: Mapping[str, str]) -> None:
         """Stay registered and alive. An instance that was deregistered is left once it is empty."""
@@ -284,9 +297,14 @@ class Agent:
         now = trio.current_time()
         cpu, memory = self.presence.room
         busy = busy_ports(waiting_ports(pending, self.machine.containers))
+        draining = self.traffic.draining(self._is_to_stop, now, self._local.values())
+        if self._shutdown is not None:
+            draining = self._shutdown.draining(draining, self._records.reported, self.traffic.announced)
         return View(
+            boots=self.boots,
+            kill_at=self._shutdown.kill_at if self._shutdown else float("inf"),
             room=Room(cpu, memory, busy, self.traffic.held_ports()),
-            draining=self.traffic.draining(self._is_to_stop, now, self._local.values()),
+            draining=draining,
             starting=self._bursts.under_way(self.machine.containers),
             desired=self._records.desired,
             unreadable=frozenset(self._records.unreadable),
@@ -342,7 +360,8 @@ class Agent:
 
     def _is_to_stop(self, task: str) -> bool:
         at = (self._records.desired or {}).get(task)
-        return self._deregistered or (at is not None and at.record.desired_status is DesiredStatus.STOPPED)
+        is_asked = at is not None and at.record.desired_status is DesiredStatus.STOPPED
+        return is_asked or self._deregistered or self._shutdown is not None
 
     def _write_down(self, tasks: list[LocalTask]) -> bool:
         """Write tasks into the folder; say whether any was, so that there is more to decide."""

@@ -16,6 +16,7 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
+from cluster.records.tasks import is_machine_end
 from cluster.secrets.task_keys import task_role
 from journal.types import Revision
 
@@ -112,6 +113,8 @@ class LocalTask:
     definition: TaskDefinition
     runtime: str = field(default="", compare=False)
     """Chosen when it is recorded, for life: ``cluster.containers.runtimes``. "": whichever its agent has."""
+    boot: str = field(default="", compare=False)
+    """The boot of the machine in which it runs (``agent.decide.machine_end``). "": not known."""
     given: Given = field(default=NOTHING_GIVEN, compare=False, repr=False)
     """Never written down: there when a container is started."""
     reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)
@@ -128,6 +131,11 @@ class LocalTask:
     @property
     def is_process(self) -> bool:
         return self.runtime == PROCESS
+
+    @property
+    def is_lost(self) -> bool:
+        """Say whether it was written down as lost with its machine."""
+        return is_machine_end(self.task.stop_code, self.task.stopped_reason)
 
     @property
     def executor(self) -> str:

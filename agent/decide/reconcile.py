@@ -28,6 +28,8 @@ The rules, in the order in which they are applied:
     as it is: nobody knows whether its claim was released, and that must not happen twice.
 13. A task that its service has replaced gets SIGTERM after that service's starts (``agent.decide.bursts``).
 14. A running container with a drain step gets SIGTERM when that is over; its stopTimeout counts from then.
+15. A task that had not ended by itself when its machine went down is written down as lost. In a shutdown that
+    comes first; then the stop is reported, and the task drains (``agent.decide.machine_end``).
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ from typing import get_args
 from agent.decide.admission import Host, Room, is_untouched
 from agent.decide.idleness import task_idle
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
+from agent.decide.machine_end import Boots, as_lost
 from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Signalled
 from agent.decide.statuses import is_news, never_there, noting_role, stopped_last, task_status
 from agent.decide.traffic import is_reachable, picks_port
@@ -102,6 +105,9 @@ class View:
     """Tasks that are to stop and that a balancer still holds: until when to wait at most (monotonic)."""
     starting: Mapping[str, float] = field(default_factory=dict)
     """Services that have a container starting here: until when their stops wait at most (monotonic)."""
+    boots: Boots = field(default_factory=Boots)
+    kill_at: float = float("inf")
+    """In a shutdown, when all stop timeouts end (monotonic)."""
     room: Room = field(default_factory=Room)
     now: float = 0.0
     wall: float = 0.0
@@ -368,7 +374,7 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
         local = LocalTask(
             id=task_id, task=task, revision=desired.revision, definition=definition, runtime=runtime
         )
-        plan.actions.append(WriteDown(local))
+        plan.actions.append(WriteDown(replace(local, boot=view.boots.current)))
         return
     plan.actions.append(Report(task_id, desired, status, before))
 
@@ -376,7 +382,10 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
 def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     """A task that was written down here."""
     local, desired = here.local, here.desired
-    if here.left and view.now < view.draining.get(local.id, view.now):
+    if _follow_machine(view, plan, here):
+        return
+    is_draining = here.left and view.now < view.draining.get(local.id, view.now)
+    if is_draining:
         plan.wake(view.draining[local.id])
     elif (
         desired is not None
@@ -389,7 +398,8 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         return
     waits_for = dict.fromkeys(here.states, view.refused[local.id]) if local.id in view.refused else {}
     if here.stopping:
-        _stop(view, plan, here)
+        if not (is_draining and view.boots.is_shutting_down):
+            _stop(view, plan, here)
     elif here.is_untouched and (
         (view.desired is None and is_reachable(local.definition)) or local.id in view.unreadable_reports
     ):
@@ -419,6 +429,32 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         _forget(view, plan, local.id, desired, here.before)
 
 
+def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
+    """Write down what the end of a boot means for a task; say whether all else must wait for that."""
+    local, boots = here.local, view.boots
+    if here.stop_is_written or here.was_stopped or here.is_gone:
+        return False
+    if boots.is_past(local):
+        if any(state.phase is Phase.STARTING for state in here.states.values()):
+            return True  # not looked at yet
+        # A container that runs has an engine on another machine, or was started by hand.
+        if here.is_untouched or here.left:
+            plan.actions.append(WriteDown(replace(local, boot=boots.current)))
+            return True
+    if (why := boots.loss(local)) is not None:
+        if here.desired is not None and here.desired.record.desired_status is DesiredStatus.STOPPED:
+            stopped = replace(local, task=here.desired.record, revision=here.desired.revision)
+        else:
+            task = offers.stopped(local.task, code=StopCode.TERMINATION_NOTICE, reason=why, now=view.wall)
+            stopped = replace(local, task=task)
+        plan.actions.append(WriteDown(stopped))
+        return True
+    is_running = any(state.phase is Phase.RUNNING for state in here.states.values())
+    if boots.current and not local.boot and (is_running or here.is_untouched):  # from before an upgrade
+        plan.actions.append(WriteDown(replace(local, boot=boots.current)))
+    return False
+
+
 def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: At[TaskStatus]) -> None:
     if _is_due(view, task_id, stopped.record.told_at or stopped.record.stopped_at):
         plan.actions.append(ForgetRecords(task_id, desired, stopped))
@@ -445,6 +481,8 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
         waits_for=waits_for,
         wall=view.wall,
     )
+    if here.local.is_lost:
+        status = as_lost(status, here.local, before)
     if here.local.role:
         status = noting_role(status, here.local, view.given.get(here.local.id), before)
     if (idle := task_idle(here.local, here.states, view.idle, before.idle if before else None)) is not None:
@@ -521,14 +559,14 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             must_drain = DRAIN_LABEL in container.docker_labels and where not in view.drained
             if must_drain and where in view.unseen:
                 continue
-            if must_drain and is_running:
+            if must_drain and is_running and view.now < view.kill_at:
                 plan.actions.append(Drain(here.local.id, container.name))
             elif view.now < not_before and is_running:
                 plan.wake(not_before)
             else:
                 plan.actions.append(Terminate(here.local.id, container.name))
             continue
-        deadline = sent.terminated_at + container.stop_timeout_s
+        deadline = min(sent.terminated_at + container.stop_timeout_s, view.kill_at)
         if sent.killed_at is not None:
             # A signal is lost if the supervisor that was to pass it on died that instant.
             deadline = sent.killed_at + KILL_AGAIN_S

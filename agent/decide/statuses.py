@@ -98,12 +98,13 @@ def never_there(code: StopCode, reason: str | None, wall: float) -> TaskStatus:
 
 
 def is_news(before: TaskStatus | None, status: TaskStatus, *, stopping: bool) -> bool:
-    """Say whether a status is worth an offer. On a task's way out, only its end is."""
+    """Say whether a status is worth an offer. On a task's way out, only its end is, and a stop that nobody
+    else knows of."""
     known = before.last_status if before is not None else None
     if status.last_status is LastStatus.STOPPED or known is LastStatus.STOPPED:
         return known is not LastStatus.STOPPED
     if stopping:
-        return False
+        return before is not None and before.stopping_at != status.stopping_at is not None
     if status.last_status is LastStatus.PENDING:
         # That it waits for long is told, and that it waits no more with what comes next.
         waits = any(c.reason for c in status.containers)

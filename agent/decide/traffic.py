@@ -54,6 +54,8 @@ class Traffic:
         """Of tasks that may have ended, but on which a balancer can still get a hold."""
         self._stop_heard_at: dict[str, float] = {}
         self._is_heard = False
+        self.announced: set[str] = set()
+        """Running tasks whose status, as the tail brought it, says that this agent is stopping them."""
 
     def clear(self) -> None:
         """A snapshot follows."""
@@ -75,8 +77,11 @@ class Traffic:
         """The tail has brought a status."""
         if status is None or status.last_status is LastStatus.STOPPED:
             self._published.pop(task, None)
+            self.announced.discard(task)
         else:
             self.publish(task, status)
+            if status.stopping_at is not None:
+                self.announced.add(task)
 
     def draining(
         self, is_to_stop: Callable[[str], bool], now: float, local: Iterable[LocalTask] = ()

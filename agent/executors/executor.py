@@ -233,7 +233,10 @@ class Executor:
             was_stopped=local is not None and local.task.desired_status is DesiredStatus.STOPPED,
             lost_its_agent=self._is_orphan and not self._checkpoints,
         )
-        if self.note.failure:
+        if local is not None and (local.is_lost or self._host.agent.boots.is_past(local)):
+            why = "ExecutorEndedError: the executor ended with its machine"
+            self._ending = Ending(wire.LOST, "REASON_AGENT_RESTARTED", why)
+        elif self.note.failure:
             self._ending = Ending(wire.FAILED, self.note.failure_code, self.note.failure)
         for task in list(self.session.live.values()):
             task.end(self._ending)

@@ -22,6 +22,7 @@ from contextlib import suppress
 from typing import Any
 
 from agent.supervision import container
+from agent.supervision.boot_notes import note_sigterm
 from agent.supervision.launch import Inherited, write_value
 from agent.supervision.output import complain
 from agent.supervision.redo import CHECKPOINT_S, RedoLog
@@ -124,6 +125,7 @@ def serve(root: str) -> None:
         os.setsid()
     for number in IGNORED:
         signal.signal(number, lambda *_: None)  # unlike SIG_IGN, a handler is not passed on to programs
+    signal.signal(signal.SIGTERM, lambda *_: note_sigterm(root, "process"))
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for name in os.listdir("/proc/self/fd"):
         if int(name) > sys.stderr.fileno():

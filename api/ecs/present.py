@@ -252,7 +252,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "stopCode": (status.stop_code if status else None) or wanted.stop_code,
         "stoppedAt": status.stopped_at if status else None,
         "stoppedReason": (status.stopped_reason if status else None) or wanted.stopped_reason,
-        "stoppingAt": wanted.stopping_at,
+        "stoppingAt": view.stopping_at,
         "tags": tags(wanted.tags) if with_tags else [],
         "taskArn": call.arns.task(view.cluster, view.id),
         "taskDefinitionArn": call.arns.definition(wanted.task_definition),

@@ -108,5 +108,5 @@ def _lost(state: ClusterState, cluster: str, now: float) -> Iterator[Offer]:
         if instance.connected or instance.status is not InstanceStatus.INACTIVE:
             continue
         for view in state.tasks(cluster, instance=instance.id):
-            if view.phase is Phase.STOPPING and (view.task.stopping_at or 0.0) < now - GIVEN_UP_S:
+            if view.phase is Phase.STOPPING and (view.stopping_at or 0.0) < now - GIVEN_UP_S:
                 yield give_up(view, now)

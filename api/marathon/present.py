@@ -25,7 +25,7 @@ UNREACHABLE = "TASK_UNREACHABLE"
 
 def task_state(state: ClusterState, view: TaskView) -> str:
     """Balancers send requests to every task that is TASK_RUNNING, so only one that can serve is."""
-    is_to_stop = view.task.desired_status is DesiredStatus.STOPPED
+    is_to_stop = view.is_to_stop
     if view.stopped:
         assert view.status is not None
         has_finished = view.status.exit_code == 0 and view.status.stop_code != StopCode.TASK_FAILED_TO_START

@@ -193,7 +193,7 @@ def _state_of(view: TaskView) -> str:
 def _said_by_executor(view: TaskView) -> str:
     """Return the end of a task inside an executor, with which its agent begins the reason; or ""."""
     link, status = view.task.framework, view.status
-    if link is None or not link.executor or status is None:
+    if link is None or not link.executor or status is None or view.is_lost_with_machine:
         return ""
     if status.exit_code == 0:
         return updates.FINISHED

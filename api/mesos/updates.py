@@ -28,6 +28,7 @@ TERMINAL = frozenset(
     {FINISHED, FAILED, KILLED, LOST, "TASK_ERROR", "TASK_DROPPED", "TASK_GONE", "TASK_GONE_BY_OPERATOR"}
 )
 AGENT_REMOVED, PREEMPTED = "REASON_AGENT_REMOVED", "REASON_CONTAINER_PREEMPTED"
+AGENT_RESTARTED = "REASON_AGENT_RESTARTED"
 RECONCILIATION = "REASON_RECONCILIATION"
 UNKNOWN = "Reconciliation: Task is unknown"
 
@@ -151,6 +152,8 @@ def _of_executor(
 def _with_cause(status: Json, view: TaskView | None) -> Json:
     """An executor does not know why it is to kill a task, and frameworks do not run a killed one again."""
     is_stopped = status["state"] == KILLED or status.get("reason") == "REASON_EXECUTOR_TERMINATED"
+    if view and view.status and view.is_lost_with_machine and is_stopped:
+        return {**status, "state": LOST, "reason": AGENT_RESTARTED, "message": view.status.stopped_reason}
     if view is None or view.task.stop_code is not StopCode.TERMINATION_NOTICE or not is_stopped:
         return status
     reason = AGENT_REMOVED if view.task.abandoned else PREEMPTED
@@ -194,6 +197,8 @@ def end_of(view: TaskView) -> Json:
     said["message"] = (
         "; ".join(dict.fromkeys(filter(None, (status.stopped_reason, *reasons)))) or "Task stopped"
     )
+    if view.is_lost_with_machine:
+        return {**said, "state": LOST, "source": "SOURCE_AGENT", "reason": AGENT_RESTARTED}
     by_itself = status.stop_code in (StopCode.ESSENTIAL_CONTAINER_EXITED, StopCode.TASK_FAILED_TO_START)
     if task.desired_status is DesiredStatus.STOPPED and not by_itself:
         if task.stop_code is StopCode.TERMINATION_NOTICE:

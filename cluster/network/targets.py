@@ -166,8 +166,8 @@ def targets_of_task(
     if task.last_status is not LastStatus.RUNNING or task.status is None:
         return
     host = state.instance(task.cluster, task.instance)
-    leaves = task.desired_status == "STOPPED" or host is None or host.status is InstanceStatus.INACTIVE
-    leaving = (task.task.stopping_at or 0.0) if leaves else None
+    leaves = task.is_to_stop or host is None or host.status is InstanceStatus.INACTIVE
+    leaving = (task.stopping_at or 0.0) if leaves else None
     where = (task.cluster, task.instance, task.id, leaving)
     wanted = entry.container_port or 0
     for container in task.status.containers:

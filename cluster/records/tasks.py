@@ -26,6 +26,12 @@ NO_CREDENTIALS = "NoCredentials"
 """What a container's reason begins with if its task has a role, and got no keys."""
 INTERRUPTED = "DockerInterruptedError"
 """Begins the reason of a task that failed to start because its engine went away meanwhile."""
+MACHINE_SHUT_DOWN, MACHINE_RESTARTED = "The machine was shut down", "The machine was restarted"
+"""The reasons of tasks that were lost with their machine. Their stop code is TerminationNotice."""
+
+
+def is_machine_end(code: StopCode | None, reason: str | None) -> bool:
+    return code is StopCode.TERMINATION_NOTICE and reason in (MACHINE_SHUT_DOWN, MACHINE_RESTARTED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,6 +270,8 @@ class TaskStatus(Record):
     pull_started_at: float | None = None
     pull_stopped_at: float | None = None
     started_at: float | None = None
+    stopping_at: float | None = None
+    """When its agent began to stop it unasked. While it still runs, it is to get no new requests."""
     execution_stopped_at: float | None = None
     stopped_at: float | None = None
     told_at: float | None = None

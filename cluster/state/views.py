@@ -27,6 +27,7 @@ from cluster.records import (
     Task,
     TaskStatus,
 )
+from cluster.records.tasks import is_machine_end
 from journal.types import Revision
 
 R = TypeVar("R", bound=Record)
@@ -140,11 +141,28 @@ class TaskView:
         return DesiredStatus.STOPPED if self.stopped else self.task.desired_status
 
     @property
+    def stopping_at(self) -> float | None:
+        """Return when it was asked to stop, or its agent began to stop it; None: neither."""
+        asked_at = self.task.stopping_at
+        return self.observed.record.stopping_at if asked_at is None and self.observed else asked_at
+
+    @property
+    def is_to_stop(self) -> bool:
+        """Say whether its end is, or was, not its own doing."""
+        return self.task.desired_status is DesiredStatus.STOPPED or self.stopping_at is not None
+
+    @property
+    def is_lost_with_machine(self) -> bool:
+        """Say whether it stops, or has stopped, because its machine was shut down or restarted."""
+        status = self.status
+        return status is not None and is_machine_end(status.stop_code, status.stopped_reason)
+
+    @property
     def phase(self) -> Phase:
         last = self.last_status
         if last is LastStatus.STOPPED:
             return Phase.STOPPED
-        if self.task.desired_status is DesiredStatus.STOPPED:
+        if self.is_to_stop:
             return Phase.STOPPING
         return Phase.RUNNING if last is LastStatus.RUNNING else Phase.PENDING
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Set
 
 from cluster.network.targets import deployed_with, entries_of
-from cluster.records import DesiredStatus, LastStatus
+from cluster.records import LastStatus
 from cluster.state import TaskView
 from schedulers.service import events
 from schedulers.service.rollout import Progress
@@ -23,7 +23,7 @@ def announce(progress: Progress, tasks: Iterable[TaskView], leaving: Set[str] = 
     running = {view.id[:ID_CHARACTERS]: view for view in tasks if view.last_status is LastStatus.RUNNING}
     members: dict[str, set[str]] = {}
     for short, view in running.items():
-        if view.desired_status is DesiredStatus.RUNNING and view.id not in leaving:
+        if not view.is_to_stop and view.id not in leaving:
             for entry in deployed_with(service, view) or service.load_balancers:
                 if entry.target_group_arn:
                     members.setdefault(entry.target_group_arn, set()).add(short)

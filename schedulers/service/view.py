@@ -127,7 +127,7 @@ def healthy_after(service: Service, usual_s: float) -> float:
 
 def _phase(view: TaskView, instance: InstanceView | None) -> Phase:
     """Return what a task counts as; HEALTHY where it runs, whatever its health."""
-    if view.task.desired_status is DesiredStatus.STOPPED:
+    if view.is_to_stop:
         return Phase.STOPPING
     if instance is None or not instance.connected:
         return Phase.AWAY

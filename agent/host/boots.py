@@ -1,0 +1,42 @@
+"""The notes in an agent's directory that say when a boot of its machine ended.
+
+==================================  ==========================================================================
+``shutdown.<boot>``                 the init system is shutting the machine down (``synod.cli.systemd``)
+``sigterm-<runtime>.<boot>``        a supervisor got SIGTERM, or an agent that has containers did
+==================================  ==========================================================================
+
+They are empty, so they fit on a full disk; their time of modification is what counts. ``<boot>`` is the
+kernel's boot id without dashes, as systemd's ``%b`` has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from agent.decide.machine_end import BootEnd
+from agent.supervision.boot_notes import SIGTERM_NOTE
+
+SHUTDOWN_NOTE = "shutdown"
+
+
+def shutdown_at(folder: Path, boot: str) -> float | None:
+    """Return when the shutdown of a boot began, if it was announced."""
+    try:
+        return (folder / f"{SHUTDOWN_NOTE}.{boot}").stat().st_mtime
+    except OSError:
+        return None
+
+
+def read_ends(folder: Path, boots: Collection[str]) -> dict[str, BootEnd]:
+    """Return how these boots ended, and delete the notes of all others."""
+    sigterms: dict[str, dict[str, float]] = {boot: {} for boot in boots}
+    for note in (*folder.glob(f"{SHUTDOWN_NOTE}.*"), *folder.glob(f"{SIGTERM_NOTE}*.*")):
+        boot = note.suffix.removeprefix(".")
+        with suppress(OSError):
+            if boot not in boots:
+                note.unlink()
+            elif note.stem != SHUTDOWN_NOTE:
+                sigterms[boot][note.stem.removeprefix(SIGTERM_NOTE)] = note.stat().st_mtime
+    return {boot: BootEnd(shutdown_at=shutdown_at(folder, boot), sigterm_at=sigterms[boot]) for boot in boots}
