@@ -11,8 +11,6 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import msgpack
-
 from journal.errors import Unavailable
 from journal.rpc import methods
 from journal.rpc.client.ask import ask
@@ -138,6 +136,10 @@ def _records(scan: Scan, prefix: bytes, with_values: bool) -> Iterator[tuple[byt
 
 def _field(value: bytes, name: str) -> object:
     """Return one field of a record; None if it has none, or is invalid: schedulers report that."""
+    if name.encode() not in value:  # records leave out what is empty, so a healthy cluster needs no msgpack
+        return None
+    import msgpack
+
     try:
         return msgpack.unpackb(value).get(name)
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException):
