@@ -15,6 +15,7 @@ from journal.entries import KIND_OFFERS, kind_of, time_ms_of
 from journal.retention import Retention
 from journal.storage import Reader
 from journal.storage.log import read_value, trimmed_slot
+from journal.storage.sizing import low_bytes
 from journal.storage.usage import revision_after
 from journal.types import Slot
 
@@ -104,8 +105,3 @@ def history_bytes_max(retention: Retention, *, capacity: int, available: int, re
         return None
     share = int(capacity * retention.disk_percent / 100)
     return min(share, max(available - low_bytes(reserve), reserve // 16))
-
-
-def low_bytes(reserve: int) -> int:
-    """Return the free space below which a node gives up all that it can, so as not to become full."""
-    return reserve + reserve // 2

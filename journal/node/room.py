@@ -21,7 +21,7 @@ from journal.errors import JournalError, Overloaded, RecordDamaged, SpaceFull
 from journal.intake.when_full import Allowance
 from journal.node.config import Environment
 from journal.node.history import History
-from journal.node.retention import history_bytes_max, low_bytes
+from journal.node.retention import history_bytes_max
 from journal.node.standing import Standing
 from journal.node.writer import Writer
 from journal.offers import RawBatch
@@ -31,6 +31,7 @@ from journal.retention import DISK_PERCENT, SET_IT, Retention
 from journal.space import Space
 from journal.status import READY_LAG_SLOTS_MAX
 from journal.storage import Reader
+from journal.storage.sizing import low_bytes
 from journal.storage.state import read_state
 from journal.storage.usage import Disk, Range, Usage
 

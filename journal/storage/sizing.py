@@ -79,6 +79,19 @@ def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> in
     return min(wanted, size + max(0, free - max(reserve // 2, 2 * least_free)))
 
 
+def low_bytes(reserve: int) -> int:
+    """Return the free space below which a node gives up all that it can, so as not to become full."""
+    return reserve + reserve // 2
+
+
+def free_bytes_needed(capacity: int, limits: Limits | None = None) -> int:
+    """Return what other programs must leave free on a node's file system of ``capacity`` bytes.
+
+    With less, the node gives up history; with less than two thirds of it, the node is full.
+    """
+    return low_bytes(fitted(limits or Limits(), capacity).disk_reserve_bytes)
+
+
 def fitted(limits: Limits, capacity: int) -> Limits:
     """Return ``limits`` for a disk of ``capacity`` bytes."""
     return replace(
