@@ -1,8 +1,11 @@
 """The hooks of a task's life on a machine, after those of Nomad's allocation runner.
 
 The control loop and the runtimes call them; ``agent.features`` implements them. An agent can be killed at any
-point, and the next one repeats the step, so every hook must be idempotent. An ``OSError`` in ``prepare`` or
-``give`` fails the task. Any other error that a hook's docstring does not name is a bug, and ends the agent.
+point, and the next one repeats the step, so every hook must be idempotent.
+
+Any hook may meet a full disk, so no ``OSError`` ends the agent. One in ``prepare`` or ``give`` fails the
+task; the others say what follows. Any other error that a docstring does not name is a bug, and ends the
+agent.
 """
 
 from __future__ import annotations
@@ -16,8 +19,13 @@ import trio
 
 from agent.decide.model import ContainerState, Given, LocalTask
 from agent.decide.resolvers import Resolvers
+from agent.decide.statuses import with_reason
 from agent.runtime import Runtime
 from cluster.records import TaskStatus
+from journal.program.logs import get_logger
+from journal.program.process import leaves
+
+RETRY_S = 1.0
 
 Restrict = Callable[[LocalTask, int], Awaitable[None]]
 """Loads a task's security groups into its namespace, an open file. Raises ``OSError``."""
@@ -49,20 +57,23 @@ class TaskHooks:
         return None
 
     def before_start(self, local: LocalTask) -> LocalTask:
-        """Return the task as its runtime is to see it. Called for each start of a container."""
+        """Return the task as its runtime is to see it. Called for each start. ``OSError``: retry."""
         return local
 
     async def on_network(self, local: LocalTask, container: str, network: Path) -> None:
-        """A container is about to start in its task's own network namespace (awsvpc)."""
+        """A container is about to start in its task's own network namespace. ``OSError``: retry."""
 
     async def while_running(self, task: str, container: str, state: ContainerState) -> None:
-        """Run beside a container, also an adopted one. Cancelled when it ends."""
+        """Run beside a container, also an adopted one. Cancelled when it ends. ``OSError``: retry."""
 
     def on_not_running(self, task: str, container: str) -> None:
-        """Instead of ``while_running``: the container did not start, or has ended already."""
+        """Instead of ``while_running``: the container did not start, or has ended. ``OSError``: logged."""
 
     def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
-        """Return the STOPPED status to report. None holds it back: call ``Agent.look_at`` when ready."""
+        """Return the STOPPED status to report. None holds it back: call ``Agent.look_at`` when ready.
+
+        ``OSError``: the stop is reported with that as its containers' reason, so not as a success.
+        """
         return status
 
     async def before_removal(self, local: LocalTask) -> None:
@@ -109,22 +120,51 @@ class HookRunner:
     def while_running(self, nursery: trio.Nursery, task: str, container: str, state: ContainerState) -> None:
         for hook in self.hooks:
             if type(hook).while_running is not TaskHooks.while_running:  # idle trio tasks would slow starts
-                nursery.start_soon(hook.while_running, task, container, state)
+                nursery.start_soon(_while_running, hook, task, container, state)
 
     def on_not_running(self, task: str, container: str) -> None:
         for hook in self.hooks:
-            hook.on_not_running(task, container)
+            try:
+                hook.on_not_running(task, container)
+            except OSError as error:
+                _log_failure("on_not_running", task, error)
 
     def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
         for hook in reversed(self.hooks):
-            if (amended := hook.on_stop(local, status)) is None:
+            try:
+                amended = hook.on_stop(local, status)
+            except OSError as error:
+                _log_failure("on_stop", local.id, error)
+                amended = with_reason(status, f"ResourceCleanupError: {error}")
+            if amended is None:
                 return None
             status = amended
         return status
 
     async def before_removal(self, local: LocalTask) -> None:
         for hook in reversed(self.hooks):
-            await hook.before_removal(local)
+            try:
+                await hook.before_removal(local)
+            except ExceptionGroup as group:  # of a nursery
+                if all(isinstance(error, OSError) for error in leaves(group)):
+                    raise leaves(group)[0] from None
+                raise
+
+
+async def _while_running(hook: TaskHooks, task: str, container: str, state: ContainerState) -> None:
+    is_logged = False
+    while True:
+        try:
+            return await hook.while_running(task, container, state)
+        except* OSError as errors:
+            if not is_logged:
+                _log_failure("while_running", task, leaves(errors)[0])
+            is_logged = True
+        await trio.sleep(RETRY_S)
+
+
+def _log_failure(hook: str, task: str, error: BaseException) -> None:
+    get_logger().error("machine.refused", action=hook, task=task, reason=str(error))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

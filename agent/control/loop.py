@@ -155,6 +155,10 @@ class Agent:
         self._definitions: dict[str, TaskDefinition | None] = {}
         self._given: dict[str, Given] = {}
         self._local: dict[str, LocalTask] = dict(folder.tasks())
+        self._unwritten_stops = folder.marked_stopped()
+        """Tasks whose stop found no room on the disk. Of this process's own, ``_local`` has it."""
+        self._rewrite_at = float("inf")
+        self._evicted: dict[str, str] = {}
         self._unsettled: set[str] = set()
         self._steady: dict[str, LocalTask] = {}
         self._young: dict[str, float] = {}
@@ -266,6 +270,7 @@ class Agent:
                 self._unsettled.add(task)
                 self._steady.pop(task, None)
             self._find_surplus(now)
+            self._write_stops_again(now)
             view = self._view()
             if self._deregistered and is_empty(view):
                 self._empty.set()
@@ -283,6 +288,7 @@ class Agent:
             deadline = min(
                 decision.wake_at if decision.wake_at is not None else float("inf"),
                 self._retry_at,
+                self._rewrite_at,
                 self._reporter.due_at,
                 next(iter(self._young.values()), float("inf")),
                 self._settled_until,
@@ -322,6 +328,8 @@ class Agent:
             refused=self.machine.refused,
             gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
+            evicted=self._evicted,
+            unwritten_stops=self._unwritten_stops,
             unsettled=self._unsettled,
             steady=self._steady.values(),
             young=self._young.keys(),
@@ -365,6 +373,9 @@ class Agent:
 
     def _write_down(self, tasks: list[LocalTask]) -> bool:
         """Write tasks into the folder; say whether any was, so that there is more to decide."""
+        if not self._records.is_remembered():
+            self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
+            tasks = [local for local in tasks if local.id in self._local]
         if not tasks:
             return False
         try:
@@ -374,12 +385,34 @@ class Agent:
         except OSError as error:
             if len(tasks) > 1:  # one task's fault must not hold up the others
                 return any([self._write_down([local]) for local in tasks])  # noqa: C419
+            if tasks[0].id in self._local and tasks[0].task.desired_status is DesiredStatus.STOPPED:
+                self._stop_unwritten(tasks[0], error)
+                return True
             self._refused("WriteDown", error)
             return False
         for local in tasks:
             self._local[local.id] = local
+            if local.task.desired_status is DesiredStatus.STOPPED:
+                self._unwritten_stops.discard(local.id)
             self._log.info("task.written", task=local.id, desired=str(local.task.desired_status))
         return True
+
+    def _stop_unwritten(self, local: LocalTask, error: OSError) -> None:
+        """Carry out a stop that cannot be written down: the task may be what fills the disk."""
+        if local.id not in self._unwritten_stops:
+            self._log.error("machine.refused", action="WriteDown", task=local.id, reason=str(error))
+            self._unwritten_stops.add(local.id)
+            self._folder.mark_stopped(local.id)
+        self._local[local.id] = local
+        self._rewrite_at = trio.current_time() + MACHINE_RETRY_S
+
+    def _write_stops_again(self, now: float) -> None:
+        if now >= self._rewrite_at:
+            self._rewrite_at = float("inf")
+            tasks = (self._local[task] for task in sorted(self._unwritten_stops & self._local.keys()))
+            # Not one that is being removed: its record would come back.
+            kept = (local for local in tasks if ("remove", local.id) not in self._busy)
+            self._write_down([local for local in kept if local.task.desired_status is DesiredStatus.STOPPED])
 
     def _refused(self, action: str, error: OSError) -> None:
         self._log.error("machine.refused", action=action, reason=str(error))
@@ -437,6 +470,12 @@ class Agent:
         self._unsettled.add(task)
         self._steady.pop(task, None)
         self._wake()
+
+    def evict(self, task: str, reason: str) -> None:
+        """Kill a task for the disk space that it takes. ``reason``: see ``cluster.records.disk``."""
+        if task in self._local:
+            self._evicted.setdefault(task, reason)
+            self.look_at(task)
 
     def _look_at_all(self) -> None:
         self._settled_until = float("-inf")
@@ -504,6 +543,8 @@ class Agent:
         del self._local[task]
         self.look_at(task)
         self._given.pop(task, None)
+        self._evicted.pop(task, None)
+        self._unwritten_stops.discard(task)
         self.machine.forget(local)
         self._confirmed_at.pop(task, None)
         self._records.gone.discard(task)

@@ -6,10 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.control.machine import MACHINE_RETRY_S
 from agent.control.presence import Presence, StaleState, TakenOver
 from agent.decide.traffic import Traffic
 from agent.host.folder import AgentFolder, FolderError
@@ -49,6 +47,7 @@ class InstanceReplica:
         self.gone: set[str] = set()
         """Tasks that a consistent read did not find, and that have not appeared since."""
         self.revision = Revision(0)
+        self._unremembered: Revision | None = None
         self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._statuses = keys.statuses_of(self._cluster, self._instance)
 
@@ -88,18 +87,27 @@ class InstanceReplica:
         return key.startswith(self._statuses) and known is not None and known.revision == revision
 
     async def _remember(self, revision: Revision) -> None:
-        """Write durably down, before it is acted on, how new the state is. Waits for a disk that is full."""
-        is_told = False
-        while True:
-            try:
-                self.folder.update(seen=max(self.folder.identity.seen, revision))
-            except FolderError as error:
-                if not is_told:
-                    self.log.error("machine.refused", action="remember", reason=str(error))
-                is_told = True
-                await trio.sleep(MACHINE_RETRY_S)
-            else:
-                return
+        """Write durably down, before it is acted on, how new the state is.
+
+        On a full disk the state is heard all the same, for its stops: no older state can undo one.
+        """
+        self._write_seen(revision)
+
+    def _write_seen(self, revision: Revision) -> None:
+        try:
+            self.folder.update(seen=max(self.folder.identity.seen, revision))
+        except FolderError as error:
+            if self._unremembered is None:
+                self.log.error("machine.refused", action="remember", reason=str(error))
+            self._unremembered = revision
+        else:
+            self._unremembered = None
+
+    def is_remembered(self) -> bool:
+        """Say whether the state's revision is on the disk, after another try. Until then no task is new."""
+        if self._unremembered is not None:
+            self._write_seen(self._unremembered)
+        return self._unremembered is None
 
     def _load(self, items: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
         seen = max(self.folder.identity.seen, self.revision)

@@ -30,6 +30,7 @@ The rules, in the order in which they are applied:
 14. A running container with a drain step gets SIGTERM when that is over; its stopTimeout counts from then.
 15. A task that had not ended by itself when its machine went down is written down as lost. In a shutdown that
     comes first; then the stop is reported, and the task drains (``agent.decide.machine_end``).
+16. A task that is evicted for its disk space is killed at once, even if it drains or is stopping already.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ from cluster.containers.confinement import Confinement, hazards_of
 from cluster.containers.runtimes import needs_container, runtime_for
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskDefinition, TaskStatus
 from cluster.records.container_hooks import DRAIN_LABEL
+from cluster.records.disk import EVICTED, is_eviction
 from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
 from cluster.state import At
@@ -101,6 +103,10 @@ class View:
     """Tasks that have just been started, and may be short: only their end is reported."""
     deregistered: bool = False
     """Whether the instance was deregistered, so that the agent is never connected again."""
+    evicted: Mapping[str, str] = field(default_factory=dict)
+    """Tasks to kill for the disk space that they take, with the reason."""
+    unwritten_stops: Set[str] = frozenset()
+    """Tasks whose stop an earlier agent could not write down: they wait for the journal."""
     draining: Mapping[str, float] = field(default_factory=dict)
     """Tasks that are to stop and that a balancer still holds: until when to wait at most (monotonic)."""
     starting: Mapping[str, float] = field(default_factory=dict)
@@ -382,9 +388,17 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
 def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     """A task that was written down here."""
     local, desired = here.local, here.desired
+    if view.desired is None and local.id in view.unwritten_stops and not here.stopping:
+        return
     if _follow_machine(view, plan, here):
         return
-    is_draining = here.left and view.now < view.draining.get(local.id, view.now)
+    if local.id in view.evicted and not here.stopping:
+        task = offers.stopped(local.task, code=EVICTED, reason=view.evicted[local.id], now=view.wall)
+        plan.actions.append(WriteDown(replace(local, task=task)))
+        return
+    is_draining = (
+        here.left and local.id not in view.evicted and view.now < view.draining.get(local.id, view.now)
+    )
     if is_draining:
         plan.wake(view.draining[local.id])
     elif (
@@ -547,12 +561,16 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
     containers, task = here.local.containers, here.local.task
     is_replaced = task.stop_code is StopCode.SERVICE_SCHEDULER_INITIATED
     not_before = view.starting.get(task.service, view.now) if is_replaced else view.now
+    is_evicted = here.local.id in view.evicted or is_eviction(task.stop_code, task.stopped_reason)
     for container in containers:
-        if here.states[container.name].phase not in LEFT or not may_stop(
-            container.name, containers, here.states
-        ):
+        if here.states[container.name].phase not in LEFT:
+            continue
+        if not (is_evicted or may_stop(container.name, containers, here.states)):
             continue
         sent = view.signalled.get((here.local.id, container.name))
+        if is_evicted and (sent is None or sent.killed_at is None):
+            plan.actions.append(Kill(here.local.id, container.name))
+            continue
         if sent is None:
             is_running = here.states[container.name].phase is Phase.RUNNING
             where = (here.local.id, container.name)

@@ -16,6 +16,7 @@ from cluster.records import (
     StopCode,
     TaskStatus,
 )
+from cluster.records.disk import is_eviction
 from cluster.records.tasks import NO_CREDENTIALS
 from cluster.syntax.networks import NETWORKS_LABEL
 
@@ -58,13 +59,19 @@ def task_status(
     stopped_at = max(stopped_last(states) or wall, started or 0.0)
     ended = (states[c.name].stopped_at for c in containers if c.essential and has_ended(c, states[c.name]))
     return replace(
-        status,
+        with_reason(status, reason) if is_eviction(code, reason) else status,
         stop_code=code,
         stopped_reason=reason,
         execution_stopped_at=max(_some(min, ended) or stopped_at, started or 0.0),
         stopped_at=stopped_at,
         told_at=wall,
     )
+
+
+def with_reason(status: TaskStatus, reason: str) -> TaskStatus:
+    """Give a reason to each container that has none: a job's attempt then fails, whatever its exit code."""
+    containers = tuple(replace(each, reason=each.reason or reason) for each in status.containers)
+    return replace(status, containers=containers)
 
 
 def noting_role(

@@ -23,6 +23,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import stat
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -34,7 +35,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.host import trees
 from agent.supervision import redo
-from agent.supervision.state import read_json, stage_text
+from agent.supervision.state import read_json, stage_text, sync_by
 from agent.supervisor import SPOOL, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
@@ -45,6 +46,8 @@ VOLUMES = "volumes"
 VOLUME_DATA = "data"
 TRASH = "trash"
 FORMAT = 1
+STOP_MARK = stat.S_IXUSR
+"""In the mode of a ``task.json``."""
 OWNER = "agent"
 """Of its redo log."""
 NOTHING_SEEN = Revision(0)
@@ -128,8 +131,8 @@ class AgentFolder:
                 raise FolderLocked(
                     f"agent directory {path} is in use by another agent (pid {owner})"
                 ) from None
-            os.ftruncate(lock, 0)
-            os.pwrite(lock, str(os.getpid()).encode(), 0)
+            with suppress(OSError):  # in place: a full disk has no other block for it
+                os.ftruncate(lock, os.pwrite(lock, str(os.getpid()).encode(), 0))
             _recover(path)
             identity = read_identity(path)
             if identity is None:
@@ -231,6 +234,17 @@ class AgentFolder:
         self._redo.commit(files)  # first: the next agent acts on any record that it finds
         for path, temporary in staged.items():
             os.replace(temporary, path)  # noqa: PTH105
+
+    def mark_stopped(self, task: str) -> None:
+        """Note a stop that ``write`` has no room for. It takes no space, and the next ``write`` clears it."""
+        with suppress(OSError):
+            file = self.task_folder(task) / "task.json"
+            file.chmod(file.stat().st_mode | STOP_MARK)
+            sync_by(os.fsync, str(file))
+
+    def marked_stopped(self) -> set[str]:
+        files = self.path.glob("tasks/*/task.json")
+        return {file.parent.name for file in files if file.stat().st_mode & STOP_MARK}
 
     def remove(self, task: str) -> None:
         """Delete a task's folder, its record first: half a removal is no task. Idempotent."""

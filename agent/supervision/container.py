@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -29,6 +30,7 @@ from agent.supervision.state import (
     read_bytes,
     read_json,
     stat_of,
+    sync_by,
 )
 from journal.program.pidfd import exit_status, open_pidfd
 
@@ -319,10 +321,33 @@ def write_end(redo: RedoLog, folder: str, end: dict[str, Any], log: Log | None =
         except FileNotFoundError:
             return  # its directory was deleted: nobody will ask
         except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT) and _write_end_in_place(folder, end):
+                return
             complain(folder, f"its exit status cannot be written yet: {error}")
             time.sleep(END_RETRY_S)
         else:
             return
+
+
+def _write_end_in_place(folder: str, end: dict[str, Any]) -> bool:
+    """Write ``exit.json`` into the block and inode of a file that is no longer needed; say if that worked.
+
+    Until its end is recorded a task cannot be removed, and its files may be what fills the disk.
+    """
+    try:
+        claim = read_json(f"{folder}/supervisor.json")
+        donor = f"{folder}/spec.json" if claim is None else f"{folder}/supervisor.json"
+        # Until the rename, the agent may read the file as what it was.
+        identity = {name: claim.get(name) for name in ("pid", "startTime", "bootId")} if claim else {}
+        with open(donor, "r+b") as file:
+            file.write(json.dumps({**identity, **end}).encode())
+            file.truncate()
+            os.fsync(file.fileno())
+        os.replace(donor, f"{folder}/exit.json")
+        sync_by(os.fsync, folder)
+    except OSError:  # a file system that copies on write
+        return False
+    return True
 
 
 def killed_for_memory(spec: dict[str, Any]) -> bool:
