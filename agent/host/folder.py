@@ -228,6 +228,7 @@ class AgentFolder:
                     "revision": local.revision,
                     "definition": local.definition.to_map(),
                     "runtime": local.runtime,
+                    "boot": local.boot,
                 }
             )
             staged[path] = stage_text(path, files[path])
@@ -398,6 +399,7 @@ def _read_task(file: Path, identity: Identity) -> LocalTask:
             revision=Revision(int(value["revision"])),
             definition=TaskDefinition.from_map(value["definition"], "definition"),
             runtime=identity.runtime_of(value),
+            boot=str(value.get("boot", "")),
         )
     except (OSError, KeyError, TypeError, ValueError, RecordInvalid, NameInvalid) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error

@@ -1,0 +1,120 @@
+"""The end of a machine is not a failure of its tasks."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import trio
+
+from agent.control.shutdown import Exit
+from agent.decide.machine_end import DRAIN_S_MAX
+from api.mesos.updates import end_of
+from cluster import keys
+from cluster.records.jobs import Attempt, Outcome
+from cluster.records.services import Restart
+from cluster.state import Phase
+from journal.offers import Delete, Offer, Put
+from journal.program.logs import get_logger
+from schedulers.job.outcomes import ended
+from tests.agent.test_traffic import hold
+from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.schedulers.test_service_loop import Copies, create, is_steady
+
+
+def note(path):
+    path.touch()
+    os.utime(path, (trio.current_time(),) * 2)
+
+
+def outcome(view):
+    attempt = Attempt(step="s", index=0, number=1, task=view.id)
+    return ended(attempt, view.status, None, 0.0, has_other=False).outcome
+
+
+async def running_task(here, seed=0):
+    task = await here.run_one(await here.define(), seed)
+    await here.until_status(task, "RUNNING")
+    return task
+
+
+async def sigterm(running):
+    """Return when the agent would exit."""
+    async with trio.open_nursery() as nursery:
+        Exit(running.agent, running.folder.path, nursery, get_logger()).on_signal()
+        await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(
+    ("noted", "before", "after"),
+    [("shutdown.one", (0, 1, 143), (0, 1, 137, 143, 255)), ("sigterm-process.one", (0, 1), (0, 1, 143))],
+)
+async def test_only_what_ended_before_a_shutdown_keeps_its_outcome(
+    tmp_path, autojump_clock, noted, before, after
+):
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(runtime := memory_runtime(), boot="one")
+        await here.until_connected()
+        tasks = [await running_task(here, seed) for seed in range(len(before + after))]
+        await agent.kill()
+        for index, code in enumerate(before + after):
+            await trio.sleep(1)
+            if index == len(before):
+                note(tmp_path / "a" / noted)
+            runtime.finish(tasks[index], "main", exit_code=code)
+        await here.start_agent(runtime, boot="two")
+        views = [await here.until_status(task, "STOPPED") for task in tasks]
+        own = [Outcome.FAILED if code else Outcome.SUCCEEDED for code in before]
+        assert list(map(outcome, views)) == own + [Outcome.LOST] * len(after)
+        assert {end_of(view)["state"] for view in views[len(before) :]} == {"TASK_LOST"}
+
+
+async def test_a_service_that_is_never_restarted_comes_back_after_a_power_cut(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(runtime := memory_runtime(), boot="one")
+        await here.until_connected()
+        Copies(here).start(0)
+        await create(here, await here.define(), 1, restart=Restart(retries=0))
+        await here.until(is_steady)
+        await agent.kill()
+        runtime.finish(*runtime.starts[0], exit_code=255)
+        await here.start_agent(runtime, boot="two")
+        state = await here.until(lambda state: len(runtime.starts) == 2 and is_steady(state))
+        view = state.service(CLUSTER, "web")
+        assert view.rollout.deployment(view.service.deployments[0].id).failed_tasks == 0
+
+
+async def test_a_shutdown_drains_and_stops_tasks_and_a_restart_does_not(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(runtime := memory_runtime(), boot="one")
+        await here.until_connected()
+        task = await running_task(here)
+        held = keys.seen_targets(CLUSTER, "i-a", task, "b")
+        await here.journal.offer(Offer((Put(held, hold().pack()),)))
+        await sigterm(agent)
+        await trio.sleep(DRAIN_S_MAX)
+        assert not runtime.signals
+        note(tmp_path / "a" / "shutdown.one")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sigterm, agent)
+            await here.until(lambda state: state.task(CLUSTER, task).phase is Phase.STOPPING)
+            await trio.sleep(10)
+            assert not runtime.signals, "a balancer holds it"
+            await here.journal.offer(Offer((Delete(held),)))
+        assert runtime.signals == [(task, "main", False)]
+        assert outcome((await here.now()).task(CLUSTER, task)) is Outcome.LOST
+
+
+async def test_a_shutdown_ends_without_a_journal(tmp_path, autojump_clock):
+    runtime = memory_runtime()
+    async with world(tmp_path) as here:
+        agent = await here.start_agent(runtime, boot="one")
+        await here.until_connected()
+        task = await running_task(here)
+        runtime.ignores_term.add((task, "main"))
+        for node in list(here.nodes.nodes):
+            await here.nodes.kill(node)
+        note(tmp_path / "a" / "shutdown.one")
+        with trio.fail_after(60):  # virtual seconds
+            await sigterm(agent)
+        assert runtime.signals == [(task, "main", False), (task, "main", True)]
