@@ -30,7 +30,7 @@ from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.network import NONE
 from agent.docker.spec import INSTANCE, PAUSE, TASK, pause_config, pause_name, shares
 
-IMAGE, TAG = "synod-pause", "1"
+IMAGE, TAG = "synod-pause", "2"
 RETRY_S = 1.0
 
 Connect = Callable[[str, int], Awaitable[None]]
@@ -38,19 +38,24 @@ Connect = Callable[[str, int], Awaitable[None]]
 
 _ADDRESS = 0x400000
 _HEADERS = 64 + 56
-_IGNORE = struct.pack("<4Q", 1, 0, 0, 0)
-"""The ``struct sigaction`` that ignores a signal. It stands behind the code."""
+_DATA = struct.pack("<5Q", 1, 0, 0, 0, 1 << 14)
+"""It follows the code: ``ignore``, a ``struct sigaction``, and ``term``, a signal set of SIGTERM."""
 _X86_64 = bytes.fromhex(
-    "b80d000000 bf11000000 be9a004000 31d2 41ba08000000 0f05"  # rt_sigaction(SIGCHLD, &ignore, NULL, 8)
-    "b822000000 0f05 ebf7"  # forever: pause()
+    "b80d000000 bf11000000 488d3530000000 31d2 41ba08000000 0f05"  # rt_sigaction(SIGCHLD, &ignore, NULL, 8)
+    "b80e000000 31ff 4883c620 0f05"  # rt_sigprocmask(SIG_BLOCK, &term, NULL, 8)
+    "4889f7 31f6 b880000000 0f05 85c0 78f5"  # while (rt_sigtimedwait(&term, NULL, NULL, 8) < 0)
+    "b83c000000 31ff 0f05"  # exit(0)
 )
 _ARM64 = bytes.fromhex(
-    "c81080d2 200280d2 61010010 020080d2 030180d2 010000d4"  # rt_sigaction(SIGCHLD, &ignore, NULL, 8)
-    "000080d2 010080d2 020080d2 030080d2 280980d2 010000d4 faffff17"  # forever: ppoll(NULL, 0, NULL, NULL)
+    "c81080d2 200280d2 01020010 020080d2 030180d2 010000d4"  # the same four calls
+    "e81080d2 000080d2 41020010 010000d4"
+    "281180d2 e0010010 010080d2 010000d4 80ffffb7"
+    "a80b80d2 000080d2 010000d4"
 )
 PROGRAMS = {"amd64": (62, _X86_64), "arm64": (183, _ARM64)}
 """By the engine's name of a machine: the number that ELF has for it, and the code. Who ignores SIGCHLD has no
-zombies, and is the parent of all that lose theirs."""
+zombies, and is the parent of all that lose theirs. The first process of a namespace gets SIGTERM only if
+it asks for it, and a shutdown would wait for one that does not exit."""
 
 
 def program(architecture: str) -> bytes:
@@ -58,14 +63,14 @@ def program(architecture: str) -> bytes:
     if architecture not in PROGRAMS:
         raise Unfit(f"pidMode and ipcMode task are not supported on {architecture or 'this machine'}")
     machine, code = PROGRAMS[architecture]
-    size = _HEADERS + len(code) + len(_IGNORE)
+    size = _HEADERS + len(code) + len(_DATA)
     kind = b"\x7fELF" + bytes([2, 1, 1, 0]) + bytes(8)  # 64 bits, little-endian
     executable, readable = 2, 5  # the second: and it may be run
     header = struct.pack(
         "<HHIQQQIHHHHHH", executable, machine, 1, _ADDRESS + _HEADERS, 64, 0, 0, 64, 56, 1, 0, 0, 0
     )
     segment = struct.pack("<IIQQQQQQ", 1, readable, 0, _ADDRESS, _ADDRESS, size, size, 0x10000)
-    return kind + header + segment + code + _IGNORE
+    return kind + header + segment + code + _DATA
 
 
 class Pauses:

@@ -85,6 +85,20 @@ async def test_a_pause_goes_last_when_everything_is_stopped(docker: Dockerd, tmp
         await here.api.remove(spec.pause_name(local.id))
 
 
+async def test_a_pause_exits_at_the_sigterm_of_a_shutdown(docker: Dockerd, tmp_path: Path) -> None:
+    async with host(docker, tmp_path) as here:
+        local = pair(here, "exec sleep 777", "true", pid_mode="task")
+        await here.agent().start(local, "main")
+        name = spec.pause_name(local.id)
+        for signal in ("SIGSTOP", "SIGCONT", "SIGHUP"):
+            await here.api.kill(name, signal)
+        assert await pause(here, local) == "running"
+        await here.api.kill(name, "SIGTERM")
+        await until_let_go(here, local)
+        assert (await here.api.inspect(name))["State"]["ExitCode"] == 0
+        await here.api.remove(name)
+
+
 def test_what_is_shared_is_set_where_it_is_shared() -> None:
     from tests.support.agent.processes import local_task
 
