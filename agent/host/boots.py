@@ -1,7 +1,7 @@
 """The notes in an agent's directory that say when a boot of its machine ended.
 
 ==================================  ==========================================================================
-``shutdown.<boot>``                 the init system is shutting the machine down (``synod.cli.systemd``)
+``shutdown.<boot>``                 the init system is shutting the machine down (``synod.machine.shutdown``)
 ``sigterm-<runtime>.<boot>``        a supervisor got SIGTERM, or an agent that has containers did
 ==================================  ==========================================================================
 

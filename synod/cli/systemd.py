@@ -17,7 +17,9 @@ from synod.cli.joining import NEEDS_IDENTITY, check_token
 from synod.cli.options import Option, examples, option
 from synod.cli.programs import check_start
 from synod.local.kinds import DIALECTS
+from synod.machine import shutdown
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
+from synod.machine.host import DOCKER_SOCKET
 from synod.machine.managers import TEND, TEND_S, USERS
 
 DISK_FAILED = 3
@@ -71,7 +73,34 @@ def machine_units(program: str, options: Sequence[str], folder: MachineFolder) -
     lines.insert(
         lines.index("[Service]") + 1, f"EnvironmentFile={str(folder.environment).replace('%', '%%')}"
     )
-    return {f"synod-{program}.service": "\n".join(lines[lines.index("[Unit]") :])}
+    units = {}
+    if program == "agent":
+        lines.insert(lines.index("[Unit]") + 2, f"Wants={shutdown.UNIT}")
+        units[shutdown.UNIT] = "\n".join(_shutdown_unit(given))
+    return {**units, f"synod-{program}.service": "\n".join(lines[lines.index("[Unit]") :])}
+
+
+def _shutdown_unit(agent: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the lines of the unit that stands in for an agent which is down when its machine shuts down."""
+    engine = [str(DOCKER_SOCKET)] if "docker" in agent.get("--runtime", "") else []
+    command = [sys.executable, "-P", "-m", shutdown.__name__, agent["--dir"], *engine]
+    yield from (
+        "[Unit]",
+        "Description=Synod: stops the tasks that are left at a shutdown",
+        "Before=synod-agent.service",
+        "After=network.target remote-fs.target docker.service synod-agent-tasks.scope",
+        "",
+        "[Service]",
+        "Type=oneshot",
+        "RemainAfterExit=yes",
+        f"TimeoutStopSec={shutdown.UNIT_STOP_S}",
+        _shutdown_note(agent["--dir"]),
+        f"ExecStop={' '.join(map(_quoted, command))}",
+    )
+
+
+def _shutdown_note(folder: str) -> str:
+    return f"ExecStop=-/bin/sh -c {_quoted(shutdown.NOTE)} {_quoted(folder)} %b"
 
 
 def _checked(program: str, options: Sequence[str], user: str | None) -> tuple[dict[str, Any], str]:
@@ -147,11 +176,12 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         yield f"# First start:  echo START={first} | sudo tee /run/{name}.start"
     yield f"# {'Then:       ' if first else 'Start:'}  sudo systemctl enable --now {name}"
     docker = " docker.service" if "docker" in given.get("--runtime", "") else ""
+    others = f" {' '.join(shutdown.AFTER_AGENT)}" if program == "agent" else ""
     yield from (
         "[Unit]",
         f"Description=Synod: {program}",
         f"Wants=network-online.target{docker}",
-        f"After=network-online.target{docker}",
+        f"After=network-online.target{docker}{others}",
     )
     if program == "agent":  # one whose instance was removed fails at each start
         yield from ("StartLimitIntervalSec=3600", "StartLimitBurst=100")
@@ -180,6 +210,9 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
     yield from ("Restart=on-failure", "RestartSec=2", "LimitNOFILE=65536")
     if program == "agent":
         yield from (
+            "# At a shutdown, and only then, the agent drains and stops its tasks",
+            _shutdown_note(given["--dir"]),
+            f"TimeoutStopSec={shutdown.AGENT_STOP_S}",
             "# Tasks outlive their agent",
             "KillMode=process",
             "OOMPolicy=continue",

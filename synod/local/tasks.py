@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import signal
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from synod.local.processes import Children, ProcessRef, wait_ended
@@ -59,11 +59,10 @@ def _recorded(agents: Iterable[Path], name: str) -> list[ProcessRef]:
     return [ref for ref in found if ref.alive]
 
 
-def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
+def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: float) -> None:
     """Stop all tasks under these agents' folders; beside each the socket of its Docker engine, or nothing."""
-    agents = list(agents)
     folders = [folder for folder, _socket in agents]
-    for sig, patience_s in ((signal.SIGTERM, TERM_PATIENCE_S), (signal.SIGKILL, KILL_PATIENCE_S)):
+    for sig, patience_s in ((signal.SIGTERM, term_s), (signal.SIGKILL, KILL_PATIENCE_S)):
         for ref in containers(folders):
             with contextlib.suppress(OSError):  # it has just exited
                 os.killpg(ref.pid, sig)
@@ -74,7 +73,15 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
         if socket and instance:
             from agent.docker.stopping import stop_all
 
-            stop_all(Path(socket), instance, TERM_PATIENCE_S)
+            stop_all(Path(socket), instance, term_s)
+
+
+def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
+    """As ``end_tasks``, and remove the tasks' networks."""
+    agents = list(agents)
+    end_tasks(agents, children, TERM_PATIENCE_S)
+    for folder, _socket in agents:
+        instance = instance_of(folder)
         if instance and (folder / "network.json").exists():
             from agent.net.network import ENDED_S_MAX, clear
 

@@ -5,6 +5,7 @@
 * ``turns``: one server at a time is upgraded.
 * ``host``: what is found on this machine.
 * ``managers``, ``foreground``: what keeps the programs running, with and without systemd.
+* ``shutdown``: what stops the tasks when the machine goes down.
 * ``enrol``, ``running``, ``leaving``, ``backups``: the steps of a machine's life.
 
 Every step looks first whether it is done, so an interrupted command is simply run again.

@@ -30,7 +30,7 @@ def test_they_reach_the_units_and_an_earlier_release_reads_a_file_without(tmp_pa
     written = folder.write(placed(MACHINE, ["--pool=-p"])._replace(providers=("*=/bin/sh 'a b'",)))
     assert folder.read() == written
     for program, words in (("agent", " --pool -p "), ("scheduler", " --provider \"*=/bin/sh 'a b'\"")):
-        [unit] = machine_units(program, options_of(written, program, str(tmp_path)), folder).values()
+        *_, unit = machine_units(program, options_of(written, program, str(tmp_path)), folder).values()
         assert words in unit.replace("\n", " ")
 
 
