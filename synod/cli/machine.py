@@ -24,7 +24,8 @@ from synod.admin.members import statuses_of
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.machine_restore import follow_restore, restore
-from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
+from synod.cli.machine_setup import bring_up, changing, planned, prepared, restarts_agent, say
+from synod.cli.machine_traits import trait_options, with_traits
 from synod.cli.options import DIRECTORY, Duration, InSeconds, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table, warn
 from synod.cli.providers import parse_providers
@@ -66,7 +67,8 @@ def machine() -> None:
 @machine.command(epilog=examples("sudo synod machine create", "sudo synod machine create --roles server"))
 @option("--cluster", default="main", metavar="ID", help="Id of the new cluster.")
 @machine_options
-def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool) -> None:
+@trait_options
+def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool, **traits: Any) -> None:
     """Create a secure cluster, with this machine as its first server.
 
     Installs and starts the programs as systemd units; without systemd it runs them in the foreground. Prints
@@ -82,10 +84,11 @@ def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool)
                 f"this machine has joined cluster {cluster}", "Run `synod machine leave` first."
             )
         it, new = prepared(it, roles and (SERVER, *roles), list(ROLES))
-        return folder.write(it.with_roles(*new)._replace(is_founder=True))
+        return folder.write(with_traits(it, traits).with_roles(*new)._replace(is_founder=True))
 
+    restarts = restarts_agent(folder, traits)
     with changing(folder, plan) as manager:
-        bring_up(folder, manager)
+        bring_up(folder, manager, restarts_agent=restarts)
         click.echo(f"API and console: https://{folder.read().at(API_PORT)}/console/")
         if len(folder.endpoints()) == 1:
             make = partial(enrol.create_machine_token, roles=list(ROLES), machines=2, life_s=LIFE_S)

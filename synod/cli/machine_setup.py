@@ -18,13 +18,14 @@ from journal.security.identity import Role
 from journal.security.tokens import TokenInvalid
 from synod.cli.failures import misuse, validating
 from synod.cli.joining import check_token, join
+from synod.cli.machine_traits import Traits, given_in, with_traits
 from synod.cli.output import warn
 from synod.cli.systemd import machine_units
 from synod.machine import disk, enrol, host, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import SYNOD, Foreground
 from synod.machine.managers import Manager, Systemd
-from synod.machine.plan import EDGE, ROLES, WORKER, Machine
+from synod.machine.plan import EDGE, ROLES, WORKER, Machine, options_of
 from synod.machine.tokens import parse_machine_token
 
 
@@ -118,7 +119,12 @@ def placed(machine: Machine, placement: Sequence[str]) -> Machine:
 
 
 def join_machine(
-    text: str, roles: Sequence[str], address: str, foreground: bool, placement: Sequence[str] = ()
+    text: str,
+    roles: Sequence[str],
+    address: str,
+    foreground: bool,
+    placement: Sequence[str] = (),
+    traits: Traits | None = None,
 ) -> None:
     """``synod join`` with a machine's token."""
     with validating(only=TokenInvalid):
@@ -136,7 +142,7 @@ def join_machine(
         else:
             host.require_reachable(machine.address, token.endpoints[0])
         machine, new = prepared(machine, roles, token.roles)
-        machine = placed(machine, placement)
+        machine = with_traits(placed(machine, placement), traits or {})
         if not machine.roles:
             folder.set_endpoints(token.endpoints)
         folder.write(machine)
@@ -144,11 +150,16 @@ def join_machine(
             machine = enrol.redeem(folder, machine, token, role)
         return machine
 
-    _join(folder, plan)
+    _join(folder, plan, traits or {})
 
 
 def join_worker(
-    token: str, endpoints: Sequence[str], address: str, foreground: bool, placement: Sequence[str]
+    token: str,
+    endpoints: Sequence[str],
+    address: str,
+    foreground: bool,
+    placement: Sequence[str],
+    traits: Traits,
 ) -> None:
     """``synod join`` with the agent's token that a provider is given.
 
@@ -162,7 +173,7 @@ def join_worker(
             if (instance := _joined_by(token, own)) is None or instance != machine.instance:
                 hint = "Run `synod machine leave` first."
                 raise MachineError(f"this machine is part of cluster {machine.cluster} already", hint)
-            return placed(machine, placement)
+            return folder.write(with_traits(placed(machine, placement), traits))
         if _joined_by(token, own):  # the command was interrupted
             own.rename(staged)
         join(token, Role.AGENT, staged, endpoints)
@@ -174,12 +185,12 @@ def join_worker(
         name = f"{machine.name.rpartition('-')[0]}-{who.name[:4]}"
         machine, _new = prepared(machine._replace(name=name, instance=who.name), [WORKER], [WORKER])
         folder.set_endpoints(endpoints)
-        machine = folder.write(placed(machine, placement))
+        machine = folder.write(with_traits(placed(machine, placement), traits))
         staged.rename(own)
         mark = enrol.mark_at(endpoints, who.cluster, own)
         return folder.write(machine._replace(mark=mark).with_roles(WORKER))
 
-    _join(folder, plan)
+    _join(folder, plan, traits)
 
 
 def _joined_by(token: str, identity: Path) -> str | None:
@@ -190,15 +201,23 @@ def _joined_by(token: str, identity: Path) -> str | None:
     return None
 
 
-def _join(folder: MachineFolder, plan: Callable[[], Machine]) -> None:
+def _join(folder: MachineFolder, plan: Callable[[], Machine], traits: Traits) -> None:
+    restarts = restarts_agent(folder, traits)
     with changing(folder, plan) as manager:
-        bring_up(folder, manager)
+        bring_up(folder, manager, restarts_agent=restarts)
         if isinstance(manager, Foreground) and manager.is_supervisor:
             # Tasks can read this process's arguments, and the token may admit further machines.
             os.execv(SYNOD[0], [*SYNOD, "machine", "start"])
 
 
-def bring_up(folder: MachineFolder, manager: Manager) -> None:
+def restarts_agent(folder: MachineFolder, traits: Traits) -> bool:
+    """Whether a command gives traits to a machine that is a worker already, so that its agent may run."""
+    return bool(given_in(traits)) and os.access(folder.file, os.R_OK) and WORKER in folder.read().roles
+
+
+def bring_up(folder: MachineFolder, manager: Manager, *, restarts_agent: bool = False) -> None:
+    if restarts_agent and folder.has_identity("agent"):
+        manager.restart("agent", options_of(folder.read(), "agent", str(folder.path)))
     running.set_up(folder, manager, say)
     it = folder.read()
     click.echo(f"{it.name} at {it.address} is part of cluster {it.cluster}: {', '.join(it.roles)}")

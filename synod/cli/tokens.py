@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import time
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -20,6 +21,7 @@ from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import CONFINE_HINT, ROLES, host_option
 from synod.cli.joining import check_token, join
+from synod.cli.machine_traits import given_in, trait_options
 from synod.cli.options import DIRECTORY, Duration, endpoints_option, examples, machine_options, option
 from synod.cli.output import clock, emit, emit_json, warn
 from synod.cli.providers import checked_name, pool_attributes, pool_options
@@ -121,12 +123,14 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
     epilog=examples(
         "sudo synod join synod-machine-…",
         "sudo synod join synod-machine-… --roles worker,edge",
+        "sudo synod join synod-machine-… --zone eu-1b --attributes rack=r7 --gpus 2",
         "sudo synod join - --endpoints 10.0.0.1:7401 --cluster-name prod --pool workers --machine NAME",
         "synod join synod-operator-… --endpoints 10.0.0.1:7401 --dir ~/.synod/identity/operator",
     ),
 )
 @click.argument("join_token", metavar="TOKEN")
 @machine_options
+@trait_options
 @option("--cluster-name", callback=checked_name, help="ECS cluster of a worker.  [default: default]")
 @pool_options
 @endpoints_option("Not for a machine's token.")
@@ -143,6 +147,7 @@ def join_cluster(
     machine: str,
     endpoints: tuple[str, ...] | None,
     folder: Path | None,
+    **traits: Any,
 ) -> None:
     """Join this machine to a cluster, or exchange a token for a certificate.
 
@@ -161,7 +166,7 @@ def join_cluster(
 
         if folder or context.get_parameter_source("endpoints") is click.core.ParameterSource.COMMANDLINE:
             raise misuse("a machine's token takes neither --endpoints nor --dir")
-        join_machine(join_token, roles, address, foreground, placement)
+        join_machine(join_token, roles, address, foreground, placement, traits)
         return
     if not join_token.strip().startswith(tuple(f"synod-{role}-" for role in Role)):
         raise misuse(
@@ -175,10 +180,12 @@ def join_cluster(
             raise misuse(
                 "a pool's machine needs --pool and --endpoints, and takes no --dir and no other role"
             )
-        join_worker(join_token, endpoints, address, foreground, placement)
+        join_worker(join_token, endpoints, address, foreground, placement, traits)
         return
     if roles or address or foreground:
         raise misuse("--roles, --address and --foreground need a token of `synod machine token`")
+    if given := given_in(traits):
+        raise misuse(f"--{min(given)} needs a token of `synod machine token`, or --pool")
     if endpoints is None or folder is None:
         name = "endpoints" if endpoints is None else "folder"
         raise click.MissingParameter(

@@ -28,7 +28,8 @@ FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
 FOLDER = "/var/lib/synod-machine"
 HOW_TO_JOIN = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
 _ENDPOINTS = "SYNOD_ENDPOINTS="
-_LATER = ("placement", "providers")
+_LISTS = ("roles", "wanted", "placement", "providers", "attributes")
+_LATER = ("placement", "providers", "zone", "attributes", "gpus")
 """Fields that are written only if they are used: earlier releases refuse a file that has them."""
 
 
@@ -51,7 +52,7 @@ class MachineFolder:
     def read(self) -> Machine:
         try:
             machine = Machine(**json.loads(self.file.read_bytes()))
-            lists = {name: tuple(getattr(machine, name)) for name in ("roles", "wanted", *_LATER)}
+            lists = {name: tuple(getattr(machine, name)) for name in _LISTS}
             machine = Machine(**machine._asdict() | lists)
             for name, value, like in zip(
                 Machine._fields, machine, Machine("", "", "", "", False), strict=True

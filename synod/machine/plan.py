@@ -14,6 +14,7 @@ NODE_PORT, API_PORT, LOGS_PORT, USAGE_PORT, DNS_PORT = 7401, 8400, 7702, 8002, 8
 PROBE_PORTS: Final = {"node": 7501, "scheduler": 7801, "api": 7900, "agent": 7701, "balancer": 8001}
 MACHINE_ATTRIBUTE = "machine"
 """Of a container instance: the name of its machine."""
+ZONE_ATTRIBUTE = "ecs.availability-zone"
 
 
 class Machine(NamedTuple):
@@ -49,6 +50,11 @@ class Machine(NamedTuple):
     """A worker's options ``--cluster-name``, ``--pool`` and ``--machine``, each as ``--NAME=VALUE``."""
     providers: tuple[str, ...] = ()
     """The values of a server's ``--provider``."""
+    zone: str = ""
+    """Empty: the one that the agent detects."""
+    attributes: tuple[str, ...] = ()
+    """A worker's, each as ``NAME=VALUE``."""
+    gpus: int = 0
 
     @property
     def history(self) -> str:
@@ -87,6 +93,9 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
             own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}", *machine.placement]
+            zone = [f"{ZONE_ATTRIBUTE}={machine.zone}"] if machine.zone else []
+            own += [f"--attributes={each}" for each in (*zone, *machine.attributes)]
+            own += [f"--resource=GPU={machine.gpus}"] if machine.gpus else []
         case "balancer":
             own += ["--usage", machine.at(USAGE_PORT)]
     if machine.mark and program not in ("node", "agent"):  # those have it in their directories
