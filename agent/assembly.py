@@ -30,6 +30,7 @@ from agent.docker.api import DockerApi
 from agent.docker.trash import replace_with_file
 from agent.features import Context
 from agent.features.dns import Dns
+from agent.features.host import HostFacts
 from agent.features.images import BuiltImages
 from agent.features.network import SecurityGroups, choose_subnet, leave_network, open_network
 from agent.features.volumes import Volumes
@@ -66,7 +67,6 @@ from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from cluster.fit.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES, SHARED_DIRECTORIES
 from cluster.keys import uuid_of
 from cluster.network.aliases import FOR_CONTAINERS
-from cluster.peers import own_address
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from journal.client import Journal
@@ -83,6 +83,8 @@ async def assemble(
     log, has_docker = program.log, DOCKER in options.runtime.each
     folder.update(engine=str(options.docker_socket.resolve()) if has_docker else "")
     engine = await stack.enter_async_context(DockerApi(options.docker_socket)) if has_docker else None
+    facts = HostFacts(options.endpoints, options.logs_listen, engine)
+    await facts.read()
 
     # Listeners and the network come before the runtimes, which put their addresses into every container.
     metadata_sockets, environments = [], {}
@@ -104,8 +106,8 @@ async def assemble(
     opened = await open_runtimes(options, folder, stack, log, environments, network, link)
     store = _volume_store(options, folder, engine)
     known = opened.attributes | prepare(folder, options.confinement, log) | tenants.resume()
-    port_sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
-    registration = await build.registration(opened.size, known, address, network)
+    port_sockets, logs = await listen_for_logs(options.logs_listen, options.endpoints, log)
+    registration = build.registration(opened.size, known, logs, facts.address, network)
     agent = build.agent(opened, store, registration, link.hooks, known.get(CONFINES, ""))
 
     # Clean-up runs from here upwards. Background work ends first, or it would repair the network that is
@@ -115,7 +117,9 @@ async def assemble(
         stack.push_async_callback(leave_network, agent, log)
     log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
     nursery = await stack.enter_async_context(trio.open_nursery())
-    program.on_stop = Exit(agent, folder.path, nursery, log).on_signal  # so that the stack is cleaned up
+    ending = Exit(agent, folder.path, nursery, log)
+    program.on_stop = ending.on_signal  # so that the stack is cleaned up
+    nursery.start_soon(facts.watch, agent.presence.set_trouble, bool(port_sockets), ending.is_announced)
     wake = opened.routed_bridges.wake if opened.routed_bridges else None
     context: Context = Context(
         options=options,
@@ -190,18 +194,18 @@ class _Builder:
             provide_volumes=lambda local, names: context().feature(Volumes).provide_for_image(local, names),
         )
 
-    async def registration(
-        self, size: Size, known: Mapping[str, str], address: str, network: TaskNetwork | None
+    def registration(
+        self, size: Size, known: Mapping[str, str], logs: str, address: str, network: TaskNetwork | None
     ) -> ContainerInstance:
         registration = replace(
             registration_of(self.options, size, known),
-            logs=address,
+            logs=logs,
             ec2_instance_id=f"i-{uuid_of(self.folder.identity.instance).replace('-', '')[:17]}",
-            address=await trio.to_thread.run_sync(own_address, self.options.endpoints),
+            address=address,
             task_subnet=network.subnet if network is not None else "",
         ).with_host_attributes()
         if registration.task_subnet and not registration.address:
-            why = "other machines have no route to its tasks: --endpoints has only loopback"
+            why = "other machines have no route to its tasks: --endpoints has only loopback, or no route yet"
             self.program.log.warning("network.unreachable", why=why)
         return registration
 

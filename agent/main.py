@@ -21,6 +21,7 @@ from agent.features.directories import JobDirectories
 from agent.features.dns import Dns
 from agent.features.endpoints import MesosSandboxes, Monitoring, TaskMetadata
 from agent.features.executors import Executors
+from agent.features.host import HostChanged
 from agent.features.images import BuiltImages
 from agent.features.logs import Logs
 from agent.features.network import Network, SecurityGroups
@@ -92,17 +93,20 @@ async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
     has_collided = False
     while True:
         faults: list[BaseException] = []
-        collides = False
+        collides = has_changed = False
         try:
             async with open_program("agent", options, instance=folder.identity.instance) as program:
                 await _run(program, options, folder, has_collided)
         except* Foreign as group:
             faults = leaves(group)
+        except* HostChanged as group:
+            get_logger(instance=folder.identity.instance).warning("host.changed", what=str(leaves(group)[0]))
+            has_changed = not program.was_signalled
         except* SubnetTaken:
             if options.task_subnet != AUTO:
                 raise
             collides = True  # another agent chose the same at the same time
-        if has_collided := collides:
+        if (has_collided := collides) or has_changed:
             continue
         if not faults:
             return

@@ -35,7 +35,7 @@ from agent.task_hooks import STANDALONE, Link
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
-from cluster.peers import own_address
+from cluster.peers import address_if_known
 from cluster.syntax.networks import REACH
 
 
@@ -152,8 +152,9 @@ class _Opener:
     async def _bridges(self, api: DockerApi, info: Mapping[str, Any], network: TaskNetwork | None) -> Bridges:
         """Return what provides containers' networks: across machines, if this one has all that it takes."""
         options, instance = self.options, self.folder.identity.instance
-        address = await trio.to_thread.run_sync(own_address, options.endpoints) if network else ""
-        if network is None or not (has_room(network.subnet) and options.dns != OFF and address):
+        # An address that is only late counts: a project's containers must all get the same kind of network.
+        address = await trio.to_thread.run_sync(address_if_known, options.endpoints) if network else ""
+        if network is None or not (has_room(network.subnet) and options.dns != OFF and address != ""):
             return Bridges(
                 api,
                 options.cluster,

@@ -73,8 +73,8 @@ class Balancing:
     bind: str
     log: FilteringBoundLogger
     meter: Meter
-    usage_address: str
-    source: str
+    usage_address: str = ""
+    source: str = ""
 
     def __post_init__(self) -> None:
         self.running = Running()
@@ -93,6 +93,10 @@ class Balancing:
         """Whether every target was tried since HAProxy started."""
         self._wanted = Wanted((), {}, {}, ())
         self._learn()
+
+    def set_addresses(self, source: str, usage_address: str) -> None:
+        self.source, self.usage_address = source, usage_address
+        self._wake()
 
     def not_ready(self) -> str:
         """Return why no traffic should be sent here; "" where it may."""

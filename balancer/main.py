@@ -17,21 +17,20 @@ from functools import partial
 from pathlib import Path
 
 import trio
-from structlog.typing import FilteringBoundLogger
 
+from balancer.address import follow_address
 from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 from balancer.holds import releases
 from balancer.loop import Balancing, why_not_free
 from balancer.meter import Meter
 from balancer.metrics import metrics_of
-from balancer.serve import keep_history
+from balancer.serve import History
 from cluster import keys
 from cluster.feed import follow, share
 from cluster.keys import NameInvalid
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import TRAFFIC
-from cluster.peers import listen_for_peers, own_address
 from journal.client import Journal
 from journal.files import write_synced
 from journal.offers import Delete, Offer
@@ -106,17 +105,6 @@ def _name(folder: Path, journal: Journal) -> str:
     return name
 
 
-async def _listen(
-    options: BalancerOptions, log: FilteringBoundLogger
-) -> tuple[list[trio.SocketListener], str]:
-    """Traffic is served even if its history cannot be."""
-    try:
-        return await listen_for_peers(options.usage_listen, options.endpoints)
-    except (OSError, ValueError) as error:
-        log.error("usage.unavailable", listen=options.usage_listen, reason=str(error))
-        return [], ""
-
-
 async def _run(options: BalancerOptions) -> None:
     find_haproxy()
     folder = options.folder.resolve()
@@ -131,11 +119,11 @@ async def _run(options: BalancerOptions) -> None:
             async with program.connect() as journal:
                 name = _name(folder, journal)
                 log.info("balancer.started", name=name, pid=os.getpid(), folder=str(folder))
-                sockets, address = await _listen(options, log)
                 async with share(journal) as feed, trio.open_nursery() as nursery:
                     meter = Meter(Haproxy(folder), folder, name, lambda: feed.state, options.sample_every_s)
                     recorder = Recorder(TRAFFIC, folder, watched.clock.now, log, options.sample_every_s)
-                    nursery.start_soon(keep_history, meter, recorder, sockets, journal, program.access, log)
+                    history = History(meter, recorder, program.access, log)
+                    nursery.start_soon(history.keep, journal)
                     balancing = Balancing(
                         journal,
                         feed,
@@ -144,9 +132,9 @@ async def _run(options: BalancerOptions) -> None:
                         bind=bind,
                         log=log,
                         meter=meter,
-                        usage_address=address,
-                        source=await trio.to_thread.run_sync(own_address, options.endpoints),
                     )
+                    where = options.usage_listen, options.endpoints
+                    await nursery.start(follow_address, *where, history.serve, balancing.set_addresses, log)
                     watched.replica = lambda: feed.revision
                     watched.reasons = [balancing.not_ready]
                     watched.health = balancing.health

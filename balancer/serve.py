@@ -21,29 +21,32 @@ from journal.security.access import Access
 RETRY_S = 5.0
 
 
-async def keep_history(
-    meter: Meter,
-    recorder: Recorder,
-    sockets: list[trio.SocketListener],
-    journal: Journal,
-    access: Access | None,
-    log: FilteringBoundLogger,
-) -> None:
-    """Sample and serve until cancelled."""
-    revoked = Revoked()
+class History:
+    def __init__(
+        self, meter: Meter, recorder: Recorder, access: Access | None, log: FilteringBoundLogger
+    ) -> None:
+        self._meter = meter
+        self._recorder = recorder
+        self._access = access
+        self._log = log
+        self._revoked = Revoked()
 
-    async def respond(request: Request) -> Reply:
+    async def keep(self, journal: Journal) -> None:
+        """Sample until cancelled."""
+        async with aclosing(self._meter), trio.open_nursery() as nursery:
+            nursery.start_soon(self._recorder.run, self._meter.read, self._meter.sample)
+            while self._access is not None:
+                with suppress(JournalError):  # the feed says when the journal is away
+                    await self._revoked.follow(journal)
+                await trio.sleep(RETRY_S)
+
+    async def serve(self, sockets: list[trio.SocketListener]) -> None:
+        """Serve until cancelled."""
+        await HttpServer(self._respond, self._log, door=Door(self._access, self._revoked.has)).serve(sockets)
+
+    async def _respond(self, request: Request) -> Reply:
         if request.path != PATH:
             return text(f"not found; available paths: {PATH}", HTTPStatus.NOT_FOUND)
         if why := why_not(request.caller, READERS, plain_too=True):
             return text(why, HTTPStatus.FORBIDDEN)
-        return await recorder.respond(request)
-
-    async with aclosing(meter), trio.open_nursery() as nursery:
-        nursery.start_soon(recorder.run, meter.read, meter.sample)
-        if sockets:
-            nursery.start_soon(HttpServer(respond, log, door=Door(access, revoked.has)).serve, sockets)
-        while access is not None:
-            with suppress(JournalError):  # the feed says when the journal is away
-                await revoked.follow(journal)
-            await trio.sleep(RETRY_S)
+        return await self._recorder.respond(request)

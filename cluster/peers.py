@@ -172,3 +172,18 @@ def own_address(endpoints: Sequence[str]) -> str:
             if not address.is_loopback:
                 return str(address)
     return ""
+
+
+def address_if_known(endpoints: Sequence[str]) -> str | None:
+    """Return what ``own_address`` does, or None if that is unknown because an endpoint has no route yet."""
+    address = own_address(endpoints)
+    return address if address or all(has_route([endpoint]) for endpoint in endpoints) else None
+
+
+def has_route(endpoints: Sequence[str]) -> bool:
+    """Say whether this machine has a route to any of the endpoints."""
+    try:
+        address_towards(endpoints)
+    except (OSError, ValueError):
+        return False
+    return True

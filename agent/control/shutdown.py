@@ -26,10 +26,15 @@ class Exit:
     nursery: trio.Nursery
     log: FilteringBoundLogger
 
+    def is_announced(self) -> bool:
+        """Say whether the machine has begun to shut down, even if this agent has had no signal yet."""
+        return shutdown_at(self.folder, self.agent.boots.current) is not None
+
     def on_signal(self) -> None:
         if self.agent.boots.is_shutting_down:
             return
-        if (began_at := shutdown_at(self.folder, self.agent.boots.current)) is not None:
+        began_at = shutdown_at(self.folder, self.agent.boots.current)
+        if began_at is not None and not self.nursery.cancel_scope.cancel_called:
             self.nursery.start_soon(self._shut_down, began_at)
             return
         if DOCKER in self.agent.runtimes:  # containers have no supervisor that could note it

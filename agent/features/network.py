@@ -23,7 +23,7 @@ from agent.dns.listening import ROUTED
 from agent.dns.upstream import PORT as DNS_PORT
 from agent.features import Context, Feature
 from agent.host.folder import AgentFolder
-from agent.net.firewall import keep_rules, report_blocks
+from agent.net.firewall import report_blocks
 from agent.net.network import (
     ENDED_S_MAX,
     Reserved,
@@ -33,6 +33,7 @@ from agent.net.network import (
     noted_subnet,
     routed_elsewhere,
 )
+from agent.net.repair import keep_repaired
 from agent.process.names import machine_resolvers
 from agent.serve.task_metadata import engine_bridge
 from cluster import keys
@@ -52,7 +53,8 @@ class Network(Feature):
         context, network, log = self.context, self.context.network, self.context.log
         context.nursery.start_soon(context.surroundings.run, context.journal, log)
         if network is not None:
-            context.nursery.start_soon(keep_rules, network, log)
+            keep = partial(keep_repaired, set_trouble=context.agent.presence.set_trouble, log=log)
+            context.nursery.start_soon(partial(keep, network.repair, source="network"))
             context.nursery.start_soon(report_blocks, network.interface, ("forward", "input"), log)
         if context.engine and (bridge := await engine_bridge(context.engine)):  # forwarding is the engine's
             context.nursery.start_soon(report_blocks, bridge, ("input",), log)

@@ -7,24 +7,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
-from functools import partial
 from ipaddress import IPv4Interface, IPv4Network
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.firewall import EFFECTS, Block, blocks
-from agent.net.network import TaskNetwork, links, run
-from agent.repeat import repeat
+from agent.net.network import links, run
+from agent.net.repair import REPAIR_S
 
-REPAIR_S = 5.0
 INSPECT_S = 15.0
 """Longer, because all rules of the machine are read."""
-
-
-async def keep_rules(network: TaskNetwork, log: FilteringBoundLogger) -> None:
-    """Restore the agent's rules whenever they go missing, until cancelled."""
-    await repeat(network.repair, REPAIR_S, OSError, partial(log.error, "machine.refused", action="firewall"))
 
 
 async def report_blocks(gateway: IPv4Interface, hooks: Collection[str], log: FilteringBoundLogger) -> None:

@@ -7,6 +7,7 @@ nothing; it listens on this machine only, unless told otherwise.
 
 from __future__ import annotations
 
+import errno
 import json
 import time
 from collections.abc import Mapping
@@ -14,6 +15,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
+import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.loop import Agent
@@ -22,6 +24,7 @@ from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
 from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
+from journal.program.watched import LISTEN_AGAIN_S
 
 OFF = "off"
 DOCKER_ID_CHARACTERS_MIN = 12
@@ -66,12 +69,19 @@ def pages(agent: Agent, names: Names, version: str) -> dict[str, Page]:
 
 
 async def serve(agent: Agent, listen: str, names: Names, version: str, log: FilteringBoundLogger) -> None:
-    """Serve until cancelled. Where the port is not to be had, say so, and let the agent go on without."""
-    try:
-        sockets = await listeners(listen)
-    except (OSError, ValueError) as error:
-        log.error("introspection.unavailable", listen=listen, reason=str(error))
-        return
+    """Serve until cancelled, once the machine has that address. Without the port, the agent goes on."""
+    is_logged = False
+    while True:
+        try:
+            sockets = await listeners(listen)
+            break
+        except (OSError, ValueError) as error:
+            if not is_logged:
+                log.error("introspection.unavailable", listen=listen, reason=str(error))
+            if not isinstance(error, OSError) or error.errno != errno.EADDRNOTAVAIL:
+                return
+        is_logged = True
+        await trio.sleep(LISTEN_AGAIN_S)
     log.info("introspection.listening", port=sockets[0].socket.getsockname()[1])
     await HttpServer(by_path(pages(agent, names, version)), log).serve(sockets)
 

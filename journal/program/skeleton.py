@@ -112,6 +112,11 @@ class Program:
     watched: Watched
     on_stop: Callable[[], None]
     """Called at SIGTERM and SIGINT. It cancels the whole program; replace it to stop in an orderly way."""
+    was_signalled: bool = False
+
+    def stop(self) -> None:
+        self.was_signalled = True
+        self.on_stop()
 
     @asynccontextmanager
     async def connect(self, cluster: str | None = None) -> AsyncIterator[Journal]:
@@ -139,7 +144,7 @@ async def open_program(name: str, options: ProgramOptions, *, instance: str = ""
         program = Program(
             options, access, log, Watched(name, log, name=instance), nursery.cancel_scope.cancel
         )
-        await nursery.start(on_signal, f"{name}.stopping", lambda: program.on_stop(), log)
+        await nursery.start(on_signal, f"{name}.stopping", program.stop, log)
         if options.http_listen:
             nursery.start_soon(program.watched.serve, options.http_listen, Door(options.probe_access()))
         yield program
