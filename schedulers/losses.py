@@ -10,12 +10,23 @@ time runs until one is back.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
 
 GRACE_S_DEFAULT = 60.0
+
+
+class Absences(NamedTuple):
+    """How long the instances of one cluster have been away, at one moment."""
+
+    away_s: Callable[[str], float | None] = lambda _instance: None
+    """See ``Losses.away_s``. The default is for readers that only explain or plan, and give nothing up."""
+    grace_s: float = GRACE_S_DEFAULT
+    """For work that sets none of its own."""
 
 
 class Losses:
@@ -35,15 +46,28 @@ class Losses:
                 away.update({where: self._away.get(where, now) for where in absent})
         self._away = away
 
-    def wake_at(self, now: float) -> float:
-        """Return when the next instance is lost (inf: none is away)."""
-        due = [since + self.grace_s for since in self._away.values()]
-        return min((at for at in due if at > now), default=float("inf"))
+    def wake_at(self, now: float, grace_s: float | None = None) -> float:
+        """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""
+        due = (since + self._grace(grace_s) for since in self._away.values())
+        return min((at for at in due if at > now), default=inf)
 
-    def lost(self, state: ClusterState, cluster: str, instance: str, now: float) -> bool:
+    def away_s(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:
+        """Return how long an instance has been away: inf if it is gone, None if its time does not run."""
+        since = self._since(state, cluster, instance)
+        return None if since is None else now - since
+
+    def lost(
+        self, state: ClusterState, cluster: str, instance: str, now: float, grace_s: float | None = None
+    ) -> bool:
         """Say whether the tasks of an instance are to be replaced."""
+        since = self._since(state, cluster, instance)
+        return since is not None and now >= since + self._grace(grace_s)
+
+    def _since(self, state: ClusterState, cluster: str, instance: str) -> float | None:
         view = state.instance(cluster, instance)
         if view is None or view.status is InstanceStatus.INACTIVE:
-            return True
-        since = self._away.get((cluster, instance))
-        return not view.connected and since is not None and now >= since + self.grace_s
+            return -inf
+        return None if view.connected else self._away.get((cluster, instance))
+
+    def _grace(self, own_s: float | None) -> float:
+        return self.grace_s if own_s is None else own_s

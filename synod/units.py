@@ -40,6 +40,13 @@ def seconds(text: str) -> float | None:
     return total
 
 
+def doubt_about(text: str) -> str:
+    """Return why a duration cannot be trusted where long ones are usual; "" if it can."""
+    if not re.search(r"M(?![A-Za-z])", text):
+        return ""
+    return f"{text[:60]!r} could mean minutes or months: write min, or a number of days with d"
+
+
 def amount(text: str, units: Mapping[str, float]) -> float | None:
     """Return a number times its unit, or None. A fraction needs a unit: ``1.5`` is not meant in MiB."""
     match = re.fullmatch(_AMOUNT, text.strip().lower())

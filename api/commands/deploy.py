@@ -62,6 +62,7 @@ async def create_service(
     daemon: bool = False,
     healthy_after_s: Annotated[int, SECONDS] = HEALTHY_AFTER_S,
     grace_s: Annotated[int | None, SECONDS] = None,
+    lost_after_s: Annotated[int | None, SECONDS] = None,
     team: str = "",
     wait: bool = False,
 ) -> Json:
@@ -115,7 +116,7 @@ async def create_service(
         request["taskDefinition"] = await _register(session, params)  # only now: the port may be busy
         request |= {"loadBalancers": [*groups.values()]} if groups else {}
         await session.call("ecs", "CreateService", request)
-    await _set_healthy_after(session, cluster, name, healthy_after_s)
+    await _set_times(session, cluster, name, healthy_after_s, lost_after_s)
     _warn_of_sharing(session, definition, count)
     state = (await session.feed()).state if routes else state
     urls = list(dict.fromkeys(new.url(state) for new in routes))
@@ -134,6 +135,7 @@ async def edit_service(
     count: Annotated[int | None, COUNTS] = None,
     healthy_after_s: Annotated[int | None, SECONDS] = None,
     grace_s: Annotated[int | None, SECONDS] = None,
+    lost_after_s: Annotated[int | None, SECONDS] = None,
     pools: tuple[str, ...] = (),
     force: bool = False,
     wait: bool = False,
@@ -164,8 +166,8 @@ async def edit_service(
     if force or (is_failing and (grace_s is not None or (edits is not None and edits.image is not None))):
         request["forceNewDeployment"] = True
     await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
-    if healthy_after_s is not None:
-        await _set_healthy_after(session, cluster, name, healthy_after_s)
+    if healthy_after_s is not None or lost_after_s is not None:
+        await _set_times(session, cluster, name, healthy_after_s, lost_after_s)
     if count is not None or (edits is not None and edits.volumes):
         _warn_of_sharing(session, record, view.service.desired_count if count is None else count)
     if edits and edits.image and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
@@ -241,15 +243,21 @@ async def _register(session: Session, params: Json) -> str:
     return f"{registered['family']}:{registered['revision']}"
 
 
-async def _set_healthy_after(session: Session, cluster: str, name: str, seconds: float) -> None:
-    """ECS's calls have no parameter for it."""
+async def _set_times(
+    session: Session, cluster: str, name: str, healthy_after_s: int | None, lost_after_s: int | None
+) -> None:
+    """ECS's calls have no parameters for them. None leaves one as it is."""
 
     def decide(state: ClusterState) -> tuple[Offer | None, None]:
         view = find_service(state, cluster, name)
         assert view.desired is not None
-        if view.service.healthy_after_s == seconds:
+        new = view.service
+        if healthy_after_s is not None:
+            new = replace(new, healthy_after_s=float(healthy_after_s))
+        if lost_after_s is not None:
+            new = replace(new, lost_after_s=float(lost_after_s))
+        if new == view.service:
             return None, None
-        new = replace(view.service, healthy_after_s=float(seconds))
         return offers.change_service(cluster, view.service, new, view.desired.revision), None
 
     await change(session.journal, await session.feed(), decide)

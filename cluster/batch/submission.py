@@ -62,7 +62,7 @@ class Submission(Record):
         if any(other.job for each in self.steps for other in each.step.after):
             return "a step can only be after steps of its own job"
         steps = self.job().steps
-        durations = self.keep_s, *(it.retry_delay_s for it in steps), *(it.timeout_s or 0 for it in steps)
-        if max(durations) > DURATION_S_MAX:
-            return f"keep, a timeout and a retry delay are at most {DURATION_S_MAX // 86_400} days"
+        durations = (each or 0 for it in steps for each in (it.retry_delay_s, it.timeout_s, it.grace_s))
+        if max((self.keep_s, *durations)) > DURATION_S_MAX:
+            return f"keep, a timeout, a grace and a retry delay are at most {DURATION_S_MAX // 86_400} days"
         return self.job().problem()

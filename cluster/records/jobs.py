@@ -106,6 +106,8 @@ class Step(Record):
     """Before the second attempt; it doubles with each failure."""
     timeout_s: float | None = None
     """Of each attempt, from its start."""
+    grace_s: float | None = None
+    """How long a task's machine may be unreachable before it is replaced; None: as the scheduler has it."""
     gang: bool = False
     """Its tasks start together, and succeed or are retried together."""
     sequential: bool = False
@@ -135,8 +137,8 @@ class Step(Record):
             return "the tasks of a gang start together, so they cannot wait one by one"
         if not 1 <= self.attempts <= ATTEMPTS_MAX:
             return f"attempts {self.attempts} is outside 1 to {ATTEMPTS_MAX}"
-        if self.parallel < 0 or self.retry_delay_s < 0:
-            return "parallel and the retry delay must not be negative"
+        if self.parallel < 0 or self.retry_delay_s < 0 or (self.grace_s or 0) < 0:
+            return "parallel, the retry delay and the grace must not be negative"
         if self.timeout_s is not None and self.timeout_s <= 0:
             return "the timeout must be above 0"
         if self.run.group.startswith("service:"):
@@ -327,6 +329,9 @@ class Attempt(Record):
     ready_at: float = 0.0
     """It is not placed earlier."""
     placed_at: float | None = None
+    unreachable_at: float | None = None
+    """When its instance had been unreachable for the grace period. It may well run on, so it stays open, and
+    waits for room for the next attempt."""
     outcome: Outcome | None = None
     started_at: float | None = None
     ended_at: float | None = None

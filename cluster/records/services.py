@@ -191,6 +191,8 @@ class Service(Record):
     health_check_grace_period_seconds: int | None = None
     healthy_after_s: float | None = None
     """Not ECS's. After how long a task without a health check is healthy; None: as the scheduler has it."""
+    lost_after_s: float | None = None
+    """Not ECS's. How long a task's instance may be unreachable before it is replaced; None: likewise."""
     availability_zone_rebalancing: str = ""
     enable_execute_command: bool = False
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)

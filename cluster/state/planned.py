@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 
 from cluster.records import Capacity, Claim
@@ -46,6 +47,18 @@ class PlannedState(ClusterState):
             for name, value in charge_of(claim).items():
                 left = _more(left, name, -value * tasks)
             self._quotas[team] = At(Quota(extra=left), at.revision)
+
+    @contextmanager
+    def swapping(self, team: str, claim: Claim, tasks: int) -> Iterator[None]:
+        """Plan tasks whose offer refunds as many others. What else is planned for the team does not count."""
+        planned = self._quotas.pop(team, None)
+        self.charge(team, claim, -tasks)
+        try:
+            yield
+        finally:
+            self._quotas.pop(team, None)
+            if planned is not None:
+                self._quotas[team] = planned
 
     def instance(self, cluster: str, instance: str) -> InstanceView | None:
         return self._instances.get(instance) or super().instance(cluster, instance)

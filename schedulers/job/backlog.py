@@ -27,6 +27,7 @@ from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.runs import RUN, RunDraft
 from schedulers.job.services import ServiceDraft
 from schedulers.job.turns import SubQueue, SubQueueKey
+from schedulers.losses import Absences
 
 RECORDED_AGAIN_S = 60.0
 """How often an expired job is looked at while its schedule has not recorded its end."""
@@ -148,6 +149,10 @@ class Backlog:
     def queues(self) -> list[SubQueue]:
         return [SubQueue(key, requests) for key, requests in self._queues.items()]
 
+    def replacements(self) -> list[PendingRequest]:
+        """Return the requests of unreachable tasks."""
+        return [request for queue in self._queues.values() if queue[0].replaces for request in queue]
+
     def requests_of(self, claimant: str) -> list[PendingRequest]:
         entry = self._entries.get(source_of(claimant))
         return [request for _, request in entry.requests if request.claimant == claimant] if entry else []
@@ -172,7 +177,7 @@ class Backlog:
 
     # -- looking at a source ----------------------------------------------------------------
 
-    def draft(self, state: ClusterState, source: str, now: float, is_lost: Callable[[str], bool]) -> Source:
+    def draft(self, state: ClusterState, source: str, now: float, absences: Absences) -> Source:
         name = source.partition("/")[2]
         if source.startswith(RUN) and (run := state.queue(self.cluster).get(name)):
             return RunDraft(state, self.cluster, name, run, now)
@@ -186,7 +191,7 @@ class Backlog:
             return Source()
         if view.state.has_ended:
             return self._expiring(state, view, now)
-        return JobDraft(state, view, now, is_lost, self._inherited(state, source))
+        return JobDraft(state, view, now, absences, self._inherited(state, source))
 
     def _expiring(self, state: ClusterState, view: JobView, now: float) -> Source:
         source, ended_at, draft = JOB + view.id, view.status.ended_at or 0.0, Source()

@@ -18,7 +18,7 @@ from schedulers.job.backlog import Backlog
 from schedulers.job.draft import JOB
 from schedulers.job.round import Round
 from schedulers.job.runs import RUN, owner_of
-from schedulers.losses import GRACE_S_DEFAULT, Losses
+from schedulers.losses import GRACE_S_DEFAULT, Absences, Losses
 
 PAUSE_S_PER_ITEM = 10e-6
 PAUSE_S_MAX = 0.25
@@ -37,8 +37,7 @@ class _Memory:
     backlog: Backlog
     appetites: Appetites
     losses: Losses
-    next_loss_at: float = -inf
-    """Monotonic; -inf: an instance has changed."""
+    has_instance_changed: bool = True
     total: Amounts | None = None
 
 
@@ -59,7 +58,7 @@ class JobController(Controller):
         for cluster, memory in self._of.items():
             memory.appetites.reload(context.state, context.now)
             memory.backlog = Backlog(context.state, cluster, memory.appetites)
-            memory.next_loss_at = -inf
+            memory.has_instance_changed = True
         return [(cluster,) for cluster in clusters]
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
@@ -95,7 +94,7 @@ class JobController(Controller):
         elif kind in _OF_SERVICES:
             backlog.touch(SERVICE + changed.service)
         elif kind in _OF_INSTANCES:
-            memory.next_loss_at = -inf
+            memory.has_instance_changed = True
         elif not (
             backlog.queue_count or backlog.changed or kind is Kind.HOLD or state.resource_offers(cluster)
         ):
@@ -124,9 +123,9 @@ class JobController(Controller):
             self._of[cluster] = _Memory(Backlog(state, cluster, appetites), appetites, Losses(self._grace_s))
         memory = self._of[cluster]
         memory.appetites.gather(state)
-        if monotonic >= memory.next_loss_at:
+        if memory.has_instance_changed:
             memory.losses.look(state, [cluster], monotonic)
-            memory.next_loss_at, memory.total = memory.losses.wake_at(monotonic), None
+            memory.has_instance_changed, memory.total = False, None
             memory.backlog.touch_begun()
 
         def total() -> Amounts:
@@ -134,12 +133,11 @@ class JobController(Controller):
                 memory.total = total_of(state, cluster)
             return memory.total
 
-        def is_lost(instance: str) -> bool:
-            return memory.losses.lost(state, cluster, instance, monotonic)
+        def away_s(instance: str) -> float | None:
+            return memory.losses.away_s(state, cluster, instance, monotonic)
 
-        done = Round(context, memory.backlog, is_lost)
-        parts = done.run(total)
-        wake_at = min(done.wake_at, context.now + (memory.next_loss_at - monotonic))
+        done = Round(context, memory.backlog, Absences(away_s, self._grace_s))
+        parts, wake_at = done.run(total), done.wake_at
         size = memory.backlog.queue_count and memory.backlog.queue_count + state.instance_count(cluster)
         is_cheap = size < 100 or done.has_only_offered
         pause_s = 0.0 if parts or is_cheap else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)

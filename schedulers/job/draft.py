@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 
@@ -29,8 +29,9 @@ from schedulers.job.pending import (
     placing,
     task_of_run,
 )
-from schedulers.job.progress import Progress
+from schedulers.job.progress import SETTLING_OPERATIONS, Progress
 from schedulers.job.steps import StepDraft
+from schedulers.losses import Absences
 from schedulers.placement import Plan
 
 JOB = "job/"
@@ -50,18 +51,19 @@ class JobDraft(Source):
         state: ClusterState,
         view: JobView,
         now: float,
-        is_lost: Callable[[str], bool],
+        absences: Absences,
         inherited: int = 0,
     ) -> None:
         """``inherited``: the highest priority of the jobs that wait for it."""
         super().__init__()
         self._state, self._view, self._now = state, view, now
-        self.progress = Progress(state, view, now, is_lost, self)
+        self.progress = Progress(state, view, now, absences, self)
         self.condition = (
             (keys.job(view.cluster, view.id), view.desired.revision),
             (keys.job_status(view.cluster, view.id), view.observed.revision if view.observed else 0),
         )
         self._retries: dict[tuple[str, frozenset[str]], deque[Attempt]] = {}
+        self._unreachable: dict[tuple[str, frozenset[str]], deque[Attempt]] = {}
         self._templates: dict[str, tuple[Task, TaskDefinition, int]] = {}
         may_start = self.progress.advance()
         self.priorities = self._priorities(inherited)
@@ -70,6 +72,7 @@ class JobDraft(Source):
                 self.families.add(step.step.run.task_definition.partition(":")[0])
                 try:
                     self.requests += self._requests(step)
+                    self.requests += self._replacements(step)
                 except (Unplaceable, QueryInvalid) as error:
                     self.problems[name] = str(error)
             if step.running and step.step.preemptible:
@@ -89,7 +92,7 @@ class JobDraft(Source):
 
     def _requests(self, draft: StepDraft) -> Iterator[PendingRequest]:
         """Yield a request for each set of instances that its ready tasks avoid; retries go first."""
-        step, job, now = draft.step, self._view.job, self._now
+        step, now = draft.step, self._now
         waiting = [it for index, it in sorted(draft.retrying.items()) if draft.ready >> index & 1]
         fresh = (draft.fresh & draft.ready).bit_count() if len(draft.retrying) < RETRYING_MAX else 0
         if not waiting and not fresh:
@@ -117,31 +120,61 @@ class JobDraft(Source):
         if fresh:
             counts[avoiding(()).avoid] = counts.get(avoiding(()).avoid, 0) + fresh
         left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
-        placed = placed_by_pool(
-            self._state, self._view.cluster, need, (it.task for it in draft.running.values())
-        )
         since = max(draft.ready_since, draft.record.placed_at or 0.0)
         if not fresh:
             since = max(since, min(attempt.ready_at for attempt in waiting))
         for avoided, count in counts.items():
             if (count := min(count, left)) and (not step.gang or count == step.count):
                 left -= count
-                yield PendingRequest(
-                    source=JOB + self._view.id,
-                    step=step.name,
-                    team=job.team,
-                    owner=job.owner,
-                    priority=self.priorities[step.name],
-                    rank=job.rank,
-                    submitted_at=job.submitted_at,
-                    waiting_since=min(since, now),
-                    need=replace(need, avoid=avoided) if avoided else need,
-                    strategy=step.run.placement_strategy,
-                    placed=placed,
-                    count=count,
-                    gang=step.gang,
-                    may_borrow=step.preemptible and not step.gang,
+                wanted = replace(need, avoid=avoided) if avoided else need
+                yield self._request(
+                    draft, wanted, count, since, may_borrow=step.preemptible and not step.gang
                 )
+
+    def _replacements(self, draft: StepDraft) -> Iterator[PendingRequest]:
+        """Yield a request for each set of instances that its unreachable tasks avoid.
+
+        A gang asks for its unreachable tasks only: the others will give their own room back.
+        """
+        step, unreachable = draft.step, [it for it in draft.unreachable if draft.ready >> it.index & 1]
+        needs = {
+            own: self._avoiding(self._need(step), step, [own]) for own in {it.avoid for it in unreachable}
+        }
+        for attempt in unreachable:
+            self._unreachable.setdefault((step.name, needs[attempt.avoid].avoid), deque()).append(attempt)
+        for need in {needs[own].avoid: needs[own] for own in sorted(needs)}.values():
+            attempts = self._unreachable[step.name, need.avoid]
+            since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or 0.0 for it in attempts))
+            yield self._request(draft, need, len(attempts), since, replaces=True)
+
+    def _request(
+        self,
+        draft: StepDraft,
+        need: Need,
+        count: int,
+        since: float,
+        *,
+        may_borrow: bool = False,
+        replaces: bool = False,
+    ) -> PendingRequest:
+        step, job, running = draft.step, self._view.job, (it.task for it in draft.running.values())
+        return PendingRequest(
+            source=JOB + self._view.id,
+            step=step.name,
+            team=job.team,
+            owner=job.owner,
+            priority=self.priorities[step.name],
+            rank=job.rank,
+            submitted_at=job.submitted_at,
+            waiting_since=min(since, self._now),
+            need=need,
+            strategy=step.run.placement_strategy,
+            placed=placed_by_pool(self._state, self._view.cluster, need, running),
+            count=count,
+            gang=step.gang,
+            may_borrow=may_borrow,
+            replaces=replaces,
+        )
 
     def _need(self, step: Step) -> Need:
         need = need_of_run(step.run, definition_of(self._state, step.run), self._view.job.team)
@@ -155,12 +188,20 @@ class JobDraft(Source):
         return need
 
     def capacity(self, request: PendingRequest) -> int:
-        fit = self.room_for(_STARTING_OPERATIONS, self._template(request.step)[2])
+        operations, size = _STARTING_OPERATIONS, self._template(request.step)[2]
+        if request.replaces:
+            operations, size = operations + SETTLING_OPERATIONS, 2 * size
+        fit = self.room_for(operations, size)
         return max(fit, request.unit) if not self.parts else fit
 
     def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
         view, now, draft = self._view, self._now, self.progress.steps[request.step]
+        if request.replaces and request.gang:  # it starts when all its tasks have stopped, in a later round
+            self.give_up(request)
+            return
         retries = self._retries.get((request.step, request.need.avoid), deque())
+        if request.replaces:
+            retries = deque(self._give_up(request, len(plan.placements)))
         attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
         for index in islice(members(draft.fresh & draft.ready), len(plan.placements) - len(attempts)):
             number = draft.first_attempt(index)
@@ -186,6 +227,17 @@ class JobDraft(Source):
         if status.state is JobState.WAITING:
             self.progress.status = replace(status, state=JobState.RUNNING, started_at=now)
         self.progress.did["start"] += len(attempts)
+
+    def give_up(self, request: PendingRequest) -> None:
+        self._give_up(request, request.unit)
+
+    def _give_up(self, request: PendingRequest, count: int) -> list[Attempt]:
+        """Return the attempts that follow."""
+        step, unreachable = (
+            self.progress.steps[request.step],
+            self._unreachable[request.step, request.need.avoid],
+        )
+        return [it for _ in range(count) if (it := self.progress.give_up(step, unreachable.popleft()))]
 
     def _template(self, name: str) -> tuple[Task, TaskDefinition, int]:
         """Return what the tasks of a step have in common, their definition, and the most bytes of one."""

@@ -144,20 +144,41 @@ class Holds(Source):
 
     def preempt(self, request: PendingRequest, source: Source) -> bool:
         """Make room for a request's next task or gang, if that can be done."""
-        yielding = [*self._outranked(request), *self.waiting_holds(request.claimant)]
+        yielding = self._yielding(request)
+        room = self._victims_for(request, yielding)
+        if room is None:
+            return False
+        self._check_untouched(room)
+        given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {request.claimant}
+        self.drop([each for each in yielding if each.hold.claimant in given_up])
+        self._vacate(request, source, room)
+        return True
+
+    def free_quota(self, request: PendingRequest, source: Source) -> bool:
+        """Give an unreachable task up if its quota is all that keeps its replacement from preempting."""
+        with self._ledger.bare.state.swapping(request.team, request.need.claim, request.unit):
+            is_possible = self._victims_for(request, self._yielding(request)) is not None
+        if is_possible:
+            source.give_up(request)
+        return is_possible
+
+    def _yielding(self, request: PendingRequest) -> list[Held]:
+        return [*self._outranked(request), *self.waiting_holds(request.claimant)]
+
+    def _victims_for(self, request: PendingRequest, yielding: list[Held]) -> Room | None:
         coming: dict[str, list[Amounts]] = {}
         for each in yielding:
             coming.setdefault(each.instance, []).append(each.hold.amounts)
         for task in self._ledger.leaving.values():
             coming.setdefault(task.instance, []).append(task.task.claim.numbers())
         if request.team and request.team not in self._state.shares(self._cluster):
-            return False
+            return None
         for_fairness = self._now >= request.waiting_since + FAIRNESS_AFTER_S
         quota = self._quota_soon(request)
         has_own = self._exposed.lowest_of_team.get(request.team, inf) < request.priority
         if quota is not None and not quota.allows(request.charge) and not has_own:
-            return False
-        room = Preemption(
+            return None
+        return Preemption(
             judge=Judge(self._ledger.bare.state, request.need),
             request=request,
             standing=self._ledger.bare.standing,
@@ -167,13 +188,6 @@ class Holds(Source):
             quota=quota,
             for_fairness=for_fairness,
         ).search(self._instances())
-        if room is None:
-            return False
-        self._check_untouched(room)
-        given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {request.claimant}
-        self.drop([each for each in yielding if each.hold.claimant in given_up])
-        self._vacate(request, source, room)
-        return True
 
     def recall(self, request: PendingRequest, source: Source) -> bool:
         """Stop the tasks that have borrowed a request's quota, if that lets it start in room that is free."""

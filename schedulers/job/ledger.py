@@ -6,7 +6,7 @@ import copy
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -126,6 +126,8 @@ class Ledger:
         for instance, tasks in Counter(plan.placements).items():
             for ledger in self._both():
                 ledger._count(instance, request.team, request.need.claim, tasks, request.need.group)
+        if request.replaces:
+            self.charge(request.team, request.need.claim, -len(plan.placements), is_used=False)
         self.given[request] += len(plan.placements)
         if plan.pools:
             self.started.setdefault(request, Counter()).update(plan.pools)
@@ -135,7 +137,16 @@ class Ledger:
 
     def has_quota(self, request: PendingRequest) -> bool:
         """Say whether its team's quota allows a request's next task or gang."""
+        with self._with_own_quota(request, request.unit):
+            return self.has_spare_quota(request)
+
+    def has_spare_quota(self, request: PendingRequest) -> bool:
+        """Say whether it does even before an unreachable task is given up, as a hold requires."""
         return allowance(self.state, self.cluster, request.need) >= request.unit
+
+    def write_off(self, request: PendingRequest) -> None:
+        """Count unreachable tasks as gone in their team's share: it may get nothing out of them."""
+        self._changes.setdefault(request.team, []).append((charge_of(request.need.claim), -request.count))
 
     def hold(self, held: Held, by: int = 1) -> None:
         """Count a hold or a stored resource offer; ``by`` -1 gives its room back."""
@@ -179,7 +190,8 @@ class Ledger:
         if self.has_failed and not any(claim.cpu <= c and claim.memory <= m for c, m in self._largest_gaps):
             return None
         placement = request.placement(self.cluster, count, self.started.get(request), explains=False)
-        plan = place(self.state, placement, self.rng)
+        with self._with_own_quota(request, count):
+            plan = place(self.state, placement, self.rng)
         self.has_failed |= bool(plan.unplaced)
         return plan if len(plan.placements) >= request.unit else None
 
@@ -197,12 +209,20 @@ class Ledger:
         finally:
             self.charge(request.team, request.need.claim, request.unit, is_used=False)
 
+    def _with_own_quota(self, request: PendingRequest, tasks: int) -> AbstractContextManager[None]:
+        return (
+            self.state.swapping(request.team, request.need.claim, tasks)
+            if request.replaces
+            else nullcontext()
+        )
+
     def plan_on(self, request: PendingRequest, tasks: dict[str, int]) -> Plan | None:
         """Return the plan that puts so many tasks on each instance; None if they do not fit."""
         judge = Judge(self.state, request.need)
         views = [self.state.instance(self.cluster, instance) for instance in tasks]
-        if allowance(self.state, self.cluster, request.need) < sum(tasks.values()):
-            return None
+        with self._with_own_quota(request, sum(tasks.values())):
+            if allowance(self.state, self.cluster, request.need) < sum(tasks.values()):
+                return None
         if not all(view is not None and judge.room(view) >= tasks[view.id] for view in views):
             return None
         placements = tuple(instance for instance, count in tasks.items() for _ in range(count))

@@ -58,6 +58,11 @@ def lost(attempt: Attempt, why: str, now: float) -> Attempt:
     return replace(attempt, outcome=Outcome.LOST, ended_at=now, stopped_reason=why)
 
 
+def may_be_lost(attempt: Attempt) -> bool:
+    """Say whether another attempt would follow if this one were lost."""
+    return attempt.losses + 1 < LOSSES_MAX and attempt.number + 1 < ATTEMPT_NUMBERS
+
+
 def _essential(status: TaskStatus, definition: TaskDefinition | None) -> list[ContainerStatus]:
     """Return the essential containers. The first of the definition does the task's work."""
     if definition is None or len(status.containers) == 1:

@@ -53,6 +53,8 @@ class PendingRequest:
     """False: a framework that seems to have no work. It is offered what is free, and no room is made."""
     may_borrow: bool = False
     """Whether its tasks can be stopped one by one, and so may use quota that another request waits for."""
+    replaces: bool = False
+    """Whether its tasks take the place of unreachable ones, whose quota the placing offer gives back."""
     charge: Amounts = field(init=False)
     """For one turn: of a task, or of the whole gang."""
 
@@ -105,7 +107,7 @@ class PendingRequest:
         group = need.group if need.constraints else ""
         named = tuple(sorted(need.claim.resources.items()))
         where = need.constraints, need.demands, need.volumes, need.avoid, need.pools, need.launch_type
-        return need.claim, named, group, *where, self.unit, self.may_borrow
+        return need.claim, named, group, *where, self.unit, self.may_borrow, self.replaces
 
 
 def source_of(claimant: str) -> str:
@@ -139,6 +141,9 @@ class Source:
 
     def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
         """Place the next tasks of one of its requests. ``lender``: see ``JobTask``."""
+
+    def give_up(self, request: PendingRequest) -> None:
+        """Give up the next unreachable task, or gang, of a request that ``replaces``."""
 
     def offer(self) -> Offer | None:
         return offers.together(*self.parts) if self.parts else None

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from math import inf
 
 from cluster import keys
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
@@ -12,7 +13,7 @@ from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.tasks import abandoning, stopping
 from cluster.query import QueryInvalid
-from cluster.records import StopCode, TaskStatus
+from cluster.records import DesiredStatus, StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import ClusterState, JobView, TaskView
@@ -21,18 +22,21 @@ from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
 from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
+from schedulers.losses import Absences
 
-_SETTLING_OPERATIONS = 13
+SETTLING_OPERATIONS = 13
 """The most that the end of one attempt takes."""
+UNREACHABLE_S_MAX = 3_600.0
+"""An unreachable attempt that finds no replacement for this long is given up: it ties up quota."""
 
 
 class Progress:
     """Adds the offers for all that to ``into``. What does not fit is left for the next round."""
 
     def __init__(
-        self, state: ClusterState, view: JobView, now: float, is_lost: Callable[[str], bool], into: Source
+        self, state: ClusterState, view: JobView, now: float, absences: Absences, into: Source
     ) -> None:
-        self._state, self._view, self._now, self._is_lost, self._into = state, view, now, is_lost, into
+        self._state, self._view, self._now, self._absences, self._into = state, view, now, absences, into
         self.status = view.observed.record if view.observed else JobStatus()
         self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in view.job.ordered_steps()}
         self.did: Counter[str] = Counter()
@@ -81,16 +85,18 @@ class Progress:
         seen = [(attempt, self._task(attempt)) for attempt in step.running.values()]
         for group in [seen] if step.step.gang else ([each] for each in seen):
             ends = [self._ending(step, *each) for each in group]
-            if not self._into.room_for(_SETTLING_OPERATIONS * len(group)):
+            if not self._into.room_for(SETTLING_OPERATIONS * len(group)):
                 self._into.wake(self._now)
                 return
             if all(ends):
                 self._settle(step, [it for it in ends if it], [task for _, task in group if task])
                 continue
             is_broken = any(end and end.outcome is not Outcome.SUCCEEDED for end in ends)
-            for (_, task), end in zip(group, ends, strict=True):
+            for (attempt, task), end in zip(group, ends, strict=True):
                 if task is not None and end is None:
                     self._stop_if_due(step, task, is_broken)
+                    if task.task.desired_status is DesiredStatus.RUNNING and not is_broken:
+                        self._note_reach(step, attempt)
 
     def _task(self, attempt: Attempt) -> TaskView | None:
         task = self._state.task(self._view.cluster, attempt.task)
@@ -110,11 +116,14 @@ class Progress:
             return outcomes.ended(
                 attempt, task.status, found.record if found else None, self._now, has_other=has_other
             )
-        if task.task.abandoned or self._is_lost(attempt.instance):
-            started = replace(attempt, started_at=task.status.started_at if task.status else None)
-            ended = outcomes.lost(started, _given_up(attempt.instance), self._now)
-            return replace(ended, outcome=outcomes.asked(task.task.stop_code, task.task.stopped_reason))
+        if task.task.abandoned or self._is_overdue(step, attempt, task):
+            return self._lost(attempt, task)
         return None
+
+    def _lost(self, attempt: Attempt, task: TaskView) -> Attempt:
+        started = replace(attempt, started_at=task.status.started_at if task.status else None)
+        ended = outcomes.lost(started, _given_up(attempt.instance), self._now)
+        return replace(ended, outcome=outcomes.asked(task.task.stop_code, task.task.stopped_reason))
 
     def _has_other(self, step: StepDraft, attempt: Attempt) -> bool:
         try:
@@ -131,10 +140,10 @@ class Progress:
         elif is_gang_broken:
             self._stop(task, Outcome.ABORTED, ": another of its tasks did not succeed")
         elif timeout_s is not None and started_at is not None:
-            if self._now >= started_at + timeout_s:
-                self._stop(task, Outcome.TIMED_OUT, f" after {timeout_s:g} s")
-            else:
+            if self._now < started_at + timeout_s:
                 self._into.wake(started_at + timeout_s)
+            elif self._is_connected(task.instance):  # otherwise it may have ended in time, unreported
+                self._stop(task, Outcome.TIMED_OUT, f" after {timeout_s:g} s")
 
     def _stop(self, task: TaskView, outcome: Outcome, more: str) -> None:
         code, reason = outcomes.STOPS[outcome]
@@ -148,7 +157,7 @@ class Progress:
         self._into.spend(1)
         for task in tasks:
             if not task.stopped and not task.task.abandoned:
-                self._into.add(abandoning(task, StopCode.TERMINATION_NOTICE, _given_up(task.instance), now))
+                self._abandon(task)
         is_success = all(each.outcome is Outcome.SUCCEEDED for each in group)
         for attempt in group:
             del step.running[attempt.index]
@@ -218,6 +227,61 @@ class Progress:
 
     def _closing(self, attempt: Attempt) -> Offer:
         return Offer((Delete(keys.open_attempt(self._view.cluster, self._view.id, attempt.task)),))
+
+    # -- attempts on unreachable machines -------------------------------------------------
+
+    def _is_overdue(self, step: StepDraft, attempt: Attempt, task: TaskView) -> bool:
+        """Say whether to give an attempt up though nothing takes its place."""
+        away_s = self._absences.away_s(attempt.instance)
+        if away_s is None or away_s == inf:
+            return away_s is not None
+        if task.task.desired_status is DesiredStatus.STOPPED:  # there is no work to save
+            return self._is_due(min(self._grace_s(step), self._absences.grace_s) - away_s)
+        return (
+            attempt.unreachable_at is not None
+            and self._is_due(self._grace_s(step) - away_s)
+            and self._is_due(attempt.unreachable_at + UNREACHABLE_S_MAX - self._now)
+        )
+
+    def _note_reach(self, step: StepDraft, attempt: Attempt) -> None:
+        """Keep ``unreachable_at`` true. It is a record so that pools and people see what waits for room."""
+        if attempt.unreachable_at is None:
+            away_s = self._absences.away_s(attempt.instance)
+            if away_s is not None and self._is_due(self._grace_s(step) - away_s):
+                self._into.add(self.opening(replace(attempt, unreachable_at=self._now)))
+                self.did["unreachable"] += 1
+        elif self._is_connected(attempt.instance):
+            self._into.add(self.opening(replace(attempt, unreachable_at=None)))
+            self.did["back"] += 1
+        elif outcomes.may_be_lost(attempt):
+            step.unreachable.append(attempt)
+
+    def give_up(self, step: StepDraft, attempt: Attempt) -> Attempt | None:
+        """End an unreachable attempt; return the next. A gang has none until all its tasks have stopped."""
+        task = self._task(attempt)
+        assert task is not None
+        if step.step.gang:
+            self._abandon(task)
+            self.did["give up"] += 1
+            return None
+        self._settle(step, [self._lost(attempt, task)], [task])
+        return step.retrying[attempt.index]
+
+    def _abandon(self, task: TaskView) -> None:
+        self._into.add(abandoning(task, StopCode.TERMINATION_NOTICE, _given_up(task.instance), self._now))
+
+    def _grace_s(self, step: StepDraft) -> float:
+        return self._absences.grace_s if step.step.grace_s is None else step.step.grace_s
+
+    def _is_connected(self, instance: str) -> bool:
+        view = self._state.instance(self._view.cluster, instance)
+        return view is not None and view.connected
+
+    def _is_due(self, left_s: float) -> bool:
+        """Say whether no time is left; otherwise wake up then."""
+        if (at := self._now + left_s) > self._now:
+            self._into.wake(at)
+        return at <= self._now
 
     # -- tasks that wait ------------------------------------------------------------------
 

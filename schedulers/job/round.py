@@ -23,6 +23,7 @@ from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.rescinding import Rescinding
 from schedulers.job.room import may_block_team
 from schedulers.job.turns import SubQueue, TurnOrder
+from schedulers.losses import Absences
 from schedulers.placement import Plan, StrategyInvalid
 
 RESCINDS, HOLDS, OFFERS = "rescinds", "holds", "offers"
@@ -40,8 +41,8 @@ OFFERS_MAX = 256
 class Round:
     """``run`` it once."""
 
-    def __init__(self, context: Context, backlog: Backlog, is_lost: Callable[[str], bool]) -> None:
-        self._context, self._backlog, self._is_lost = context, backlog, is_lost
+    def __init__(self, context: Context, backlog: Backlog, absences: Absences) -> None:
+        self._context, self._backlog, self._absences = context, backlog, absences
         self._now, self._tasks_left = context.now, context.batch(TASKS_MAX)
         self._drafts: dict[str, Source] = {}
         self._errors: dict[str, Exception] = {}
@@ -90,6 +91,8 @@ class Round:
         """This reads every hold and stopping task, so a round in which nothing waits does without."""
         context, state, now = self._context, self._context.state, self._now
         self._ledger = Ledger(state, self._backlog.cluster, total, context.rng)
+        for request in self._backlog.replacements():
+            self._ledger.write_off(request)
         self._offering = Offering(state, self._ledger, now, context.batch(offering.OFFERS_MAX))
         self._rescinding = Rescinding(state, self._ledger, now)
         self._holds = Holds(state, self._ledger, self._backlog, now, self._rescinding.clear)
@@ -134,7 +137,7 @@ class Round:
 
     def _draft(self, source: str) -> Source:
         if source not in self._drafts:
-            self._drafts[source] = self._backlog.draft(self._context.state, source, self._now, self._is_lost)
+            self._drafts[source] = self._backlog.draft(self._context.state, source, self._now, self._absences)
         return self._drafts[source]
 
     def _is_out(self, source: str) -> bool:
@@ -338,7 +341,16 @@ class Round:
         if has_quota and self._ledger.awaits_machines(request):
             return
         self._wake(holds.next_right_at(request))
-        if holds.may_preempt(request) and self._search(queue, holds.preempt):
+        if request.replaces and not self._ledger.bare.has_spare_quota(request):
+            # Its quota is the unreachable task's, so it can neither hold room nor keep others from the quota.
+            may_try = has_quota and holds.may_preempt(request)
+            if (
+                may_try
+                and self._draft(request.source).can_start(request)
+                and self._search(queue, holds.free_quota)
+            ):
+                raise NextRound
+        elif holds.may_preempt(request) and self._search(queue, holds.preempt):
             self._await_victims(queue, turns)
         elif has_quota:
             if holds.may_wait(request):

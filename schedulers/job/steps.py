@@ -29,6 +29,8 @@ class StepDraft:
         self.running: dict[int, Attempt] = {}
         self.retrying: dict[int, Attempt] = {}
         """Its open attempts, by index."""
+        self.unreachable: list[Attempt] = []
+        """Those of ``running`` that wait to be replaced."""
         self.ready, self.ready_since = 0, 0.0
         """The tasks whose dependencies let them run."""
 

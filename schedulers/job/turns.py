@@ -1,7 +1,8 @@
 """Whose turn it is. PURE.
 
 Teams go by ``cluster.batch.sharing``. Within a team the highest priority goes first; then owners take
-turns, task by task; then the highest ``Job.rank``; then the oldest.
+turns, task by task; then the highest ``Job.rank``; then the oldest. Within a job, tasks that may still be
+running on an unreachable machine go last: the others must run in any case.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class TurnOrder:
     def back(self, queue: SubQueue) -> None:
         self._count += 1
         key, head = queue.key, queue.head
-        rank = -key.priority, self._turn_of(key), -key.rank, head.submitted_at, head.source
+        rank = -key.priority, self._turn_of(key), -key.rank, head.submitted_at, head.source, head.replaces
         heapq.heappush(self._of_team.setdefault(key.team, []), (*rank, self._count, queue))
 
     def skip(self, queue: SubQueue) -> None:

@@ -26,10 +26,12 @@ from schedulers.job.room import may_block_team
 from schedulers.job.runs import RunDraft, owner_of
 from schedulers.job.steps import StepDraft
 from schedulers.job.turns import TurnOrder
+from schedulers.losses import Absences
 from schedulers.placement import StrategyInvalid, place
 from schedulers.service.events import shortened
 
 ITS_TURN = "there is room: it waits for the scheduler"
+UNREACHABLE = "its machine is unreachable, and it may still run there; there is no room to replace it: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +59,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
         backlog.link(state, source)
     for source in backlog.due(now):
         try:
-            draft = backlog.draft(state, source, now, lambda _instance: False)
+            draft = backlog.draft(state, source, now, Absences())
         except Exception as error:  # as in a round
             draft = Source()
             unready.append(_row(source, reason=_cannot(error)))
@@ -69,7 +71,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
     planned = PlannedState(state, cluster)
     for queue in turns:
         request = queue.head
-        is_behind = request.team in blocked and allowance(planned, cluster, request.need) < request.unit
+        is_behind = request.team in blocked and _lacks_quota(planned, cluster, request)
         reason = reasons.of(request) or (blocked[request.team] if is_behind else ITS_TURN)
         if request.team not in blocked and _blocks_team(state, cluster, request, now):
             blocked[request.team] = f"behind {request.claimant}, which waits for team {request.team}'s quota"
@@ -93,8 +95,11 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
 
 def _blocks_team(state: ClusterState, cluster: str, request: PendingRequest, now: float) -> bool:
     is_overdue = now >= request.waiting_since + HOLD_AFTER_S
-    lacks_quota = is_overdue and allowance(state, cluster, request.need) < request.unit
-    return lacks_quota and may_block_team(state, cluster, request)
+    return is_overdue and _lacks_quota(state, cluster, request) and may_block_team(state, cluster, request)
+
+
+def _lacks_quota(state: ClusterState, cluster: str, request: PendingRequest) -> bool:
+    return not request.replaces and allowance(state, cluster, request.need) < request.unit
 
 
 def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict[str, str]:
@@ -112,7 +117,7 @@ def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict
 def why_job_waits(state: ClusterState, view: JobView, now: float) -> str:
     """Return why a job's ready tasks find no place; "" if they do. It looks at no other job."""
     try:
-        draft, reasons = JobDraft(state, view, now, lambda _instance: False), _Reasons(state, view.cluster)
+        draft, reasons = JobDraft(state, view, now, Absences()), _Reasons(state, view.cluster)
         return next(filter(None, chain(draft.problems.values(), map(reasons.of, draft.requests))), "")
     except Exception as error:
         return _cannot(error)
@@ -134,13 +139,17 @@ class _Reasons:
         turns = (request.count, *request.placed.items()) if len(request.need.pools) > 1 else ()
         key = request.team, request.shape, request.strategy, turns
         if key not in self._by_shape:
-            self._by_shape[key] = shortened(self._no_place(request))
+            why = self._no_place(request)
+            self._by_shape[key] = shortened(UNREACHABLE + why if why and request.replaces else why)
         return self._by_shape[key]
 
     def _no_place(self, request: PendingRequest) -> str:
-        placement = request.placement(self._cluster, request.unit)
+        placement, state = request.placement(self._cluster, request.unit), self._state
+        if request.replaces:
+            state = PlannedState(state, self._cluster)
+            state.charge(request.team, request.need.claim, -request.unit)
         try:
-            plan = place(self._state, placement, random.Random(0))
+            plan = place(state, placement, random.Random(0))
         except (QueryInvalid, StrategyInvalid) as error:
             return str(error)
         except Exception as error:
@@ -160,7 +169,8 @@ def _unready(state: ClusterState, cluster: str, source: str, draft: Source, now:
         return
     requested: dict[str, int] = {}
     for request in draft.requests:
-        requested[request.step] = requested.get(request.step, 0) + request.count
+        if not request.replaces:
+            requested[request.step] = requested.get(request.step, 0) + request.count
     for name, step in draft.progress.steps.items():
         if (count := step.fresh.bit_count() + len(step.retrying) - requested.get(name, 0)) > 0:
             reason = draft.problems.get(name) or _why_not_ready(step, draft, now)

@@ -105,6 +105,8 @@ class Packing:
         pools = [
             self._census.pools[name] for name in dict.fromkeys(names.values()) if name in self._census.pools
         ]
+        if request.replaces:
+            self.sketch.charge(request.team, need.claim, -request.count)
         count = min(request.count, allowance(self.sketch, self._cluster, need))
         count = 0 if count < request.unit else count
         if count < request.count:

@@ -16,6 +16,7 @@ from schedulers.job.draft import JobDraft
 from schedulers.job.pending import PendingRequest, Source
 from schedulers.job.runs import RunDraft
 from schedulers.job.services import ServiceDraft
+from schedulers.losses import Absences
 from schedulers.service import rolling
 from schedulers.service.view import goal_of, tasks_of, with_room_to_scale
 
@@ -60,7 +61,7 @@ def _drafts(state: ClusterState, cluster: str, now: float) -> Iterator[Callable[
         yield partial(RunDraft, state, cluster, name, run, now)
     for name in state.jobs(cluster):
         if (job := state.job(cluster, name)) and not job.state.has_ended:
-            yield partial(JobDraft, state, job, now, lambda _instance: False)
+            yield partial(JobDraft, state, job, now, Absences())
 
 
 def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:

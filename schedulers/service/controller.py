@@ -101,11 +101,13 @@ class ServiceController(Controller):
         self._waiting.discard(key)
         if monotonic >= self._uneven_until.get(key, inf):
             del self._uneven_until[key]
+        view = state.service(cluster, name)
+        grace_s = view.service.lost_after_s if view else None
         step = reconcile(
             state,
             cluster,
             name,
-            lost=lambda instance: self._losses.lost(state, cluster, instance, monotonic),
+            lost=lambda instance: self._losses.lost(state, cluster, instance, monotonic, grace_s),
             now=context.now,
             rng=context.rng,
             batch=context.batch(STARTS_MAX),
@@ -120,7 +122,8 @@ class ServiceController(Controller):
             self._waiting.add(key)
         for dependency in step.service.starts_after if step.awaits else ():
             self._dependents.setdefault((cluster, dependency.service), set()).add(key)
-        wake_at = min(step.wake_at or inf, context.now + self._next_loss_at - monotonic)
+        next_loss_at = self._next_loss_at if grace_s is None else self._losses.wake_at(monotonic, grace_s)
+        wake_at = min(step.wake_at or inf, context.now + next_loss_at - monotonic)
         return Result([] if step.empty else with_rescinds(step.rescinds, offer_of(step)), wake_at)
 
 

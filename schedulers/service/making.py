@@ -47,6 +47,8 @@ class Making:
     volumes: list[Offer] = field(default_factory=list)
     releases: list[Offer] = field(default_factory=list)
     rescinds: list[Offer] = field(default_factory=list)
+    replaceable: int = 0
+    """How many of its lost tasks could be replaced but for the quota that they tie up."""
     wake_at: float | None = None
     why: str = ""
     awaits: bool = False

@@ -23,6 +23,7 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.state import ClusterState, ServiceView, TaskView
+from cluster.state.planned import PlannedState
 from cluster.status.lifecycle import WAITS, awaited, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service
 from journal.offers import Offer
@@ -217,7 +218,7 @@ def _abandon(making: Making) -> None:
         (view for view in making.tasks.lost if _may_serve(making, view)),
         key=lambda view: (view.task.started_by == making.progress.primary.id, view.task.created_at, view.id),
     )
-    lost += away[: max(0, len(away) - _missing(making))]
+    lost += away[: max(making.replaceable, len(away) - _missing(making))]
     for view in lost[:STOPS_MAX]:
         by_instance.setdefault(view.instance, []).append(view.id)
         reason = f"Container instance {view.instance} is gone"
@@ -345,9 +346,23 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
         if held.get(instance):
             making.releases.append(release_hold(making.state, making.cluster, instance, held[instance].pop()))
     unplaced = count - len(chosen.instances)
-    if unplaced:
+    if unplaced and making.service.team and making.tasks.lost and not making.starts:
+        refunded = _without_lost(making)
+        again = placing.choose(
+            refunded, *asked, count, making.rng, _leaving(making), making.now, lost, *turns
+        )
+        making.replaceable = max(making.replaceable, len(again.instances))
+    if unplaced and not making.replaceable:
         making.report_unable(chosen.why + _way_out(making, definition))
     return unplaced
+
+
+def _without_lost(making: Making) -> ClusterState:
+    """Return the state in which the service's team has the quota of its lost tasks back."""
+    planned = PlannedState(making.state, making.cluster)
+    for view in making.tasks.lost:
+        planned.charge(view.task.team, view.task.claim, -1)
+    return planned
 
 
 def _way_out(making: Making, definition: TaskDefinition) -> str:

@@ -96,7 +96,7 @@ def _options() -> Iterator[str]:
         "A duration is `500ms`, `90s`, `10m`, `1h30m` or `2d`, and a size `64K`, `512M` or `1.5G` (powers of"
         " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
         " rounded to the nearest MiB (in jobs and quotas: up). An option that counts whole seconds or days"
-        " refuses a fraction.\n"
+        " refuses a fraction; one that counts hours or days refuses `6M`, which could mean months.\n"
     )
     yield (
         "A repeatable option takes effect each time, and lists with commas (`--members`,"

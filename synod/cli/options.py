@@ -116,8 +116,8 @@ class Duration(Number):
         self.name = unit
 
     def with_unit(self, text: str) -> float | None:
-        if self.name in ("hours", "days") and re.search(r"M(?![A-Za-z])", text):
-            self.fail(f"{text[:60]!r} could mean minutes or months: write min, or a number of days with d")
+        if self.name in ("hours", "days") and (doubt := units.doubt_about(text)):
+            self.fail(doubt)
         seconds = units.seconds(text)
         return seconds and seconds / units.SECONDS[self.name]
 

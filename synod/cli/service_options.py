@@ -115,6 +115,7 @@ common = options(
     option("--no-healthcheck", is_flag=True, help="Run no health check in the container."),
     _time("--health-start-period", help="Time after a task's start in which failed checks are ignored."),
     _time("--healthy-after", help="Time until a task without any check counts as healthy; at first 5s."),
+    _time("--grace", help="Time that a task's machine may be unreachable before the task is replaced."),
     _time("--stop-timeout", "--stop-grace-period", help="Time between SIGTERM and SIGKILL; at first 30s."),
     option("--drain-cmd", metavar="COMMAND", help="Run this in the container before SIGTERM; '' removes it."),
     _time("--drain-timeout", help="Time that --drain-cmd may take; at first 2m."),
@@ -242,6 +243,7 @@ def _of_service(given: Json) -> Json:
         "pools": given["pools"],
         "healthy_after_s": given["healthy_after"],
         "grace_s": given["health_start_period"],
+        **({} if given["grace"] is None else {"lost_after_s": given["grace"]}),  # an older API refuses it
     }
 
 

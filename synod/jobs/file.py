@@ -78,7 +78,7 @@ def _submission(fields: Fields, stem: str, steps: list[SubmittedStep]) -> Submis
         name=fields.get("name", partial(values.name, most=NAME_CHARACTERS_MAX), stem),
         team=fields.get("team", values.name, ""),
         priority=fields.get("priority", step.read_priority, 0),
-        keep_s=fields.get("keep", values.whole_seconds, KEEP_S_DEFAULT),
+        keep_s=fields.get("keep", values.retention, KEEP_S_DEFAULT),
         steps=tuple(steps),
     )
 

@@ -22,17 +22,8 @@ from synod.jobs.values import Fields, between, several, string
 KEYS = (
     *definition.KEYS,
     *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
-    *(
-        "attempts",
-        "retry_on",
-        "no_retry_on",
-        "retry_delay",
-        "timeout",
-        "constraints",
-        "strategy",
-        "pool",
-        "tags",
-    ),
+    *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "grace"),
+    *("constraints", "strategy", "pool", "tags"),
 )
 ELSEWHERE = {
     written: key
@@ -67,6 +58,7 @@ def read_step(
         retry_rules=_retry_rules(task),
         retry_delay_s=task.get("retry_delay", values.duration, 1.0),
         timeout_s=task.get("timeout", values.timeout, None),
+        grace_s=task.get("grace", values.duration, None),
         directories=True,
         **task.read(when=values.one_of(When), attempts=between(1, ATTEMPTS_MAX), gang=flag, sequential=flag),
         **task.read(parallel=between(0, COUNT_MAX), preemptible=flag),

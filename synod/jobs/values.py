@@ -132,6 +132,12 @@ def whole_seconds(value: Any, where: str) -> int:
     return math.ceil(timeout(value, where))
 
 
+def retention(value: Any, where: str) -> int:
+    if doubt := units.doubt_about(text(value, where)):
+        raise Unfit(f"{where}: {doubt}")
+    return whole_seconds(value, where)
+
+
 def mib(value: Any, where: str) -> int:
     return _amount(value, where, units.MIB, "MiB, or a size such as 512M or 2G")
 

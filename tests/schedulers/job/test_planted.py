@@ -29,6 +29,7 @@ from schedulers.job import (
 from schedulers.job.round import Round
 from schedulers.mesos import upkeep
 from tests.schedulers.job import test_busy_cluster as busy
+from tests.schedulers.job import test_partitions as cut_off
 from tests.schedulers.job import test_progress as jobs
 from tests.schedulers.job import test_scenarios as known
 from tests.schedulers.job import test_sharing as teams
@@ -168,6 +169,12 @@ BUGS = {
         rivals.test_a_task_is_not_preempted_for_what_its_team_is_only_offered),
     "an executor is stopped alone": (peers.with_its_tasks, "in others", "in ()",
         rivals.test_tasks_are_preempted_with_a_reason_and_an_executor_with_its_tasks),
+    "the grace alone gives an attempt up": (progress.Progress._is_overdue, " + UNREACHABLE_S_MAX", "",
+        partial(cut_off.test_tasks_that_fit_nowhere_else_run_on_through_a_partition, False)),
+    "a replacement needs more quota": (ledger.Ledger._with_own_quota, "if request.replaces", "if False",
+        cut_off.test_a_team_at_its_maximum_replaces_tasks_with_their_own_quota),
+    "replacements go first": (turns.TurnOrder.back, "head.replaces", "not head.replaces",
+        cut_off.test_tasks_that_have_not_begun_get_room_first),
     "a lost master counts as a failure": (upkeep.life, "now + MASTER_LOST_S", "now",
         partial(lives.test_an_absent_framework_loses_its_offers_at_once_and_all_else_in_time, 0, False, 120)),
 }

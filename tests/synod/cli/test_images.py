@@ -18,8 +18,12 @@ import boto3
 import pytest
 
 from api.commands import waiting
+from cluster import keys
+from cluster.records import Service
+from journal.sync import connect
 from synod.cli import client
 from synod.cli.app import run
+from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
 from tests.support.waiting import until
@@ -184,6 +188,19 @@ def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
     )
     assert (done.code, done.out) == (0, "service crash: 1 of 1 tasks run crash:2\n"), done
     assert operator("service", "rm", "crash", "--force", "--wait").code == 0
+
+
+def test_a_service_keeps_its_grace_until_it_is_given_another(operator, site):
+    def grace_s():
+        cluster = LocalCluster(site)
+        with connect(cluster.endpoints, identity=cluster.identity()) as journal:
+            return Service.unpack(journal.get(keys.service("default", "patient")).value).lost_after_s
+
+    created = operator("service", "create", "patient", "--image", IMAGE, "--count", "0", "--grace", "10m")
+    assert created.code == 0 and grace_s() == 600
+    assert operator("service", "update", "patient", "--healthy-after", "1").code == 0 and grace_s() == 600
+    assert operator("service", "update", "patient", "--grace", "0").code == 0 and grace_s() == 0
+    assert operator("service", "rm", "patient", "--force").code == 0
 
 
 def test_added_tasks_are_waited_for_until_their_checks_pass(operator):

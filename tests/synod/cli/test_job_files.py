@@ -53,7 +53,7 @@ tasks:
     container: {privileged: true, environment: [{name: B, value: 2}]}
     definition: {networkMode: host, containerDefinitions: [{name: side, image: b, essential: false}]}
   b: {task_definition: web:3, command: date, count: 4, after_each: a, parallel: 2, preemptible: no}
-  c: {command: x, attempts: 3, retry_on: [75, timeout], retry_delay: 500ms, priority: 7}
+  c: {command: x, attempts: 3, retry_on: [75, timeout], retry_delay: 500ms, priority: 7, grace: 10m}
   d: {command: x, sandbox: {output: 64K}, timeout: 1.5, after: c, when: Failure}
 """
 SCRIPT = """\
@@ -104,6 +104,7 @@ def test_every_key_takes_effect():
     submission = read(EVERYTHING)
     a, b, c, d = submission.steps
     assert (submission.name, submission.keep_s) == ("job", 36 * 3600)
+    assert (a.step.grace_s, c.step.grace_s) == (None, 600)
     main, side = a.definition["containerDefinitions"]
     assert main == {
         "name": "main",
@@ -180,6 +181,7 @@ def test_a_file_reads_the_same_however_it_was_saved(saved):
         ("cpu: 512", "cpu: 512, CPU: 1", "6: tasks.crunch.CPU: cpu appears twice"),
         ("10m", "10 parsecs", "5: tasks.fetch.timeout: expected a duration such as"),
         ("10m", "0", "5: tasks.fetch.timeout: expected a duration above 0"),
+        ("priority: 5", "keep: 6M", "3: keep: '6M' could mean minutes or months"),
         ("256", "1,5G", "6: tasks.crunch.5G: unknown field"),
         ("256", "lots", "6: tasks.crunch.memory: expected MiB, or a size"),
         ("512", "0.5", "6: tasks.crunch.cpu: expected CPU units"),

@@ -1,0 +1,222 @@
+"""A task on a machine that is cut off may well run on: it is given up only for something."""
+
+from dataclasses import replace
+
+import pytest
+
+from cluster import keys, offers
+from cluster.records import Deployment, InstanceStatus, Service
+from journal.offers import Offer, Put
+from schedulers.job.outcomes import LOSSES_MAX
+from schedulers.job.progress import UNREACHABLE_S_MAX
+from schedulers.service.controller import ServiceController
+from scripts.replay.virtual import GRACE_S, Copy
+from tests.support.schedulers.jobs import SLOT, C, World
+from tests.support.schedulers.pools import BOOT_S, PoolWorld
+
+
+def started(*slots, count=1, team="", share=(), **step):
+    """Return a world whose job runs on machines of these sizes, and which then gets one without room."""
+    world = World(*slots)
+    world.script = lambda _task: (1_000, 0)
+    if team:
+        world.share(team, **dict(share))
+    world.submit("j", world.step(count=count, **step), team=team)
+    world.run(1)
+    world.machine(0)
+    return world
+
+
+def machines(world, job="j"):
+    return sorted(task.instance for task in world.running(job))
+
+
+@pytest.mark.parametrize("gang", [False, True])
+def test_tasks_that_fit_nowhere_else_run_on_through_a_partition(gang):
+    world = started(1, 1, 1, 1, count=4, gang=gang)
+    for name in ("m0", "m1", "m2"):
+        world.disconnect(name)
+    world.run(90)
+    assert "its machine is unreachable" in world.why("j")
+    for name in ("m0", "m1", "m2"):
+        world.connect(name)
+    world.run(1)
+    assert world.why("j") == "" and not any(at.record.unreachable_at for at in world.job("j").open.values())
+    assert world.complete("j") == "SUCCEEDED" and world.outcomes("j") == ["SUCCEEDED"] * 4
+    assert not world.stopped and not world.rejected
+
+
+def test_as_many_are_given_up_as_are_replaced_and_in_the_same_offer():
+    world = started(3, count=3)
+    world.disconnect("m0")
+    world.run(2 * GRACE_S)
+    room = world.machine(1)
+    world.run(1)
+    assert machines(world) == ["m0", "m0", room]
+    assert world.commits[-2].label == "job j: lost 1, start 1"
+    world.connect("m0")
+    assert world.complete("j") == "SUCCEEDED" and sorted(world.outcomes("j")) == ["LOST", *["SUCCEEDED"] * 3]
+
+
+def test_a_machine_that_is_cut_off_again_has_the_whole_grace_again():
+    world = started(1)
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    world.connect("m0")
+    world.run(1)
+    world.disconnect("m0"), world.machine(1)
+    world.run(GRACE_S - 1)
+    assert machines(world) == ["m0"]
+
+
+def test_tasks_that_have_not_begun_get_room_first():
+    world = started(1, count=2)
+    world.disconnect("m0")
+    world.run(2 * GRACE_S)
+    world.machine(1)
+    world.run(1)
+    assert [(it.index, it.attempt) for it in world.starts()] == [(0, 1), (1, 1)]
+
+
+def test_the_limit_of_parallel_tasks_does_not_hold_a_replacement_up():
+    world = started(1, count=2, parallel=1)
+    world.disconnect("m0"), world.machine(4)
+    world.run(GRACE_S + 1)
+    assert [(it.index, it.attempt) for it in world.starts()] == [(0, 1), (0, 2)]
+
+
+def test_a_gang_is_given_up_when_there_is_room_for_all_that_it_has_lost():
+    world = started(2, 1, count=3, gang=True)
+    world.disconnect("m0"), world.machine(1)
+    world.run(2 * GRACE_S)
+    assert not world.stopped
+    world.machine(1)
+    world.run(1)
+    assert machines(world) == ["m1", "m3", "m4"] and sorted(world.outcomes("j")) == [
+        "ABORTED",
+        "LOST",
+        "LOST",
+    ]
+
+
+def test_without_a_replacement_it_is_given_up_after_the_long_limit_though_schedulers_restart():
+    world = started(1, team="a", share={"maximum": {"tasks": 1}})
+    world.disconnect("m0")
+    world.run(GRACE_S + UNREACHABLE_S_MAX / 2)
+    world.restart()
+    world.run(UNREACHABLE_S_MAX / 2 - 1)
+    assert not world.outcomes("j")
+    world.run(2)
+    assert world.outcomes("j") == ["LOST"] and world.charged("a") == 0
+
+
+def test_the_last_attempt_that_may_be_lost_is_not_given_up_for_free_room():
+    world = World(1)
+    world.script = lambda task: (1, {}) if task.task.job.attempt < LOSSES_MAX else (1_000, 0)
+    world.submit("j", world.step())
+    world.run(100)
+    world.disconnect("m0"), world.machine(1)
+    world.run(2 * GRACE_S)
+    world.connect("m0")
+    assert world.complete("j") == "SUCCEEDED"
+
+
+@pytest.mark.parametrize("grace_s", [5.0, 600.0])
+def test_a_step_has_a_grace_of_its_own(grace_s):
+    world = started(1, grace_s=grace_s)
+    world.disconnect("m0"), world.machine(1)
+    world.run(grace_s - 1)
+    assert machines(world) == ["m0"]
+    world.run(2)
+    assert machines(world) == ["m2"]
+
+
+def test_a_long_grace_delays_neither_a_cancellation_nor_the_removal_of_a_machine():
+    world = started(1, 1, count=2, grace_s=86_400.0)
+    world.disconnect("m0"), world.disconnect("m1")
+    at = world.state.instance(C, "m1").registration
+    removed = replace(at.record, status=InstanceStatus.INACTIVE)
+    world.must(offers.change_instance(C, "m1", at.record, removed, at.revision))
+    world.run(1)
+    assert world.outcomes("j") == ["LOST"]
+    world.cancel("j")
+    assert world.complete("j", GRACE_S + 1) == "CANCELLED"
+
+
+def test_a_task_that_ended_in_time_while_it_was_cut_off_has_not_timed_out():
+    world = started(1, timeout_s=30.0)
+    [task] = world.running()
+    world.disconnect("m0")
+    world.run(2 * GRACE_S)
+    world.connect("m0"), world.finish(task)
+    assert world.complete("j") == "SUCCEEDED" and world.outcomes("j") == ["SUCCEEDED"]
+
+
+def test_a_team_at_its_maximum_replaces_tasks_with_their_own_quota():
+    world = started(2, count=3, team="a", share={"maximum": {"tasks": 2}})
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    assert "there is no room to replace it" in world.why("j")
+    world.machine(4)
+    world.run(1)
+    assert [(it.index, it.attempt) for it in world.starts()[2:]] == [(0, 2), (1, 2)]
+    assert world.charged("a") == 2 and not world.rejected
+
+
+@pytest.mark.parametrize("maximum", [{}, {"cpu": 2 * SLOT}])
+def test_a_guarantee_does_not_count_tasks_that_are_unreachable(maximum):
+    world = started(2, count=2, team="a", share={"guaranteed": {"cpu": 2 * SLOT}, "maximum": maximum})
+    world.share("b"), world.machine(2)
+    world.submit("other", world.step(count=2), team="b")
+    world.run(1)
+    world.disconnect("m0")
+    world.run(GRACE_S + 10)
+    assert machines(world) == ["m2", "m2"] and world.outcomes("other") == ["PREEMPTED"] * 2
+
+
+def test_a_pool_grows_for_a_replacement():
+    world = PoolWorld(maximum=2)
+    world.share("a", maximum={"tasks": 1})
+    world.submit("j", world.step(), team="a")
+    world.run(1_000, until=world.running)
+    [first] = machines(world)
+    world.machine(0), world.disconnect(first)
+    world.run(GRACE_S + BOOT_S + 30)
+    assert len(world.requests) == 2 and machines(world) not in ([], [first])
+
+
+def serving(team="", **fields):
+    world = World(1)
+    world.must(offers.create_cluster(C))
+    world.copies = [Copy(world, ServiceController(healthy_after_s=1.0))]
+    if team:
+        world.share(team, maximum={"tasks": 1})
+    definition = world.define()
+    deployment = Deployment(id="ecs-svc/1", task_definition=definition)
+    service = Service(
+        service_name="web", task_definition=definition, desired_count=1, deployments=(deployment,), team=team
+    )
+    world.must(Offer((Put(keys.service(C, "web"), replace(service, **fields).pack()),)))
+    world.run(10)
+    world.disconnect("m0")
+    return world
+
+
+@pytest.mark.parametrize("grace_s", [5.0, 600.0])
+def test_a_service_has_a_grace_of_its_own(grace_s):
+    world = serving(lost_after_s=grace_s)
+    world.machine(1)
+    world.run(grace_s - 1)
+    assert len(world.started) == 1
+    world.run(2)
+    assert [task.instance for task in world.started] == ["m0", "m1"]
+
+
+def test_a_service_of_a_team_at_its_maximum_is_replaced_if_there_is_room():
+    world = serving("a")
+    world.machine(0)
+    world.run(2 * GRACE_S)
+    assert not world.stopped
+    world.machine(1)
+    world.run(1)
+    assert machines(world, None) == ["m2"] and world.charged("a") == 1
