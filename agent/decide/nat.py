@@ -5,6 +5,9 @@ low TTL, and tasks take only a higher one for a balancer's. Unlike a mark, a TTL
 unlike DSCP, no network resets it; and it does not matter whose rule did the translation.
 
 NAT also hides a member from the balancers of other machines. So it is skipped for listeners that have groups.
+
+The table also marks the packets that leave untranslated, for ``agent.decide.tunnel``. And it clamps TCP's
+segment size to the route's MTU, which may be below a container's: on Docker's own bridge, or in the tunnel.
 """
 
 from __future__ import annotations
@@ -13,9 +16,11 @@ from collections.abc import Iterable, Iterator
 from ipaddress import collapse_addresses
 from typing import NamedTuple
 
-from agent.decide.network import Network
+from agent.decide.network import OF_ENGINE, PREFIX, Network
 
 NAT_TTL_MAX = 32
+OWN_SOURCE = 0x1000
+"""The bit of a packet's mark. Kubernetes, Calico, Cilium and Tailscale use others."""
 
 
 class Untranslated(NamedTuple):
@@ -31,6 +36,8 @@ def nat_table(network: Network, untranslated: Untranslated | None) -> str:
     tasks = ", ".join(map(str, collapse_addresses({network.subnet, *network.others})))
     is_translated = "ct status snat ct direction original meta iif != 0"
     lower = f"ip ttl > {NAT_TTL_MAX} ip ttl set {NAT_TTL_MAX}"
+    mark = f"meta mark set meta mark | {OWN_SOURCE}"
+    clamp = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"
     lines = [
         f"add table {table}",
         f"add set {table} members {{ type ipv4_addr; }}",
@@ -39,6 +46,17 @@ def nat_table(network: Network, untranslated: Untranslated | None) -> str:
         f"flush chain {table} after",
         f"add rule {table} after {is_translated} ip daddr {{ {tasks} }} {lower}",
         f"add rule {table} after {is_translated} ip daddr @members {lower}",  # some have Docker's addresses
+        f"add chain {table} mss {{ type filter hook forward priority -150; }}",
+        f"flush chain {table} mss",
+        *(
+            f'add rule {table} mss {way} "{links}" {clamp}'
+            for way in ("iifname", "oifname")
+            for links in (f"{PREFIX}*", f"{OF_ENGINE}*", "docker0")
+        ),
+        f"add chain {table} marks {{ type filter hook prerouting priority -90; }}",
+        f"flush chain {table} marks",
+        f"add rule {table} marks ip saddr {network.subnet} ct direction reply ct status & dnat == 0 {mark}",
+        f"add rule {table} marks ip saddr @members ip daddr . tcp dport @listeners {mark}",
     ]
     if untranslated is not None:
         routes_back = set(map(str, network.others.values()))

@@ -43,6 +43,7 @@ ALL_CHAINS = (*CHAINS, *BLOCK_CHAINS, SOURCE_CHAIN)
 TABLES, RARE_TABLES = ("nat", "filter"), ("mangle", "raw")
 """Every agent needs the first; a kernel may lack the others."""
 NOT_NEW = "RELATED,ESTABLISHED"
+MTU_DEFAULT = 1500
 
 Command = tuple[str, ...]
 
@@ -58,6 +59,8 @@ class Network:
     """Other machines reach its tasks, and not only the other way."""
     others: Mapping[IPv4Network, IPv4Address] = field(default_factory=dict)
     """The subnets of other machines, and the addresses of these."""
+    indirect: frozenset[IPv4Network] = frozenset()
+    """Those of them that get no direct route: they are behind a router or the tunnel."""
     metadata_port: int = 0
     """Of the task metadata endpoint at the gateway."""
     services: tuple[IPv4Network, ...] = ()
@@ -85,6 +88,7 @@ class Link:
     owner: str = ""
     """The task that a link of ours belongs to."""
     is_up: bool = False
+    mtu: int = MTU_DEFAULT
     addresses: frozenset[IPv4Interface] = frozenset()
 
 
@@ -94,7 +98,11 @@ class Found:
 
     links: Mapping[str, Link] = field(default_factory=dict)
     routes: Mapping[IPv4Network, IPv4Address] = field(default_factory=dict)
-    """Those of this agent's."""
+    """Those of this agent's that are direct."""
+    tunnelled: Mapping[IPv4Network, IPv4Address] = field(default_factory=dict)
+    """Those that lead into its tunnel: ``agent.decide.tunnel``."""
+    link_mtu: int = MTU_DEFAULT
+    """Of the machine's own links."""
     rules: Mapping[str, Collection[str]] = field(default_factory=dict)
     """By table, as ``iptables -S`` writes them."""
 
@@ -111,6 +119,11 @@ def name_of(instance: str) -> str:
 def metric_of(name: str) -> int:
     """Return what tells an agent's routes from those of another one on the same machine."""
     return 1 + int(name.removeprefix(PREFIX), 16)
+
+
+def tunnel_of(name: str) -> str:
+    """Return the name of an agent's WireGuard device."""
+    return f"{name}w"
 
 
 def link_of(name: str, number: int) -> str:
@@ -153,6 +166,8 @@ def mending(network: Network, found: Found) -> Iterator[Command]:
         bridge = Link()
     if network.gateway not in bridge.addresses:
         yield ("ip", "addr", "add", str(network.gateway), "dev", name)
+    if bridge.mtu != found.link_mtu:
+        yield ("ip", "link", "set", name, "mtu", str(found.link_mtu))
     if not bridge.is_up:
         yield ("ip", "link", "set", name, "up")
     rules = _rules(network)
@@ -225,6 +240,8 @@ def _rules(network: Network) -> dict[str, list[str]]:
     name, subnet = network.name, network.subnet
     to_tasks = f"-o {name}" if network.is_open else f"-o {name} -m conntrack --ctstate {NOT_NEW}"
     inward = [f"-d {addresses} -i {name}" for addresses in network.services]
+    if network.is_open:  # other agents' probes, and the answers to its own
+        inward.append(f"-d {network.gateway.ip}/32 -p icmp")
     if network.metadata_port:
         inward.append(f"-d {network.gateway.ip}/32 -i {name} -p tcp -m tcp --dport {network.metadata_port}")
     return {
@@ -270,7 +287,9 @@ def routing(network: Network, found: Found) -> Iterator[Command]:
     wanted = {
         subnet: machine
         for subnet, machine in network.others.items()
-        if machine not in subnet and not any(each == machine or each in subnet for each in own)
+        if subnet not in network.indirect
+        and machine not in subnet
+        and not any(each == machine or each in subnet for each in own)
     }
     mark = ("proto", str(PROTOCOL), "metric", str(metric_of(network.name)))
     for subnet in sorted(found.routes.keys() - wanted.keys()):
@@ -364,8 +383,9 @@ def joining(
     if known is not None:
         yield ("ip", "link", "del", link)
     inside = ("ip", "-n", namespace)
-    peer = ("peer", "name", INSIDE, "address", mac_of(address), "netns", namespace)
-    yield ("ip", "link", "add", "name", link, "type", "veth", *peer)
+    mtu = ("mtu", str(found.link_mtu))
+    peer = ("peer", "name", INSIDE, "address", mac_of(address), *mtu, "netns", namespace)
+    yield ("ip", "link", "add", "name", link, *mtu, "type", "veth", *peer)
     yield ("ip", "link", "set", link, "alias", task)
     if network.pins_sources:
         yield from pinning(link, address, mac_of(address))

@@ -18,11 +18,13 @@ from agent.docker.api import DockerApi
 from agent.docker.bridges import CLUSTER, NETWORK, OPTION, TENANT, Bridges, Provided, digest, gateway_of, ipam
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.network import TaskNetwork
+from agent.net.uplinks import link_mtu
 from agent.task_hooks import Link
 from cluster.state.names import NameTable
 from cluster.syntax.networks import ROUTED, is_cut_off, names_in
 
 HAS_RESOLVERS, IS_CUT_OFF = LABEL + "has-resolvers", LABEL + "is-cut-off"
+MTU = "com.docker.network.driver.mtu"
 RETRY_S = 1.0
 GUARDS_SINCE = 28
 """From this version on, the engine drops what other machines send to its containers, unless told."""
@@ -119,6 +121,6 @@ class RoutedBridges(Bridges):
                 )
             self._check_share(labels[NETWORK], labels[TENANT], len(free))
             block, bridge = free[0]
-            options = {**self._options, OPTION + "name": bridge}
+            options = {**self._options, OPTION + "name": bridge, MTU: str(link_mtu())}
             body = {"Name": name, "Labels": labels, "Options": options, "IPAM": ipam(block)}
             await self._api.create_network(body)

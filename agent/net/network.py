@@ -49,10 +49,12 @@ from agent.decide.network import (
     number_of,
     pick,
     routing,
+    tunnel_of,
     used_addresses,
 )
 from agent.decide.sources import pinning
 from agent.decide.subnets import parse_subnet, untold_subnet
+from agent.net.uplinks import link_mtu
 from agent.supervisor import write_json
 from cluster.records import NetworkInterface
 
@@ -121,7 +123,12 @@ class TaskNetwork:
         except OSError as error:
             return str(error.strerror or error)
         network = Network(
-            name=name, subnet=subnet, is_open=bool(told), others=found.routes, pins_sources=_can_pin_sources()
+            name=name,
+            subnet=subnet,
+            is_open=bool(told),
+            others={**found.routes, **found.tunnelled},
+            indirect=frozenset(found.tunnelled),
+            pins_sources=_can_pin_sources(),
         )
         network = replace(network, checks_sources=network.is_open and _can_check_sources(log))
         has_nat_table = _works("nft", "-f", "-", given=nat_table(network, Untranslated()))
@@ -201,13 +208,15 @@ class TaskNetwork:
         async with self._lock:
             os.close(await trio.to_thread.run_sync(self._join, task, folder, pid))
 
-    async def reach(self, others: Mapping[IPv4Network, IPv4Address]) -> None:
-        """Have routes to these subnets, by the addresses of their machines, and to no others.
+    async def reach(
+        self, others: Mapping[IPv4Network, IPv4Address], indirect: frozenset[IPv4Network] = frozenset()
+    ) -> None:
+        """Have routes to these subnets by their machines' addresses, but not to those that are ``indirect``.
 
         To be called again from time to time: whoever configures a machine's network may remove them.
         """
         async with self._lock:
-            self._network = replace(self._network, others=dict(others))
+            self._network = replace(self._network, others=dict(others), indirect=indirect)
             await trio.to_thread.run_sync(self._route)
 
     def _join(self, task: str, folder: Path, pid: int | None) -> int:
@@ -347,14 +356,17 @@ def address_of(folder: Path) -> NetworkInterface | None:
 
 def look(name: str, tables: Sequence[str] = TABLES) -> Found:
     """Return what there is on this machine; of routes only those of the agent with this name."""
-    metric = metric_of(name)
+    routes = _ask("-4", "route", "show", "proto", str(PROTOCOL))
+
+    def having(field: str, value: object) -> dict[IPv4Network, IPv4Address]:
+        matching = (each for each in routes if each.get(field) == value and "gateway" in each)
+        return {IPv4Network(each["dst"]): IPv4Address(each["gateway"]) for each in matching}
+
     return Found(
         links=links(),
-        routes={
-            IPv4Network(each["dst"]): IPv4Address(each["gateway"])
-            for each in _ask("-4", "route", "show", "proto", str(PROTOCOL))
-            if each.get("metric") == metric and "gateway" in each
-        },
+        routes=having("metric", metric_of(name)),
+        tunnelled=having("dev", tunnel_of(name)),
+        link_mtu=link_mtu(),
         rules={table: run("iptables", "-w", "-t", table, "-S").splitlines() for table in tables},
     )
 
@@ -366,6 +378,7 @@ def links() -> dict[str, Link]:
             master=each.get("master", ""),
             owner=each.get("ifalias", ""),
             is_up="UP" in each["flags"],
+            mtu=each["mtu"],
             addresses=frozenset(
                 IPv4Interface(f"{a['local']}/{a['prefixlen']}")
                 for a in each["addr_info"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import signal
+import sys
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +16,7 @@ import trio
 
 import agent.net.network
 from agent.decide.model import LocalTask, Phase
-from agent.decide.network import has_tasks, mending, name_of
+from agent.decide.network import INSIDE, has_tasks, mending, name_of
 from agent.features.credentials import _listen_in
 from agent.host.folder import log_files
 from agent.net.network import SubnetRefused, TaskNetwork, clear, look
@@ -24,7 +25,7 @@ from agent.process.runtime import run_beside
 from agent.task_hooks import STANDALONE, HookRunner
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
-from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run
+from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, OUTSIDE, PORT, get, run
 from tests.support.agent.processes import local_task
 
 SERVES = "mkdir w; echo $SYNOD_TASK $SYNOD_PORT_8080 >w/index.html; exec busybox httpd -f -p 8080 -h w"
@@ -202,3 +203,24 @@ def test_a_subnet_that_holds_this_machine_is_refused(tmp_path: Path, outside: st
         SubnetRefused, match=rf"192.0.2.0/24 holds this machine's own address {MACHINE} \(sytnlan\)"
     ):
         opened(tmp_path, "192.0.2.0/24")
+
+
+async def test_the_mtu_follows_the_link(tmp_path: Path, outside: str) -> None:
+    await trio.to_thread.run_sync(get, outside)
+    network = opened(tmp_path, "10.5.9.0/24", "i-mtu")
+    run("ip", "link", "set", "sytnlan", "mtu", "1400")
+    namespace = await network.make("t", tmp_path)
+    inside = ("nsenter", f"--net=/proc/{os.getpid()}/fd/{namespace}", "--")
+    try:
+        assert " mtu 1400 " in run("ip", "link", "show", name_of("i-mtu"))
+        assert " mtu 1400 " in run(*inside, "ip", "link", "show", INSIDE)
+
+        # A task that runs already keeps its MTU, as containers on Docker's bridge do. Its TCP follows.
+        run("ip", "link", "set", "sytnlan", "mtu", "1300")
+        await network.repair()
+        assert " mtu 1300 " in run("ip", "link", "show", name_of("i-mtu"))
+        asks = f"import socket; s = socket.create_connection({OUTSIDE, PORT}); print(s.getsockopt(6, 2))"
+        assert 1200 < int(run(*inside, sys.executable, "-ISc", asks)) <= 1300 - 40
+    finally:
+        os.close(namespace)
+        clear("i-mtu", DEADLINE_S)
