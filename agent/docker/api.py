@@ -111,6 +111,19 @@ class DockerApi(trio.abc.AsyncResource):
     async def info(self) -> dict[str, Any]:
         return dict(await self._get("/info"))
 
+    async def ping(self) -> None:
+        """Ask on a new connection: an engine that is shutting down serves only those that it has."""
+        try:
+            with trio.fail_after(CALL_S_MAX):
+                async with await trio.open_unix_socket(self.socket) as stream:
+                    await stream.send_all(b"GET /_ping HTTP/1.0\r\n\r\n")
+                    if not await stream.receive_some():
+                        raise OSError("it closed the connection")
+        except trio.TooSlowError:
+            raise DockerTimeout(CALL_S_MAX) from None
+        except (OSError, trio.BrokenResourceError) as error:
+            raise DockerAway(f"Docker at {self.socket} cannot be reached: {error}") from error
+
     async def events(
         self, filters: Mapping[str, Sequence[str]], hear: Callable[[Mapping[str, Any]], None]
     ) -> None:
@@ -216,6 +229,10 @@ class DockerApi(trio.abc.AsyncResource):
     async def kill(self, container: str, signal: str) -> None:
         """Send a signal. Refused with 409 where it does not run."""
         await self._send("POST", f"/containers/{container}/kill", params={"signal": signal})
+
+    async def set_paused(self, container: str, is_paused: bool) -> None:
+        """Freeze or thaw a container. Refused with 409 where it is so already, or does not run."""
+        await self._send("POST", f"/containers/{container}/{'pause' if is_paused else 'unpause'}")
 
     async def stop(self, container: str, patience_s: float) -> None:
         """Send its stop signal, and SIGKILL after ``patience_s``; return when it has ended."""
