@@ -6,7 +6,7 @@ thousands of agents. While the journal is away, what was heard last stays.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 import trio
@@ -14,7 +14,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.repeat import repeat
 from cluster import keys
-from cluster.feed import follow
+from cluster.feed import ClusterFeed, follow
 from cluster.keys import Kind
 from cluster.records import ContainerInstance
 from cluster.state import ClusterState
@@ -22,6 +22,7 @@ from cluster.state.names import NameTable
 from journal.client import Journal
 from journal.commits import Commit
 from journal.errors import JournalError
+from journal.types import Revision
 
 RETRY_S = 5.0
 
@@ -32,12 +33,25 @@ class Surroundings:
     ) -> None:
         self.machines_changed = trio.Event()
         """Set once ``machines`` would return something else than it did last."""
-        self._on_names = on_names
-        """Is called when the names have changed."""
+        self.was_heard = trio.Event()
+        self._on_names: list[Callable[[Commit | None], None]] = [lambda _: on_names()] if on_names else []
         self._cluster = cluster
         self._registrations = keys.within(cluster, Kind.INSTANCE)
         self._prefixes = [keys.NAMES] * names + [self._registrations] * machines
-        self._state: ClusterState | None = None
+        self._raw = [keys.NAMES] * names
+        self._feed: ClusterFeed | None = None
+
+    @property
+    def _state(self) -> ClusterState | None:
+        return self._feed.state if self._feed else None
+
+    def listen_to_names(self, listener: Callable[[Commit | None], None]) -> None:
+        """Add a listener like ``ClusterFeed.listener``, for what changes names."""
+        self._on_names.append(listener)
+
+    def name_records(self) -> Mapping[bytes, tuple[bytes, Revision]]:
+        """Return the names as the journal has them."""
+        return self._feed.records if self._feed else {}
 
     def names(self) -> NameTable | None:
         """Return the cluster's names; None until the journal was heard."""
@@ -54,8 +68,9 @@ class Surroundings:
             await repeat(partial(self._follow, journal), RETRY_S, JournalError, warn)
 
     async def _follow(self, journal: Journal) -> None:
-        async with follow(journal, self._prefixes) as feed:
-            self._state, feed.listener = feed.state, self._hear
+        async with follow(journal, self._prefixes, also=self._raw) as feed:
+            self._feed, feed.listener = feed, self._hear
+            self.was_heard.set()
             self._hear(None)
             while True:
                 await feed.step()
@@ -64,5 +79,5 @@ class Surroundings:
         if commit is None or any(change.key.startswith(self._registrations) for change in commit.changes):
             self.machines_changed.set()
         has_names = commit is None or any(change.key.startswith(keys.NAMES) for change in commit.changes)
-        if has_names and self._on_names:
-            self._on_names()
+        for listener in self._on_names if has_names else ():
+            listener(commit)

@@ -7,7 +7,9 @@ a restart: other agents and resolvers may share the machine and its gateways.
 from __future__ import annotations
 
 import os
+import socket
 import zlib
+from collections.abc import Iterable
 from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_address, ip_interface
 
@@ -46,10 +48,15 @@ def parse_server(text: str) -> Address:
 
 
 class Listening(ExitStack):
-    """The sockets of the DNS server, closed with the block."""
+    """The sockets of the DNS server, closed with the block. ``inherited``: those of a stand-in."""
 
-    def __init__(self, log: FilteringBoundLogger) -> None:
+    def __init__(self, log: FilteringBoundLogger, inherited: Iterable[socket.socket] = ()) -> None:
         super().__init__()
+        self._inherited: dict[Address, list[socket.socket]] = {}
+        for each in inherited:
+            self._inherited.setdefault(each.getsockname()[:2], []).append(self.enter_context(each))
+        self.shared: list[trio.socket.SocketType] = []
+        """Those of ``sockets`` that were inherited."""
         self.sockets: list[trio.socket.SocketType] = []
         self.addresses: set[Address] = set()
         self.local: list[IPv4Interface | IPv6Interface] = [LOOPBACK]
@@ -80,6 +87,12 @@ class Listening(ExitStack):
         in_bridge = inside if is_docker else machine
         return Resolvers(machine=machine, bridge=in_bridge, own=inside if own else in_bridge)
 
+    def close_unused(self) -> None:
+        """Close the inherited sockets that this agent's options no longer call for."""
+        while self._inherited:
+            for each in self._inherited.popitem()[1]:
+                each.close()
+
     async def _own(self, network: IPv4Network) -> bool:
         """Make addresses this machine's. The route stays when the agent ends, as tasks and HAProxy do."""
         return await self._did("ip", "route", "replace", "local", str(network), "dev", "lo")
@@ -106,6 +119,12 @@ class Listening(ExitStack):
 
     async def _bind(self, address: Address) -> None:
         if address in self.addresses:
+            return
+        if inherited := self._inherited.pop(address, None):
+            shared = [self.enter_context(trio.socket.from_stdlib_socket(each)) for each in inherited]
+            self.shared += shared
+            self.sockets += shared
+            self.addresses.add(address)
             return
         family = trio.socket.AF_INET6 if ":" in address[0] else trio.socket.AF_INET
         with ExitStack() as opened:

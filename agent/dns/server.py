@@ -29,6 +29,8 @@ IDLE_S_MAX = 10.0
 QUERY_BYTES_MAX = 4096
 STARTING_S_MAX, LOOK_AGAIN_S = 2.0, 0.02
 """How long a query waits for the address of a container that was placed: it may run already."""
+DRAIN_S_MAX = 1.0
+"""Datagrams that were read are still answered after a stop: a client would wait 5 s to ask again."""
 
 
 class Shares:
@@ -71,22 +73,35 @@ class DnsServer:
         self._connections = Shares(allowed(CONNECTIONS_MAX, 0.1))
 
     async def serve(self, sockets: Sequence[trio.socket.SocketType]) -> None:
-        """Serve until cancelled."""
+        """Serve until cancelled. The sockets stay open."""
         async with trio.open_nursery() as nursery:
             for each in sockets:
                 if each.type == trio.socket.SOCK_DGRAM:
-                    nursery.start_soon(self._datagrams, each, nursery)
-                else:
-                    nursery.start_soon(trio.serve_listeners, self._connection, [trio.SocketListener(each)])
+                    nursery.start_soon(self._datagrams, each)
+                else:  # serving a listener closes it
+                    nursery.start_soon(
+                        trio.serve_listeners, self._connection, [trio.SocketListener(each.dup())]
+                    )
 
-    async def _datagrams(self, socket: trio.socket.SocketType, nursery: trio.Nursery) -> None:
-        async def respond(data: bytes, client: Address) -> None:
-            if reply := await self.reply(data, client[0], by_tcp=False):
-                with suppress(OSError), trio.move_on_after(1):
-                    await socket.sendto(reply, client)
+    async def _datagrams(self, socket: trio.socket.SocketType) -> None:
+        pending: set[trio.CancelScope] = set()
 
-        while True:
-            nursery.start_soon(respond, *await socket.recvfrom(QUERY_BYTES_MAX))
+        async def respond(data: bytes, client: Address, scope: trio.CancelScope) -> None:
+            with scope:
+                if reply := await self.reply(data, client[0], by_tcp=False):
+                    with suppress(OSError), trio.move_on_after(1):
+                        await socket.sendto(reply, client)
+            pending.discard(scope)
+
+        async with trio.open_nursery() as nursery:
+            try:
+                while True:
+                    data, client = await socket.recvfrom(QUERY_BYTES_MAX)
+                    pending.add(scope := trio.CancelScope(shield=True))
+                    nursery.start_soon(respond, data, client, scope)
+            finally:
+                for scope in pending:
+                    scope.deadline = trio.current_time() + DRAIN_S_MAX
 
     async def _connection(self, stream: trio.SocketStream) -> None:
         with suppress(OSError, trio.BrokenResourceError, trio.TooSlowError):

@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from agent.dns.wire import MESSAGE_BYTES_MAX, Code, Query, code_of, is_reply_to
-from agent.process.names import RESOLVER, nameservers
+from agent.host.resolv_conf import RESOLVER, nameservers
 
 PORT = 53
 ASK_S_MAX = 2.0

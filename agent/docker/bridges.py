@@ -71,6 +71,7 @@ class Bridges:
         self._known: dict[str, dict[str, Any]] = {}
         """What the engine says of each network, by its name there."""
         self._gateways: list[IPv4Interface] = []
+        self.are_known = trio.Event()
         self._idle: set[str] = set()
         """The ids of those that the last sweep found unused."""
 
@@ -160,6 +161,7 @@ class Bridges:
     def _know(self, networks: dict[str, dict[str, Any]]) -> None:
         self._gateways = [it for each in networks.values() if (it := gateway_of(each))]
         self._known = networks
+        self.are_known.set()
 
     def _use(self, network: dict[str, Any]) -> dict[str, Any]:
         self._idle.discard(network["Id"])

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from agent.host.resolv_conf import RESOLVER, nameservers
 from cluster.records import ContainerDefinition
 from cluster.records.memberships import ipv4_or_empty
 
-RESOLVER = Path("/etc/resolv.conf")
 UPSTREAM = Path("/run/systemd/resolve/resolv.conf")
 """Where systemd-resolved, which listens on loopback, says whom it asks itself."""
 
@@ -42,12 +42,6 @@ def resolver(container: ContainerDefinition, told: str, beyond: str) -> str:
     if container.dns_search_domains:
         domains = ["search " + " ".join(container.dns_search_domains)]
     return "\n".join((*servers, *domains, *kept, ""))
-
-
-def nameservers(text: str) -> list[str]:
-    """Return the servers that a ``resolv.conf`` names."""
-    words = (line.split() for line in text.splitlines())
-    return [each[1] for each in words if len(each) > 1 and each[0] == "nameserver"]
 
 
 def machine_resolvers() -> list[str]:

@@ -18,9 +18,9 @@ from dns.message import make_query
 from agent.decide.nat import NAT_TTL_MAX, Untranslated
 from agent.decide.network import name_of
 from agent.docker.api import DockerApi
+from agent.host.resolv_conf import nameservers
 from agent.net.namespaces import within
 from agent.net.network import TaskNetwork, address_of, clear
-from agent.process.names import nameservers
 from balancer.clients import alias_file
 from balancer.config import config_of
 from balancer.haproxy import Haproxy

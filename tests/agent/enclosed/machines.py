@@ -38,6 +38,7 @@ from cluster.records import (
     Service,
     TaskDefinition,
 )
+from cluster.records.names import Endpoint
 from journal.client import Journal, connect
 from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
@@ -236,6 +237,37 @@ async def ask(url: str, *, pid: int) -> str:
             await trio.sleep(0.05)
 
 
+async def name_database(journal: Journal, address: str) -> None:
+    registry = replace(WEB, name="db")
+    records = {
+        keys.namespace(SHOP.id): SHOP,
+        keys.registry(registry.id): registry,
+        keys.Kind.ENDPOINT.key(registry.id, "e"): Endpoint(id="e", address=address),
+    }
+    await journal.offer(Offer(tuple(Put(key, record.pack()) for key, record in records.items())))
+
+
+async def look_up_database(*, pid: int) -> str:
+    command = [
+        "nsenter",
+        "-t",
+        str(pid),
+        "--net",
+        "--mount",
+        "busybox",
+        "nslookup",
+        "-type=a",
+        "db.shop.test",
+    ]
+    return (await trio.run_process(command, capture_stdout=True, check=False)).stdout.decode()
+
+
+async def resolves(address: str, *, pid: int) -> None:
+    with trio.fail_after(DEADLINE_S):
+        while address not in await look_up_database(pid=pid):
+            pass
+
+
 def defined(family: str, script: str, mode: str = "awsvpc") -> TaskDefinition:
     main = ContainerDefinition(
         name="main",
@@ -340,19 +372,26 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
             "refused"
         )
 
-        # An agent that is killed takes no route with it. An instance that is removed does.
+        # An agent that is killed takes no route and no name with it. An instance that is removed does.
+        client, _ = await inside_of(there.containers()[2], engine)
+        await name_database(journal, "192.0.2.1")
+        await resolves("192.0.2.1", pid=client)
         second.kill()
         second.wait()
         pid, _ = await inside_of(there.containers()[1], engine)
         address, task = there.of(2), feed.state.task(CLUSTER, there.tasks[2])
         assert task is not None
         assert await ask(f"http://{address}:8080/cgi-bin/who", pid=pid)
+        assert "192.0.2.1" in await look_up_database(pid=client)
+        await name_database(journal, "192.0.2.2")
         second = machines.start_agent(2, "10.5.2.0/24")
+        await resolves("192.0.2.2", pid=client)
         await stop_task(journal, task, now=time.time())
         with trio.fail_after(DEADLINE_S):
             await feed.until(lambda state: 2 not in there.containers())
         run(*SYNOD, "instance", "remove", task.instance, *machines.as_operator)
         await eventually(lambda: second.poll() is not None)
+        assert not (machines.folder / "agent-2" / "dns.sock").exists()
         assert machines.routes(2) == [] and len(run("ip", "-n", "sytnm2", "-o", "link").splitlines()) == 2
         await eventually(lambda: machines.routes(1) == ["10.5.3.0/24 via 10.77.0.3"])
         for number in (1, 3):
