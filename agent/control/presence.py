@@ -23,6 +23,7 @@ from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.offers.instances import change_alive
 from cluster.records import Alive, ContainerInstance, InstanceStatus, attributes, resources
+from cluster.records.instances import Tunnel
 from journal.client import Journal, Lease, OfferRejected
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
@@ -92,11 +93,14 @@ class Presence:
         """The revision of this agent's latest sign of life; None before the first."""
         self.is_leaving = False
         """Whether this is a pool's machine that is drained or deregistered."""
+        self.is_deregistered = False
         self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._alive = Alive(incarnation=self.incarnation)
         self._troubles: dict[str, tuple[str, bool]] = {}
         """By source: the reason, and whether processes can still start."""
+        self._warnings: dict[str, str] = {}
         self._trouble_changed = trio.Event()
+        self._tunnel_changed = trio.Event()
 
     def set_trouble(self, why: str, *, source: str = "engine", takes_processes: bool = False) -> None:
         """Have no task placed here, or only processes, for this reason; "": ``source`` has none any more.
@@ -116,6 +120,20 @@ class Presence:
         if alive != self._alive:
             self._alive = alive
             self._trouble_changed.set()
+
+    def set_warning(self, why: str, *, source: str) -> None:
+        """As ``set_trouble``, but tasks are still placed here."""
+        self._warnings[source] = why
+        warning = "; ".join(filter(None, map(self._warnings.get, sorted(self._warnings))))
+        if warning != self._alive.warning:
+            self._alive = replace(self._alive, warning=warning)
+            self._trouble_changed.set()
+
+    def set_tunnel(self, tunnel: Tunnel) -> None:
+        """Have this in the registration."""
+        if tunnel != self.wanted.tunnel:
+            self.wanted = replace(self.wanted, tunnel=tunnel)
+            self._tunnel_changed.set()
 
     def is_rival(self, alive: Alive, revision: Revision) -> bool:
         """Say whether a sign of life is of another agent that came after this one."""
@@ -155,6 +173,7 @@ class Presence:
         backoff = BACKOFF_S_MIN
         while True:
             try:
+                self._tunnel_changed = trio.Event()
                 registration = await self._register()
                 async with self.journal.lease(self.ttl_s, cancel_on_loss=False) as lease:
                     await self._connect(lease, registration)
@@ -162,9 +181,13 @@ class Presence:
                     backoff = BACKOFF_S_MIN
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._tell_trouble, lease)
+                        nursery.start_soon(self._tell_tunnel)
                         await lease.lost.wait()
                         nursery.cancel_scope.cancel()
                 self.log.warning("lease.lost", lease=lease.id)
+            except Deregistered:
+                self.is_deregistered = True
+                raise
             except WrongCluster as error:
                 raise self.foreign(error) from error
             except OfferRejected as rejected:
@@ -186,6 +209,7 @@ class Presence:
                         Alive.unpack(record.value),
                         trouble=self._alive.trouble,
                         takes_processes=self._alive.takes_processes,
+                        warning=self._alive.warning,
                     )
                     await self.journal.offer(
                         change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)
@@ -193,6 +217,24 @@ class Presence:
             except (JournalError, RecordInvalid):
                 self._trouble_changed.set()
                 await trio.sleep(BACKOFF_S_MAX)
+
+    async def _tell_tunnel(self) -> None:
+        """Keep the tunnel in the registration up to date. Changes are paced: every agent hears of each."""
+        while True:
+            await self._tunnel_changed.wait()
+            self._tunnel_changed = trio.Event()
+            try:
+                record = await self.journal.get(keys.instance(self._cluster, self._instance))
+                if record is not None and record.value is not None:
+                    present = ContainerInstance.unpack(record.value)
+                    wanted = replace(present, tunnel=self.wanted.tunnel)
+                    if wanted != present and present.status is not InstanceStatus.INACTIVE:
+                        await self.journal.offer(
+                            offers.change_instance(self._cluster, self._instance, present, wanted, record.mod)
+                        )
+            except (JournalError, RecordInvalid):
+                self._tunnel_changed.set()
+            await trio.sleep(BACKOFF_S_MAX)
 
     async def _register(self) -> Revision:
         """Register, or bring the registration up to date; return the revision of its record."""
@@ -227,6 +269,7 @@ class Presence:
             logs=self.wanted.logs,
             task_subnet=self.wanted.task_subnet,
             address=self.wanted.address,
+            tunnel=self.wanted.tunnel,
         )
         if wanted == present:
             return record.mod

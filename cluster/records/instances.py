@@ -25,6 +25,18 @@ class VersionInfo(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Tunnel(Record):
+    """What other agents need to reach a machine's tasks by WireGuard."""
+
+    public_key: str = ""
+    is_required: bool = False
+    """It allows no direct routes."""
+    why_not: str = ""
+    """Why it cannot have a tunnel."""
+    link_mtu: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerInstance(Record):
     """The registration of an agent. ``status`` belongs to operators, the rest to the agent."""
 
@@ -47,6 +59,8 @@ class ContainerInstance(Record):
     reach them."""
     address: str = ""
     """The machine's own, by which the others reach its tasks."""
+    tunnel: Tunnel | None = None
+    """None: it has no ``task_subnet``, or its agent is too old."""
 
     def resource(self, name: str) -> int:
         """Return an integer resource, 0 where it is not registered."""
@@ -201,6 +215,8 @@ class Alive(Record):
     """Why it cannot start tasks at present, so that none is placed there. Those that run are not lost."""
     takes_processes: bool = False
     """The trouble is Docker's, and it can still start processes."""
+    warning: str = ""
+    """What its operator should repair, though tasks are still placed there."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -72,19 +72,23 @@ def _clusters(scan: Scan) -> list[bytes]:
 
 def _of_agents(scan: Scan, prefix: bytes) -> list[Alarm]:
     cluster = prefix.removeprefix(CLUSTERS)[:-1].decode(errors="replace")
-    reasons = {id_: _field(value, "trouble") for id_, value in _records(scan, prefix + ALIVE, True)}
+    alive = dict(_records(scan, prefix + ALIVE, True))
+    reasons = {id_: _field(value, "trouble") for id_, value in alive.items()}
+    warnings = {id_: warning for id_, value in alive.items() if (warning := _field(value, "warning"))}
     registered = (id_ for id_, _ in _records(scan, prefix + INSTANCE, False))
-    suspects = {id_ for id_ in registered if reasons.get(id_, True)}
+    suspects = {id_ for id_ in registered if reasons.get(id_, True) or id_ in warnings}
     names = dict(_in_service(scan, prefix, suspects)) if suspects else {}
     if names and not reasons:
         advice = "no task can start there. Start its agents, or deregister the instances that are gone"
         return [Alarm("no_agent", f"No agent of cluster {cluster} is reachable: {advice}")]
-    not_ready = [f"{name} is not ready: {reasons[id_]}" for id_, name in names.items() if id_ in reasons]
+    not_ready = [f"{name} is not ready: {reasons[id_]}" for id_, name in names.items() if reasons.get(id_)]
+    degraded = [f"{name} is degraded: {warnings[id_]}" for id_, name in names.items() if id_ in warnings]
     advice = "Start it, or remove the instance if it is gone"
     away = [f"{name} is disconnected. {advice}" for id_, name in names.items() if id_ not in reasons]
     more = f"see `synod instance list --cluster-name {cluster}`"
     return [
         *_alarms("agent_not_ready", [f"the agent of {text}" for text in not_ready], more),
+        *_alarms("agent_degraded", degraded, more),
         *_alarms("agent_away", [f"the agent of {text}" for text in away], more),
     ]
 

@@ -198,7 +198,13 @@ def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_j
             row["host"] or "-",
             row["status"],
             away(not row["agent_connected"], row["agent_away_since"]).removeprefix("agent ")
-            or (State.NOT_READY if row["agent_not_ready"] else "ok"),
+            or (
+                State.NOT_READY
+                if row["agent_not_ready"]
+                else State.DEGRADED
+                if row["agent_warning"]
+                else "ok"
+            ),
             row["running"] + row["pending"] + row["stopping"],
             f"{row['cpu_left']} of {row['cpu']}",
             f"{row['memory_left']} of {row['memory']}",
@@ -210,6 +216,8 @@ def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_j
     for row in () if as_json else rows:
         if reason := row["agent_not_ready"]:
             warn(printable(f"instance {row['instance'][:SHOWN_INSTANCE]} is not ready: {reason}"))
+        if reason := row["agent_warning"]:
+            warn(printable(f"instance {row['instance'][:SHOWN_INSTANCE]} is degraded: {reason}"))
 
 
 def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
@@ -223,6 +231,7 @@ def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
         "agent_connected": view.connected,
         "agent_away_since": view.away_since,
         "agent_not_ready": view.alive.record.trouble if view.alive else "",
+        "agent_warning": view.alive.record.warning if view.alive else "",
         "running": tasks.running,
         "pending": tasks.pending,
         "stopping": tasks.stopping,

@@ -58,6 +58,7 @@ class Known:
     def health(self, node: NodeStatus | str) -> tuple[str, list[str]]:
         """Return its state and the reasons. ``node``: a server's status, or why there is none."""
         agent = instance_health(self.instance) if self.instance else Health(State.ACTIVE)
+        warning = self.instance.alive.record.warning if self.instance and self.instance.alive else ""
         is_down = {
             "node": self.server and (isinstance(node, str) or not node.leader),
             "agent": agent.state is State.AWAY,
@@ -65,15 +66,16 @@ class Known:
         }
         complaints = {
             "node": "" if isinstance(node, str) or node.health == "ok" else node.health,
-            "agent": agent.reason if agent.state is State.NOT_READY else "",
+            "agent": "; ".join(filter(None, (agent.reason, warning))),
             "balancer": self.balancer.reason if self.balancer else "",
         }
         down = [program for program, is_so in is_down.items() if is_so]
         unwell = [program for program, reason in complaints.items() if reason and program not in down]
+        not_ready = ["agent"] if agent.state is State.NOT_READY else []
         groups = {
             "down": down,
-            State.NOT_READY: [program for program in unwell if program == "agent"],
-            State.DEGRADED: [program for program in unwell if program != "agent"],
+            State.NOT_READY: not_ready,
+            State.DEGRADED: [program for program in unwell if program not in not_ready],
         }
         states = "; ".join(
             f"{state}: {', '.join(programs)}" for state, programs in groups.items() if programs

@@ -32,6 +32,7 @@ from cluster.records import (
     ResourceRequirement,
     StopCode,
 )
+from cluster.records.instances import Tunnel
 from cluster.state import ClusterState
 from journal.offers import LeaseRevoke, Offer
 from journal.types import Revision
@@ -215,6 +216,20 @@ async def test_an_agent_in_trouble_gets_no_tasks_and_keeps_its_own(
         await trio.sleep(1)
         await here.now()
         await here.until_status(await here.run_one(definition), "RUNNING")
+
+
+async def test_warnings_and_the_tunnel_reach_the_journal(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with world(tmp_path) as here:
+        presence = (await here.start_agent(memory_runtime())).agent.presence
+        await here.until_connected()
+        for link_mtu, warning in ((1500, "a; b"), (1400, "b")):
+            presence.set_tunnel(Tunnel(link_mtu=link_mtu))
+            presence.set_warning("b", source="second")
+            presence.set_warning("a" if link_mtu == 1500 else "", source="first")
+            await trio.sleep(10)
+            [view] = (await here.now()).instances(CLUSTER)
+            assert view.alive is not None and view.alive.record.warning == warning
+            assert view.record.tunnel == Tunnel(link_mtu=link_mtu) and not presence.not_ready()
 
 
 async def test_tasks_outlive_their_agent(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -94,12 +94,17 @@ def test_each_cluster_is_judged_without_reading_its_tasks(
 
 def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster: LocalCluster) -> None:
     full = Alive(incarnation="x", trouble="the disk is full")
+    apart = Alive(incarnation="x", warning="its tasks cannot reach m2")
     record = ContainerInstance(registered_resources=(), host="db3")
     puts = {
         keys.cluster("ill"): Cluster(cluster_name="ill").pack(),
         keys.alive("ill", "full"): full.pack(),
+        keys.alive("ill", "apart"): apart.pack(),
         keys.alive("ill", "well"): Alive(incarnation="x").pack(),
-        **{keys.instance("ill", id_): record.pack() for id_ in ("full", "well", *map(str, range(12)))},
+        **{
+            keys.instance("ill", id_): record.pack()
+            for id_ in ("full", "apart", "well", *map(str, range(12)))
+        },
         absent_agents.BALANCERS + b"edge": BalancerProcess(troubles=("port 80 is taken",)).pack(),
     }
     here = ("--dir", str(cluster.folder), "--timeout", "60")
@@ -114,6 +119,8 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
     assert "balancer edge: port 80 is taken" in status.err and "instance well" not in status.err
     assert [line.split()[0] for line in listed.out.splitlines() if " ok " in line] == ["well"]
     assert "instance full is not ready: the disk is full" in listed.err
+    assert "instance apart on db3 is degraded: its tasks cannot reach m2" in status.err
+    assert "apart on db3 is not ready" not in status.err and "instance apart is degraded" in listed.err
 
     view = InstanceView(
         cluster="ill", id="full", registration=At(record, Revision(1)), alive=At(full, Revision(1))
@@ -124,6 +131,10 @@ def test_no_command_says_ok_of_an_agent_that_is_not_ready(synod: Synod, cluster:
         ["agent: the disk is full", "balancer: port 80 is taken"],
     )
     assert rows._machine(view, {}).items() >= {"state": "not ready", "reason": "the disk is full"}.items()
+    view = InstanceView(
+        cluster="ill", id="apart", registration=view.registration, alive=At(apart, Revision(1))
+    )
+    assert Known("db3", instance=view).health("") == ("degraded: agent", [f"agent: {apart.warning}"])
 
 
 def test_its_prefixes_are_those_of_the_keys() -> None:
