@@ -10,7 +10,7 @@ from typing import Any
 
 from agent.decide.model import ContainerState, Phase
 from agent.docker.spec import RANGES, Image
-from agent.supervision.reasons import OUT_OF_MEMORY
+from agent.supervision.reasons import after_oom_kill
 from cluster.records import HealthStatus, NetworkBinding, NetworkInterface, Protocol
 
 _NO_TIME = "0001-01-01T00:00:00Z"
@@ -38,7 +38,7 @@ def state_of(found: Mapping[str, Any]) -> ContainerState:
     )
     if phase is not Phase.STOPPED:
         return known
-    reason = OUT_OF_MEMORY if state.get("OOMKilled") else None
+    reason = after_oom_kill(int(state["ExitCode"])) if had_oom_kill(found) else None
     return replace(
         known,
         health=None,
@@ -48,6 +48,11 @@ def state_of(found: Mapping[str, Any]) -> ContainerState:
         reason=reason or (f"CannotStartContainerError: {state['Error']}" if state.get("Error") else None),
         failed_to_start=known.started_at is None,
     )
+
+
+def had_oom_kill(found: Mapping[str, Any]) -> bool:
+    """Say whether the kernel has killed any process of a container for memory."""
+    return bool(found["State"].get("OOMKilled"))
 
 
 def network_bindings(found: Mapping[str, Any]) -> tuple[NetworkBinding, ...]:

@@ -20,7 +20,7 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
 from agent.docker import firelens, spec
-from agent.docker.answers import network_interfaces, state_of
+from agent.docker.answers import had_oom_kill, network_interfaces, state_of
 from agent.docker.api import DockerApi, DockerRefused
 from agent.docker.bridges import Bridges
 from agent.docker.creation import Creator
@@ -176,7 +176,8 @@ class DockerRuntime(Linked):
             why = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
             state = replace(state, exit_code=None, reason=why)
         with faults_as_oserror():
-            state = await self.sandboxes.judged(state, container_folder(self._folder, task, container))
+            folder = container_folder(self._folder, task, container)
+            state = await self.sandboxes.judged(state, folder, had_oom_kill=had_oom_kill(found))
         if state.phase is Phase.STOPPED and note.get("after") == found["State"]["FinishedAt"]:
             return ContainerState(attempt=attempt, runtime_id=state.runtime_id)  # prepared, not started yet
         if state.phase is Phase.RUNNING and "probe" in note:
@@ -268,8 +269,6 @@ class DockerRuntime(Linked):
             await trio.to_thread.run_sync(self._cgroups.make_task, local)
         for container in local.containers:
             limits = spec.resources(local, container, has_parent=self._cgroups is not None)
-            if "Memory" in limits:  # as at its creation; the engine refuses more memory than this
-                limits.setdefault("MemorySwap", 2 * limits["Memory"])
             with faults_as_oserror():
                 await self._api.update(spec.container_name(local.id, container.name), limits)
 

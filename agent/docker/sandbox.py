@@ -121,7 +121,7 @@ class Sandboxes:
         if not _is_guarded(folder):
             raise OSError(f"the sandbox's guard did not start: see {errors.name}")
 
-    async def judged(self, state: ContainerState, folder: Path) -> ContainerState:
+    async def judged(self, state: ContainerState, folder: Path, *, had_oom_kill: bool) -> ContainerState:
         """Return a container's state with its guard's verdict. One that runs without a guard is killed."""
         if state.phase is Phase.CREATED or not (folder / LOCK).exists():
             return state
@@ -135,8 +135,8 @@ class Sandboxes:
         with trio.move_on_after(GUARD_S_MAX):
             while _is_guarded(folder):  # noqa: ASYNC110  (it is no child of ours)
                 await trio.sleep(POLL_S)
-        if state.reason == OUT_OF_MEMORY:
-            return replace(state, exit_code=KILLED)
+        if had_oom_kill:  # unlike other containers, a sandbox fails at any limit
+            return replace(state, exit_code=KILLED, reason=OUT_OF_MEMORY)
         verdict = read_verdict(folder)
         return replace(state, exit_code=verdict["exitCode"], reason=verdict["reason"]) if verdict else state
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from agent.decide.memory import container_limit, max_swap, swappiness
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit, shared_folder, volume_of
@@ -269,21 +270,16 @@ def _sysctls(definition: TaskDefinition, container: ContainerDefinition, *, shar
 def resources(local: LocalTask, container: ContainerDefinition, *, has_parent: bool) -> dict[str, Any]:
     """Return limits. A task's own are its group's; where it has none, each container's."""
     overrides = local.task.overrides
-    task_memory = overrides.memory if overrides and overrides.memory is not None else local.definition.memory
     task_cpu = overrides.cpu if overrides and overrides.cpu is not None else local.definition.cpu
     cpu = _part_of(task_cpu, local, container) if task_cpu and not has_parent else container.cpu
     found: dict[str, Any] = {"CpuShares": max(cpu, SHARES_MIN)}
-    linux = container.linux_parameters
-    max_swap = linux.max_swap if linux is not None else None
-    hard = container.memory or (0 if has_parent and max_swap is None else task_memory)
-    if hard:
-        found["Memory"] = max(hard, MEMORY_MIB_MIN) * MIB
-    if max_swap is not None:
-        if not hard:
-            raise Unfit("maxSwap needs memory, the container's or the task's")
-        found["MemorySwap"] = found["Memory"] + max_swap * MIB
-        if linux is not None and linux.swappiness is not None:
-            found["MemorySwappiness"] = linux.swappiness  # without maxSwap it means nothing, as in ECS
+    if limit := container_limit(local, container, has_parent=has_parent):
+        found["Memory"] = max(limit.mib, MEMORY_MIB_MIN) * MIB
+        found["MemorySwap"] = found["Memory"] + limit.swap_mib * MIB
+    elif max_swap(container) is not None:
+        raise Unfit("maxSwap needs memory, the container's or the task's")
+    if (own_swappiness := swappiness(container)) is not None:
+        found["MemorySwappiness"] = own_swappiness
     if container.memory_reservation:
         found["MemoryReservation"] = max(container.memory_reservation, MEMORY_MIB_MIN) * MIB
     own_us = round(container.options.cpu_limit * CPU_PERIOD_US)

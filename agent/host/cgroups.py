@@ -22,6 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.decide.memory import MemoryLimit, container_limit, max_swap, swappiness, task_limit
 from agent.decide.model import LocalTask
 from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
@@ -39,6 +40,7 @@ DELEGATED = ("trusted.delegate", "user.delegate")
 """Extended attributes that systemd sets on a group that it has delegated."""
 UNLIMITED_V1 = 1 << 60
 """Version 1 has no word for "unlimited", but a number that no machine has."""
+MEMORY_AND_SWAP_V1 = "memory.memsw.limit_in_bytes"
 EMPTY_S_MAX = 2.0
 """How long killed processes may take to leave a group."""
 BWRAP_PROCESSES = 2
@@ -142,8 +144,7 @@ class Cgroups:
         self._make(group)
         overrides = local.task.overrides
         cpu = overrides.cpu if overrides and overrides.cpu is not None else local.definition.cpu
-        memory = overrides.memory if overrides and overrides.memory is not None else local.definition.memory
-        self._set_memory(group, memory)
+        self._set_memory(group, task_limit(local))
         if self.version == 2:
             # Of what a container is to keep, only as much is kept as all groups above it keep.
             reserved = sum(container.memory_reservation or 0 for container in local.containers)
@@ -163,10 +164,12 @@ class Cgroups:
         self.make_task(local)
         group = self._group(local.id, container.name)
         self._make(group, is_leaf=True)
-        linux = container.linux_parameters
-        self._set_memory(group, container.memory, container.memory_reservation)
-        if linux is not None and linux.max_swap is not None:
-            self._set_swap(group, linux.max_swap)
+        limit = container_limit(local, container, has_parent=True)
+        self._set_memory(group, limit, container.memory_reservation)
+        if (own_swappiness := swappiness(container)) is not None:  # version 2 has none, for Docker either
+            _write_if_there(self._roots["memory"] / group / "memory.swappiness", own_swappiness)
+        if limit is None and (swap_mib := max_swap(container)) is not None:
+            self._set_swap(group, swap_mib)
         self._set_shares(group, container.cpu)
         if (sandbox := local.definition.sandbox) is not None:
             memory = memory_mib(local.definition, local.task.overrides)
@@ -185,8 +188,7 @@ class Cgroups:
             raise OSError("the kernel offers no pids controller here")
         group = self._group(task, container)
         self._make(group, is_leaf=True)
-        self._set_memory(group, memory_mib)
-        self._set_swap(group, 0)
+        self._set_memory(group, MemoryLimit(memory_mib))
         (self._pids / group).mkdir(parents=True, exist_ok=True)
         if self.version == 2:
             for above in reversed(Path(group).relative_to(self._top).parents):
@@ -249,14 +251,21 @@ class Cgroups:
                 if self.version == 2 and not (is_leaf and folder == root / group):
                     _enable(folder)
 
-    def _set_memory(self, group: str, hard_mib: int | None, soft_mib: int | None = None) -> None:
+    def _set_memory(self, group: str, limit: MemoryLimit | None, soft_mib: int | None = None) -> None:
         folder = f"{self._roots['memory']}/{group}"
-        hard = max(hard_mib, MEMORY_MIB_MIN) << 20 if hard_mib else None
         names = ("memory.limit_in_bytes", "memory.soft_limit_in_bytes")
         if self.version == 2:
             names = ("memory.max", "memory.low")
-        if hard is not None:
-            _write(f"{folder}/{names[0]}", hard)
+        if limit is not None:
+            hard = max(limit.mib, MEMORY_MIB_MIN) << 20
+            try:
+                _write(f"{folder}/{names[0]}", hard)
+            except OSError as error:
+                if error.errno != errno.EINVAL or self.version == 2:
+                    raise
+                _write(f"{folder}/{MEMORY_AND_SWAP_V1}", -1)  # the limit grows, and may never be above this
+                _write(f"{folder}/{names[0]}", hard)
+            self._set_swap(group, limit.swap_mib)
         if soft_mib:
             _write(f"{folder}/{names[1]}", soft_mib << 20)
 
@@ -267,8 +276,8 @@ class Cgroups:
             _write_if_there(folder / "memory.swap.max", most_mib << 20)
             return
         limit = read_or_empty(folder / "memory.limit_in_bytes").strip()
-        if limit.isdecimal() and int(limit) < UNLIMITED_V1:
-            _write_if_there(folder / "memory.memsw.limit_in_bytes", int(limit) + (most_mib << 20))
+        if limit.isdecimal() and int(limit) < UNLIMITED_V1 and (folder / MEMORY_AND_SWAP_V1).exists():
+            _write(folder / MEMORY_AND_SWAP_V1, int(limit) + (most_mib << 20))
         elif not most_mib:
             _write_if_there(folder / "memory.swappiness", 0)
 

@@ -17,7 +17,7 @@ from typing import Any
 from agent.supervision.isolation import Refused, read_variables
 from agent.supervision.launch import Child, Inherited, launch
 from agent.supervision.output import SPOOL, Copy, Log, Spool, complain
-from agent.supervision.reasons import OUT_OF_MEMORY
+from agent.supervision.reasons import after_oom_kill
 from agent.supervision.redo import RedoLog
 from agent.supervision.state import (
     EXIT_STATUS,
@@ -293,8 +293,8 @@ def _finish(
     end: dict[str, Any] = {"exitCode": code, "startedAt": process["startedAt"]}
     if code is None:
         end["reason"] = SUPERVISOR_KILLED
-    elif code == KILLED and killed_for_memory(spec):
-        end["reason"] = OUT_OF_MEMORY
+    elif (reason := after_oom_kill(code)) and killed_for_memory(spec):
+        end["reason"] = reason
     remove_groups(spec)
     for pipe, copy in output.items():
         left = LEFT_BYTES_MAX

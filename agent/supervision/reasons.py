@@ -1,3 +1,15 @@
 """Why a container ended, in the same words for every runtime. Guards import this: it imports nothing."""
 
 OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
+CHILD_OUT_OF_MEMORY = "OutOfMemoryError: a process in the container was killed due to memory usage"
+_KILLED, _TERMINATED = 137, 143
+
+
+def after_oom_kill(exit_code: int) -> str | None:
+    """Return the reason of a container in which the kernel has killed a process, at any time of its life.
+
+    One that has coped with that and succeeded, or was stopped later, gets none: a reason fails a job.
+    """
+    if exit_code in (0, _TERMINATED):
+        return None
+    return OUT_OF_MEMORY if exit_code == _KILLED else CHILD_OUT_OF_MEMORY

@@ -555,7 +555,8 @@ def test_swap_is_what_the_definition_says() -> None:
         config = docker_spec.create_config(local, local.container("main"), instance="i")["HostConfig"]
         return {name: config[name] for name in ("MemorySwap", "MemorySwappiness") if name in config}
 
-    assert limits(None, 10, memory=64) == {}
+    assert limits(None, 10, memory=64) == {"MemorySwap": 64 << 20}
+    assert limits(None, memory_reservation=64) == {}
     assert limits(0, memory=64) == {"MemorySwap": 64 << 20}
     assert limits(100, 10, memory=64) == {"MemorySwap": 164 << 20, "MemorySwappiness": 10}
     with pytest.raises(Unfit, match="maxSwap needs memory"):

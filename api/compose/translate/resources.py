@@ -9,6 +9,8 @@ from api.files.shape import said
 MEMORY_MIB = 256
 """Reserved for a container that says nothing of its memory: placement needs a number."""
 MEMORY_MIB_MIN = 6
+SWAP_MIB_UNLIMITED = 1 << 24
+"""``maxSwap`` has no word for it: 16 TiB."""
 CPU_UNITS_A_CORE = 1024
 CPU_PERIOD_US_DEFAULT = 100_000
 _PERMISSIONS = {"r": "read", "w": "write", "m": "mknod"}
@@ -46,14 +48,19 @@ def _memory(draft: Draft, limits: Section, reserved: Section) -> None:
     draft.set_option(given, "oom_score_adj", oom_score_adj=given.integer("oom_score_adj", -1000))
     swappiness = given.integer("mem_swappiness")
     if given.text("memswap_limit") == "-1":
-        given.note("memswap_limit", "ignored: the container may swap as much as its memory limit")
+        if limit:  # else nothing limits its swap
+            draft.set_linux(maxSwap=SWAP_MIB_UNLIMITED, swappiness=swappiness)
+            return
     elif total := given.mib("memswap_limit"):
         if not 0 < limit <= total:
             raise given.refuse("memswap_limit", "it needs a memory limit that is no larger")
         draft.set_linux(maxSwap=total - limit, swappiness=swappiness)
         return
     if swappiness is not None:
-        given.note("mem_swappiness", "ignored without memswap_limit: the machine's setting applies")
+        given.note(
+            "mem_swappiness",
+            "ignored without a memory limit and memswap_limit: the machine's setting applies",
+        )
 
 
 def _processes(draft: Draft, limits: Section) -> None:

@@ -260,6 +260,12 @@ def test_volumes_that_one_service_needs_together_get_one_home():
     assert writes == {"two": {"shop_a": False, "shop_b": True}, "apart": {"shop_c": True}}
 
 
+def test_only_memswap_limit_gives_swap():
+    assert container(made(web="mem_limit: 64m")).linux_parameters is None
+    assert container(made(web="mem_limit: 64m, memswap_limit: 96m")).linux_parameters.max_swap == 32
+    assert container(made(web="mem_limit: 64m, memswap_limit: -1")).linux_parameters.max_swap > 1 << 20
+
+
 def test_a_check_within_the_ranges_of_ecs_needs_no_option():
     found = made(web="healthcheck: {test: x, interval: 10s}")
     assert container(found).health_check.timeout == 30

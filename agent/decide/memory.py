@@ -1,0 +1,48 @@
+"""The limits of a task's memory and swap, which are the same in every runtime. PURE.
+
+Swap is given only by ``maxSwap``. Otherwise a limit would not kill on a machine with swap: the container
+would fill that, and slow its neighbours down.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from agent.decide.model import LocalTask
+from cluster.records import ContainerDefinition
+
+
+class MemoryLimit(NamedTuple):
+    """``swap_mib`` is in addition to ``mib``."""
+
+    mib: int
+    swap_mib: int = 0
+
+
+def task_limit(local: LocalTask) -> MemoryLimit | None:
+    """Return what all containers of a task may use together, if it says."""
+    overrides = local.task.overrides
+    mib = overrides.memory if overrides and overrides.memory is not None else local.definition.memory
+    return MemoryLimit(mib, sum(max_swap(each) or 0 for each in local.containers)) if mib else None
+
+
+def container_limit(
+    local: LocalTask, container: ContainerDefinition, *, has_parent: bool
+) -> MemoryLimit | None:
+    """Return the limit of a container's own group. ``has_parent``: a group above it has ``task_limit``."""
+    mib = container.memory
+    # Swap is limited only together with memory, and a container must not use that of the others.
+    says_swap = any(max_swap(each) is not None for each in local.containers)
+    if not mib and (says_swap or not has_parent) and (of_task := task_limit(local)):
+        mib = of_task.mib
+    return MemoryLimit(mib, max_swap(container) or 0) if mib else None
+
+
+def max_swap(container: ContainerDefinition) -> int | None:
+    return container.linux_parameters.max_swap if container.linux_parameters else None
+
+
+def swappiness(container: ContainerDefinition) -> int | None:
+    """Return a container's own. Without ``maxSwap`` it means nothing, as in ECS."""
+    linux = container.linux_parameters
+    return linux.swappiness if linux is not None and linux.max_swap is not None else None
