@@ -13,6 +13,7 @@ import time
 from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +24,8 @@ from balancer.config import FRONTEND, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
 
+VERSION_MIN = (2, 6)
+"""The first with ``fd-hard-limit``."""
 COMMANDS_MAX = 40
 """In one line, which has to fit HAProxy's buffer."""
 START_S = 10.0
@@ -42,12 +45,34 @@ class HaproxyError(Exception):
     """It is not there, does not take a configuration, or does not answer; the text says which and why."""
 
 
+class HaproxyTooOld(HaproxyError):
+    """It would refuse every configuration."""
+
+
 def find_haproxy() -> str:
     """Return the program. Raises ``HaproxyError`` that says how to install it."""
     found = shutil.which("haproxy") or next((path for path in _BINARIES if Path(path).exists()), None)
     if found is None:
         raise HaproxyError("haproxy is not installed; on Debian: apt-get install haproxy")
+    if (version := version_of(found)) and version < VERSION_MIN:
+        has, needs = (".".join(map(str, each)) for each in (version, VERSION_MIN))
+        raise HaproxyTooOld(f"{found} is version {has}, expected {needs} or later")
     return found
+
+
+def version_of(program: str) -> tuple[int, ...]:
+    """Return HAProxy's major and minor version; nothing if it does not say."""
+    try:
+        return _version_of(program, Path(program).stat().st_ctime_ns)
+    except (OSError, subprocess.TimeoutExpired):
+        return ()
+
+
+@lru_cache(1)
+def _version_of(program: str, _changed_ns: int) -> tuple[int, ...]:
+    said = subprocess.run([program, "-v"], capture_output=True, timeout=START_S, check=False).stdout
+    version = re.search(rb"version (\d+)\.(\d+)", said)
+    return tuple(map(int, version.groups())) if version else ()
 
 
 @dataclass(slots=True)

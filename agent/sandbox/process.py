@@ -15,6 +15,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.host.cgroups import Cgroups, Group
+from agent.host.size import read_or_empty
 from agent.sandbox import bubblewrap, seccomp
 from agent.sandbox.limits import SCRATCH, read_verdict
 from agent.sandbox.task import checked_limits, user_of
@@ -24,6 +25,10 @@ from cluster.records import ContainerDefinition, Sandbox
 PROBE = ".probe"
 """In place of a task's id, which never begins with a dot."""
 PROBE_LIMITS = Sandbox(timeout=20)
+VERSION_MIN = "0.8"
+"""The first bubblewrap with ``--disable-userns``."""
+APPARMOR_RESTRICTS = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns"
+"""1 on Ubuntu from 24.04: a program without a profile has no capabilities in its user namespace."""
 ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": SCRATCH, "USER": "sandbox", "LANG": "C.UTF-8"}
 """In place of the agent's own."""
 
@@ -103,7 +108,17 @@ def _try(cgroups: Cgroups) -> str | None:
         if not done.returncode:
             return None
         reason = (read_verdict(folder) or {}).get("reason", f"its guard exited with code {done.returncode}")
-    return str(reason).removeprefix("CannotStartContainerError: ").partition("\n")[0]
+    said = str(reason).removeprefix("CannotStartContainerError: ").partition("\n")[0]
+    return explained(said, is_restricted=read_or_empty(APPARMOR_RESTRICTS).strip() == "1")
+
+
+def explained(error: str, *, is_restricted: bool) -> str:
+    """Add its usual cause to an error of bubblewrap. ``is_restricted``: see ``APPARMOR_RESTRICTS``."""
+    if "Unknown option" in error:
+        return f"bubblewrap is too old, expected {VERSION_MIN} or later ({error})"
+    if is_restricted and ("Permission denied" in error or "not permitted" in error):
+        return f"AppArmor denies user namespaces to bwrap: add the profile in docs/sandbox.md ({error})"
+    return error
 
 
 def _lacks(*, has_groups: bool) -> str | None:

@@ -16,7 +16,7 @@ def balancer_plan(folder: Path, number: int = 1) -> tuple[str, list[str]]:
     try:
         find_haproxy()
     except HaproxyError as error:
-        raise LocalClusterError(str(error)) from None
+        raise LocalClusterError(str(error)) from error
     name = f"balancer-{number}"
     return name, ["--dir", str(folder.absolute() / name), "--bind", f"127.0.0.{number}"]
 

@@ -114,11 +114,15 @@ def use_haproxy(cluster: LocalCluster, wanted: bool | None, *, looks: bool) -> s
         return ""
     if HAPROXY in cluster.declined:
         return "HAProxy: off, so services cannot be exposed; to use it: synod up --balancer"
+    from balancer.haproxy import HaproxyTooOld
+
     try:
         plan = balancer_plan(cluster.folder)
-    except LocalClusterError:
+    except LocalClusterError as error:
         if BALANCER not in cluster.running():
             cluster.set_extra(BALANCER, None)
+        if isinstance(error.__cause__, HaproxyTooOld):
+            return f"HAProxy: {error}, so services cannot be exposed"
         return f"HAProxy: not found, so services cannot be exposed; {INSTALL_HAPROXY}"
     if not cluster.extra(BALANCER):
         cluster.set_extra(*plan)
