@@ -19,8 +19,10 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.groups import Compiled, Compiler, Site
 from agent.decide.model import LocalTask
+from agent.host.resolv_conf import DNS_PORT
 from agent.net.namespaces import within
 from agent.net.network import TaskNetwork, address_of, links, run
+from agent.process.names import machine_resolvers
 from agent.repeat import repeat
 from cluster import keys
 from cluster.feed import follow
@@ -199,10 +201,12 @@ class Groups:
         return True
 
     async def _locate(self) -> None:
-        """The machine gains an address with each bridge."""
+        """The machine gains an address with each bridge, and may gain resolvers."""
         present = await trio.to_thread.run_sync(links)
         addresses = (str(address.ip) for link in present.values() for address in link.addresses)
-        site = replace(self.site, addresses=frozenset(filter(ipv4_or_empty, addresses)))
+        resolvers = ((server, DNS_PORT) for server in machine_resolvers())
+        services = tuple(dict.fromkeys((*self.site.services, *resolvers)))  # running tasks ask the old ones
+        site = replace(self.site, addresses=frozenset(filter(ipv4_or_empty, addresses)), services=services)
         if site != self.site:
             self.site = site
             self._start_over()

@@ -6,6 +6,7 @@ a restart: other agents and resolvers may share the machine and its gateways.
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import zlib
@@ -47,6 +48,16 @@ def parse_server(text: str) -> Address:
     return str(address), int(port)
 
 
+def _routing(network: IPv4Network) -> tuple[str, ...]:
+    return "ip", "route", "replace", "local", str(network), "dev", "lo"
+
+
+def _is_local(address: IPv4Address) -> bool:
+    """Only by a local route is an address its own source. Nothing is sent, and no program is run."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        return not probe.connect_ex((str(address), PORT)) and probe.getsockname()[0] == str(address)
+
+
 class Listening(ExitStack):
     """The sockets of the DNS server, closed with the block. ``inherited``: those of a stand-in."""
 
@@ -63,6 +74,10 @@ class Listening(ExitStack):
         """The networks that this machine and its containers ask from, and its address in each."""
         self.mode = DnsMode.ON
         """ON unless something that containers need has failed."""
+        self.failure = ""
+        self._taken: list[Address] = []
+        """Where another program had port 53."""
+        self._routed: list[IPv4Network] = []
         self._log = log
 
     async def at(self, address: Address) -> None:
@@ -95,13 +110,35 @@ class Listening(ExitStack):
 
     async def _own(self, network: IPv4Network) -> bool:
         """Make addresses this machine's. The route stays when the agent ends, as tasks and HAProxy do."""
-        return await self._did("ip", "route", "replace", "local", str(network), "dev", "lo")
+        if is_owned := await self._did(*_routing(network)):
+            self._routed.append(network)
+        return is_owned
+
+    async def repair(self) -> None:
+        """Restore the routes that containers reach the server by. Raises ``OSError``."""
+        for network in self._routed:
+            if not _is_local(network[1]):
+                await trio.to_thread.run_sync(run, *_routing(network))
+                self._log.warning("dns.repaired", route=str(network))
+
+    async def has_become_free(self) -> bool:
+        """Say whether port 53 was taken, and no longer is."""
+        with Listening(self._log) as trial:
+            try:
+                for address in self._taken:
+                    await trial._bind(address)
+            except OSError:
+                return False
+        return bool(self._taken)
 
     async def _offer(self, host: IPv4Address) -> str:
         try:
             await self._bind((str(host), PORT))
         except OSError as error:
             self._failed(f"{host}:{PORT}: {error.strerror}")
+            if error.errno == errno.EADDRINUSE:
+                self._taken.append((str(host), PORT))
+                self.failure += ". Have the program that has port 53 listen at specific addresses"
             return ""
         return str(host)
 
@@ -115,6 +152,7 @@ class Listening(ExitStack):
 
     def _failed(self, reason: str | None) -> None:
         self.mode = DnsMode.UNPRIVILEGED if os.geteuid() else DnsMode.FAILED
+        self.failure = reason or "failed"
         self._log.warning("dns.not_for_containers", reason=reason)
 
     async def _bind(self, address: Address) -> None:

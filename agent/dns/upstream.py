@@ -11,13 +11,15 @@ from pathlib import Path
 
 import trio
 
-from agent.dns.wire import MESSAGE_BYTES_MAX, Code, Query, code_of, is_reply_to
-from agent.host.resolv_conf import RESOLVER, nameservers
+from agent.dns.wire import MESSAGE_BYTES_MAX, A, Code, Query, code_of, is_reply_to, read_query, write_query
+from agent.host.resolv_conf import DNS_PORT, RESOLVER, nameservers
 
-PORT = 53
+PORT = DNS_PORT
 ASK_S_MAX = 2.0
 """For each resolver: the second one is heard before a client's usual 5 s are over."""
 READ_AGAIN_S = 5.0
+OUTSIDE = ("example", "com")
+"""A name to try resolvers with (RFC 2606)."""
 
 Address = tuple[str, int]
 
@@ -31,6 +33,7 @@ class Upstream:
         self._servers = list(told)
         self._read_at = math.inf if told else -math.inf
         self._answered: Address | None = None
+        self._has_failed = False
 
     def servers(self) -> list[Address]:
         """Return whom to ask; first the one that answered last."""
@@ -50,9 +53,33 @@ class Upstream:
             with trio.move_on_after(ASK_S_MAX), suppress(OSError, ValueError, trio.BrokenResourceError):
                 reply = await _exchange(server, query, sent, by_tcp=by_tcp)
                 if reply and code_of(reply) not in (Code.SERVFAIL, Code.REFUSED):
-                    self._answered = server
+                    self._answered, self._has_failed = server, False
                     return data[:2] + reply[2:]
+        self._has_failed = True
         return None
+
+    async def problem(self) -> str:
+        """Say why nothing can be forwarded. The resolvers are tried only after a query has failed, so
+        a machine that has none, and needs none, has no problem."""
+        if not self._has_failed:
+            return ""
+        servers = self.servers()
+        for server in servers:
+            if await probe(server, OUTSIDE, A, ASK_S_MAX) is not None:
+                self._has_failed = False
+                return ""
+        if not servers:
+            return f"{self._file} names no resolver"
+        return f"no resolver responds ({', '.join(host for host, _ in servers)})"
+
+
+async def probe(server: Address, labels: Sequence[str], kind: int, timeout_s: float) -> int | None:
+    """Return the code of a server's reply; None if it gives none."""
+    sent = write_query(secrets.randbits(16), labels, kind)
+    with trio.move_on_after(timeout_s), suppress(OSError, ValueError):
+        if (query := read_query(sent)) and (reply := await _exchange(server, query, sent, by_tcp=False)):
+            return code_of(reply)
+    return None
 
 
 async def _exchange(server: Address, query: Query, sent: bytes, *, by_tcp: bool) -> bytes | None:

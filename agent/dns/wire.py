@@ -82,6 +82,10 @@ def read_query(data: bytes) -> Query | None:
     return Query(number, flags, problem, data[_HEADER.size : end], tuple(labels), kind, edns_bytes)
 
 
+def write_query(number: int, labels: Sequence[str], kind: int) -> bytes:
+    return _HEADER.pack(number, _RD, 1, 0, 0, 0) + name(labels) + struct.pack("!HH", kind, IN)
+
+
 def write_reply(query: Query, answer: Answer, *, by_tcp: bool, recurses: bool) -> bytes:
     """Return the reply. If a record does not fit, it is marked as truncated (RFC 2181, section 9)."""
     opt = (

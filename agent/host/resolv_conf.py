@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 RESOLVER = Path("/etc/resolv.conf")
+DNS_PORT = 53
 
 
 def nameservers(text: str) -> list[str]:

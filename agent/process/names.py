@@ -2,33 +2,44 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import os
 from pathlib import Path
 
+from agent.decide.nsswitch import with_dns_first
 from agent.host.resolv_conf import RESOLVER, nameservers
 from cluster.records import ContainerDefinition
 from cluster.records.memberships import ipv4_or_empty
 
 UPSTREAM = Path("/run/systemd/resolve/resolv.conf")
 """Where systemd-resolved, which listens on loopback, says whom it asks itself."""
+NSSWITCH = Path("/etc/nsswitch.conf")
+NSCD = Path("/var/run/nscd/socket")
+"""If it accepts connections, glibc leaves every look-up to nscd, which reads the machine's files."""
+COVERED = (RESOLVER, NSSWITCH, NSCD)
 
 
-def resolver_files(
-    container: ContainerDefinition, folder: Path, machine: Path = RESOLVER, upstream: Path = UPSTREAM
-) -> dict[str, str]:
-    """Return what a container has in place of the machine's ``resolv.conf``; nothing where that will do."""
-    try:
-        told = machine.read_text("utf-8", "replace")
-        beyond = upstream.read_text("utf-8", "replace") if upstream.exists() else ""
-    except OSError:
-        return {}
-    wanted = resolver(container, told, beyond)
+def resolver_files(container: ContainerDefinition, folder: Path) -> dict[str, str]:
+    """Return what a container has in place of the machine's files, by path; nothing if those will do."""
+    told, nsswitch = _text_of(RESOLVER), _text_of(NSSWITCH)
+    wanted = resolver(container, told, _text_of(UPSTREAM))
     if wanted == told:
         return {}
-    own = folder / "resolv.conf"
-    own.write_text(wanted, "utf-8")
-    own.chmod(0o644)  # whichever user the container is
-    return {str(machine): str(own)}
+    texts = {RESOLVER: wanted}
+    if (switched := with_dns_first(nsswitch)) != nsswitch:
+        texts[NSSWITCH] = switched
+    if os.path.lexists(NSCD):
+        texts[NSCD] = ""
+    for path, text in texts.items():
+        (folder / path.name).write_text(text, "utf-8")
+        (folder / path.name).chmod(0o644)  # whichever user the container is
+    return {str(path): str(folder / path.name) for path in texts}
+
+
+def _text_of(file: Path) -> str:
+    try:
+        return file.read_text("utf-8", "replace")
+    except OSError:
+        return ""
 
 
 def resolver(container: ContainerDefinition, told: str, beyond: str) -> str:
@@ -48,8 +59,7 @@ def machine_resolvers() -> list[str]:
     """Return the IPv4 servers that tasks ask if the agent has no DNS server for them."""
     servers: list[str] = []
     for file in (RESOLVER, UPSTREAM):
-        with suppress(OSError):
-            servers += filter(ipv4_or_empty, nameservers(file.read_text("utf-8", "replace")))
+        servers += filter(ipv4_or_empty, nameservers(_text_of(file)))
     return servers
 
 

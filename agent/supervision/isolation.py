@@ -191,14 +191,29 @@ def protect(folders: list[str], files: dict[str, str]) -> None:
 
     call_libc("unshare", CLONE_NEWNS)
     mount(None, "/", MS_REC | MS_SLAVE)  # what the machine mounts later is seen here, and not the reverse
-    for path, own in files.items():
-        mount(own, os.path.realpath(path), MS_BIND)
+    mount_files(files)
     for folder in map(os.path.realpath, folders):
         mount(folder, folder, MS_BIND | MS_REC)
         for where, options in mount_table():  # a remount is of one mount, not of those below it
             if where == folder or where.startswith(folder.rstrip("/") + "/"):
                 kept = sum(MOUNT_FLAGS.get(option, 0) for option in options)
                 mount(None, where, MS_BIND | MS_REMOUNT | MS_RDONLY | kept)
+
+
+def mount_files(files: Mapping[str, str]) -> None:
+    """Have files in place of the machine's, by their paths; of those that it still has.
+
+    A symbolic link is covered itself: what it leads to may come later, or be replaced.
+    """
+    for path, own in files.items():
+        try:
+            target = os.open(path, os.O_PATH | os.O_NOFOLLOW)
+        except FileNotFoundError:
+            continue
+        try:
+            call_libc("mount", os.fsencode(own), b"/proc/self/fd/%d" % target, None, MS_BIND, None)
+        finally:
+            os.close(target)
 
 
 def execute(argv: list[str], env: dict[str, str]) -> NoReturn:

@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -309,4 +310,9 @@ async def test_an_agent_registers_whether_it_got_port_53(cluster, tmp_path, mode
             nursery.start_soon(trio.run_process, command)
             await here.until(lambda state: state.instances(mode))
             assert here.feed.state.instance(mode, "i").attributes["synod.dns"] == mode
+            if mode == "failed":  # status says so, until the port is free
+                instance = partial(here.feed.state.instance, mode, "i")
+                await here.until(lambda _: instance().alive and "port 53" in instance().alive.record.warning)
+                rival.close()
+                await here.until(lambda _: instance().attributes["synod.dns"] == "on")
             nursery.cancel_scope.cancel()

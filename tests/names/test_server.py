@@ -19,6 +19,7 @@ from agent.decide.model import LocalTask
 from agent.decide.resolvers import Resolvers
 from agent.dns import server, upstream
 from agent.dns.listening import Listening, parse_server
+from agent.dns.wire import read_query
 from agent.main import AgentOptions
 from cluster.records import NetworkMode
 from synod.local.state import free_ports
@@ -116,6 +117,22 @@ async def test_the_machines_resolvers_are_read_again(tmp_path, mock_clock):
     file.write_text(f"# nameserver x\nnameserver {HERE}\nnameserver 192.0.2.53\n")
     mock_clock.jump(upstream.READ_AGAIN_S)
     assert beyond.servers() == [("192.0.2.53", 53)]
+
+
+async def test_resolvers_that_fail_are_a_problem_until_one_responds(tmp_path, nursery, monkeypatch):
+    monkeypatch.setattr(upstream, "ASK_S_MAX", DEADLINE_S)
+    (port,) = free_ports(1)
+    data = dns.message.make_query("www.example", "A").to_wire()
+    late, none = upstream.Upstream([(HERE, port)], []), upstream.Upstream([], [], tmp_path / "resolv.conf")
+    for each, problem in (
+        (late, "no resolver responds (127.0.0.1)"),
+        (none, "resolv.conf names no resolver"),
+    ):
+        assert await each.problem() == "", "nobody has needed it"
+        assert await each.ask(read_query(data), data, by_tcp=False) is None
+        assert problem in await each.problem()
+    await nursery.start(Beyond().serve, HERE, port)
+    assert await late.problem() == ""
 
 
 def test_addresses():
