@@ -17,6 +17,7 @@ from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
 from agent.docker.bridges import Bridges, tenant_of
 from agent.docker.confined import confined
 from agent.docker.directories import with_directories
+from agent.docker.engines import Engine
 from agent.docker.failures import FROM_DAEMON, Failed, discard
 from agent.docker.fetch import Fetchers
 from agent.docker.log_driver import LogDefaults
@@ -51,7 +52,8 @@ class Creator:
     link: Link
 
     def __post_init__(self) -> None:
-        self._fetchers = Fetchers(self.api, self.folder)
+        self._engine = Engine(self.api, self.folder)
+        self._fetchers = Fetchers(self.api, self._engine, self.folder)
         self._giving_gpus = trio.Lock()
 
     async def create(self, local: LocalTask, container: ContainerDefinition, image: str) -> str:
@@ -70,10 +72,10 @@ class Creator:
                 await self._fetchers.fetch(local, self._task_folder(local.id), config)
                 config = await self._config(local, container, image)  # its ports may be taken by now
             if gpus.asked(container) == 0:
-                return await self.api.create(name, config)
+                return await self._engine.create(name, config)
             async with self._giving_gpus:  # what is picked is held once the container is there
                 picked = gpus.pick(gpus.asked(container), self.gpus_total, await self._held_gpus())
-                return await self.api.create(name, gpus.giving(config, picked))
+                return await self._engine.create(name, gpus.giving(config, picked))
         except DockerRefused as refused:
             raise Failed(f"CannotCreateContainerError: {FROM_DAEMON}{refused}") from None
         except DockerTimeout as timeout:

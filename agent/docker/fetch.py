@@ -18,6 +18,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.docker import spec
 from agent.docker.api import CALL_S_MAX, DockerApi, DockerError, DockerRefused
+from agent.docker.engines import Engine
 from agent.host import trees
 from agent.mesos import fetching
 from agent.mesos.sandbox import IN_CONTAINER
@@ -32,8 +33,8 @@ def fetcher_name(task: str) -> str:
 class Fetchers:
     """Of one agent, whose directory is ``folder``."""
 
-    def __init__(self, api: DockerApi, folder: Path) -> None:
-        self._api = api
+    def __init__(self, api: DockerApi, engine: Engine, folder: Path) -> None:
+        self._api, self._engine = api, engine
         self._kit = folder / "fetcher"
         self._command: list[str] = []
         """Empty until this process has built the kit: an earlier one may have had another Python."""
@@ -57,7 +58,7 @@ class Fetchers:
     async def _run(self, name: str, config: Mapping[str, Any], directory: Path) -> int:
         await self._api.remove(name, force=True)  # a killed agent may have left it
         try:
-            made = await self._api.create(name, self._like(config, directory))
+            made = await self._engine.create(name, self._like(config, directory))
             await self._api.start(made)
             return await self._api.wait(made, fetching.TIME_S_MAX + CALL_S_MAX)
         except DockerRefused as refused:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from enum import StrEnum
+from http import HTTPStatus
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -29,6 +31,21 @@ from cluster.records import ContainerDefinition
 
 IMAGES_PULLED_MAX = 10_000
 """Images that the behaviour ``once`` remembers; the oldest are forgotten, and pulled again."""
+PAUSES_S = (1.0, 2.0, 4.0, 5.0)
+"""Between the tries of a pull that fails for a reason that may pass."""
+_MAY_PASS = re.compile(
+    r" (?:429|50[0234]) [a-z]|toomanyrequests|timeout|\bEOF\b|connection reset|server misbehaving"
+    r"|temporary failure|dial tcp \S+: connect: connection refused",
+    re.IGNORECASE,
+)
+"""In the engine's words: it passes no status of the registry on."""
+
+
+def may_pass(error: DockerError) -> bool:
+    """Say whether a pull failed for the registry's or the network's state, not for the image. PURE."""
+    if isinstance(error, DockerRefused):
+        return error.status != HTTPStatus.NOT_FOUND and bool(_MAY_PASS.search(str(error)))
+    return isinstance(error, DockerTimeout)
 
 
 class Pull(StrEnum):
@@ -51,6 +68,8 @@ class _Queue:
     lock: trio.Lock = field(default_factory=trio.Lock)
     began_at: float = float("-inf")
     """When the latest pull that succeeded had begun (monotonic)."""
+    given_up_at: float = float("-inf")
+    """When a pull last used up its tries."""
 
 
 @dataclass(eq=False)
@@ -96,16 +115,49 @@ class Pulls:
                 if was_pulled and await self.api.image(str(image)) is not None:
                     return str(image)
             if queue.began_at <= asked_at:  # else it was pulled for another container while this one waited
-                await self._pull(local, container, image, queue)
+                # One try after waiting through all of another's, or the last in line would wait for hours.
+                pauses_s = () if queue.given_up_at >= asked_at else PAUSES_S
+                await self._pull(local, container, image, queue, pauses_s)
         return str(image)
 
     async def _pull(
-        self, local: LocalTask, container: ContainerDefinition, image: Image, queue: _Queue
+        self,
+        local: LocalTask,
+        container: ContainerDefinition,
+        image: Image,
+        queue: _Queue,
+        pauses_s: Sequence[float],
     ) -> None:
         where = (local.id, container.name)
         self.notes.write(*where, pullStartedAt=self.wall())
-        began_at = trio.current_time()
-        failed: DockerError | None = None
+        for pause_s in (*pauses_s, None):
+            began_at, failed = trio.current_time(), await self._try(local, container, image)
+            if failed is None or not may_pass(failed) or await self._has_stand_in(image):
+                break
+            if pause_s is None:
+                queue.given_up_at = trio.current_time()
+            else:
+                self.log.warning("image.pull_retried", image=str(image), reason=str(failed))
+                await trio.sleep(pause_s)
+        self.notes.write(*where, pullStoppedAt=self.wall())
+        if failed is None:
+            queue.began_at = began_at
+            self._remember_pulled(str(image))
+            self.log.info("image.pulled", image=str(image))
+            return
+        if await self._has_stand_in(image):
+            self.log.warning("image.cached_used", image=str(image), reason=str(failed))
+            # Built or tagged here: no other machine could pull the digest that the engine may have for it.
+            is_local = "@" not in str(image) and str(image) not in self._pulled()
+            self.notes.write(*where, isLocalImage=is_local)
+            return
+        if isinstance(failed, DockerTimeout):
+            raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
+        raise Failed(f"CannotPullContainerError: {FROM_DAEMON}{failed}")
+
+    async def _try(
+        self, local: LocalTask, container: ContainerDefinition, image: Image
+    ) -> DockerError | None:
         try:
             auth = login_of(local, container)
             if auth is not None:
@@ -115,22 +167,11 @@ class Pulls:
             async with self.images.pulling(str(image)):
                 await self.api.pull(image.name, image.tag, auth)
         except (DockerRefused, DockerTimeout) as error:
-            failed = error
-        self.notes.write(*where, pullStoppedAt=self.wall())
-        if failed is None:
-            queue.began_at = began_at
-            self._remember_pulled(str(image))
-            self.log.info("image.pulled", image=str(image))
-            return
-        if self.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None:
-            self.log.warning("image.cached_used", image=str(image), reason=str(failed))
-            # Built or tagged here: no other machine could pull the digest that the engine may have for it.
-            is_local = "@" not in str(image) and str(image) not in self._pulled()
-            self.notes.write(*where, isLocalImage=is_local)
-            return
-        if isinstance(failed, DockerTimeout):
-            raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
-        raise Failed(f"CannotPullContainerError: {FROM_DAEMON}{failed}")
+            return error
+        return None
+
+    async def _has_stand_in(self, image: Image) -> bool:
+        return self.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None
 
     def _pulled(self) -> list[str]:
         try:

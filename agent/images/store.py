@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
+from urllib.parse import quote
 
 import trio
 
@@ -36,6 +37,8 @@ class ImageStore:
 
     def __init__(self, api: DockerApi, folder: Path) -> None:
         self._api, self._folder = api, folder
+        self._renewals = folder / "renewed-images"
+        """An empty file for each: the containerd store does not note when a tag is given again."""
 
     async def has(self, image: str) -> bool:
         return await self._api.image(image) is not None
@@ -44,6 +47,9 @@ class ImageStore:
         """Have an image count as the latest of its service; return whether it is here."""
         if is_here := await self.has(image):
             await self._api.tag_image(image, *image.split(":"))
+            with suppress(OSError):  # on a full disk, the engine's time has to do
+                self._renewals.mkdir(exist_ok=True)
+                self._renewal(image).touch()
         return is_here
 
     async def export(self, image: str, send: Send) -> None:
@@ -80,8 +86,15 @@ class ImageStore:
             about = await self._api.image(image) or {}
             with suppress(KeyError, TypeError, ValueError):  # an image without that time stays
                 tagged_at[image] = datetime.fromisoformat(about["Metadata"]["LastTagTime"]).timestamp()
+                with suppress(OSError):
+                    tagged_at[image] = max(tagged_at[image], self._renewal(image).stat().st_mtime)
         if outdated(tagged_at, ()):
             used = {container["ImageID"] for container in await self._api.containers([])}
             for image in outdated(tagged_at, {tag for tag in tags if tags[tag] in used}):
                 with suppress(DockerRefused):
                     await self._api.remove_image(image)
+                    with suppress(OSError):
+                        self._renewal(image).unlink()
+
+    def _renewal(self, image: str) -> Path:
+        return self._renewals / quote(image, safe="")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -192,13 +193,19 @@ def test_what_cannot_be_built_changes_nothing(site: Machines, monkeypatch: pytes
     assert not site.ecs.describe_services(services=["never-web"])["services"]
 
 
-def test_older_builds_are_removed(site: Machines) -> None:
-    images = [built_name("old", "web", f"{number:064x}") for number in range(BUILDS_KEPT + 2)]
+@pytest.mark.parametrize("engine_renews", [True, False])
+def test_older_builds_are_removed(site: Machines, monkeypatch, engine_renews) -> None:
+    """The containerd store keeps the time of a tag that is given again."""
+    images = [
+        built_name(f"old{engine_renews:d}", "web", f"{number:064x}") for number in range(BUILDS_KEPT + 2)
+    ]
 
     async def collect(api) -> None:
         store = ImageStore(api, site.folder)
         for image in images:
             await api.import_image(b"\0" * 1024, *image.split(":"))
+        if not engine_renews:
+            monkeypatch.setattr(api, "tag_image", AsyncMock())
         await store.renew(images[0])
         await store.collect()
 

@@ -26,11 +26,11 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
+from tests.registry import registry
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
 SERVER = ("--", "sh", "-c", "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait")
-MISSING = "127.0.0.1:1/missing:1"
 
 
 @pytest.fixture(scope="module")
@@ -83,6 +83,13 @@ def ecs(site):
         yield api
 
 
+@pytest.fixture(scope="module")
+def missing():
+    """An image that its registry does not have."""
+    with registry() as source:
+        yield source.image("absent")
+
+
 def get(url: str) -> str:
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
         return response.read().decode().strip()
@@ -98,7 +105,7 @@ def stored(operator) -> list:
     return [names, ports, definitions.out]
 
 
-def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tenant):
+def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tenant, missing):
     until(lambda: tenant("lb", "list", "--json").json["balancers"], "the balancer")
     [port] = free_ports(1)
     options = f"--image {IMAGE} --port 80 --expose {port} --count 2 -e WORD=one --healthy-after 3600"
@@ -112,7 +119,7 @@ def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tena
     assert (done.code, done.err, done.json["running"]) == (0, "", 1)
     assert get(url) == "two"
 
-    done = tenant("service", "update", "data-web", "--image", MISSING)
+    done = tenant("service", "update", "data-web", "--image", missing)
     assert done.code == 1 and "CannotPullContainerError" in done.err and "service rollback" in done.err
     assert done.err.count("CannotPull") == 1 and "synod logs" not in done.err
     assert get(url) == "two"
@@ -302,11 +309,11 @@ def test_members_of_a_network_reach_a_service_by_its_name(tenant):
     assert tenant("service", "rm", "data-db", "--force", "--wait").code == 0
 
 
-def test_run_takes_an_image(tenant):
+def test_run_takes_an_image(tenant, missing):
     done = tenant("run", "--image", IMAGE, "--wait", "--json", "--", "test", "!", "-e", "/usr/bin/python3")
     [task] = done.json["tasks"]
     assert (done.code, task["definition"]) == (0, "data-run-synod-test:1"), json.dumps(task)
-    done = tenant("run", "--image", MISSING, "--wait")
+    done = tenant("run", "--image", missing, "--wait")
     assert done.code == 1 and "CannotPullContainerError" in done.out and "1 failed" in done.err, done
 
 
@@ -358,8 +365,8 @@ def test_a_container_gets_pipes_from_its_first_byte(environment, operator):
     assert not ad_hoc(operator)
 
 
-def test_a_container_that_never_starts_says_why(operator, tenant):
-    done = tenant("run", "-i", "--image", MISSING)
+def test_a_container_that_never_starts_says_why(operator, tenant, missing):
+    done = tenant("run", "-i", "--image", missing)
     assert done.code == 1 and "CannotPullContainerError" in done.err, done
     done = operator("run", "-i", "--image", IMAGE, "nothing")
     assert done.code == 1 and "not found in $PATH" in done.err, done
