@@ -28,7 +28,7 @@ from journal.offers import Offer
 from schedulers.job import why
 
 LISTED_MAX = 1_000
-LISTED_DEFAULT = 100
+FILTERED_DEFAULT = 100
 REASON_CHARACTERS_MAX = 1_024
 SHARE_FILTER = "SHARE_IDENTIFIER"
 
@@ -99,7 +99,7 @@ def _of_queue(call: Call) -> tuple[list[BatchJob], Json]:
         keep=lambda job: all(test(job) for test in tests) and may_see(call, job),
         descending=True,
         most=LISTED_MAX,
-        usual=LISTED_DEFAULT,
+        usual=FILTERED_DEFAULT if filters else LISTED_MAX,
     )
 
 
@@ -143,7 +143,7 @@ def _is_number(text: str) -> bool:
 
 def _children(call: Call) -> tuple[list[BatchJob], Json]:
     refuse(call.params, {"filters": "they do not apply to the children of an array"})
-    parent, page = require_job(call, call.get("arrayJobId")), call.page(most=LISTED_MAX, usual=LISTED_DEFAULT)
+    parent, page = require_job(call, call.get("arrayJobId")), call.page(most=LISTED_MAX, usual=LISTED_MAX)
     if not parent.is_parent:
         raise invalid(f"Job {parent.id} is not an array job.")
     if page.after and not _is_number(page.after):

@@ -140,8 +140,10 @@ def _check_queue(call: Call, name: str, queue: JobQueue) -> None:
         refuse(call.params, {"shareIdentifier schedulingPriorityOverride": why})
     elif not share:
         raise invalid(f"shareIdentifier is required: job queue {name} has a scheduling policy.")
-    elif not NAME.fullmatch(share):
-        raise invalid("shareIdentifier: expected 1 to 255 letters, digits, hyphens and underscores.")
+    elif not NAME.fullmatch(share.removesuffix("*")):
+        raise invalid(
+            "shareIdentifier: expected 1 to 255 letters, digits, hyphens and underscores, and perhaps *."
+        )
 
 
 def _new_id(call: Call, name: str) -> str:
@@ -167,7 +169,7 @@ def _job(
         depends_on=tuple(record_of(JobDependency, each) for each in dependencies),
         tags=tags.merge({}, call.get("tags", {})),
     )
-    settings, share = submission.settings, submission.share_identifier
+    settings, share = submission.settings, submission.share_identifier.removesuffix("*")
     team = submission.tags.get(TEAM_TAG) or (share if share in call.state.shares(cluster) else "")
     payer = payer or payer_of(call.who, call.state, cluster, team)
     task = _task_definition(call.state, definition)

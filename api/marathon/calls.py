@@ -112,11 +112,16 @@ class Asked:
     def body(self) -> Fields:
         return Fields(self.json(), "")
 
-    async def deploy(self, ask: Callable[[Catalog, Change], object], *, divides: bool = False) -> Planned:
-        """Commit a change, which ``ask`` fills in. ``divides``: it may take several deployments."""
+    async def deploy(
+        self, ask: Callable[[Catalog, Change], object], *, divides: bool = False, forces: bool = False
+    ) -> Planned:
+        """Commit a change, which ``ask`` fills in.
+
+        ``divides``: it may take several deployments. ``forces``: the default of the parameter ``force``.
+        """
 
         def asked(catalog: Catalog) -> Change:
-            change = Change(force=self.flag("force"))
+            change = Change(force=self.flag("force", default=forces))
             ask(catalog, change)
             return change
 

@@ -73,7 +73,7 @@ async def delete_app(asked: Asked, id: str) -> Reply:
     def ask(catalog: Catalog, change: Change) -> None:
         change.apps[catalog.get(ids.resolve(id)).id] = None
 
-    return started(await asked.deploy(ask))
+    return started(await asked.deploy(ask, forces=True))
 
 
 async def create_pod(_asked: Asked) -> Reply:

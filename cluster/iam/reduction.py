@@ -85,7 +85,7 @@ def _widened(given: Mapping[str, Any], where: str) -> tuple[Statement, list[str]
         actions = documents.read_actions(given.get("Action", "*"), f"{where}.Action")
         statement = statement._replace(actions=actions)
     with or_match(doubts):
-        arns = documents.read_arns(given.get("Resource", "*"), f"{where}.Resource")
+        arns = documents.read_arns(_in_six_parts(given.get("Resource", "*")), f"{where}.Resource")
         resources = (_resource(arn, f"{where}.Resource", allows=statement.allows) for arn in arns)
         statement = statement._replace(resources=tuple(resources))
     conditions: dict[str, Condition] = {}
@@ -97,6 +97,13 @@ def _widened(given: Mapping[str, Any], where: str) -> tuple[Statement, list[str]
             if conditions.setdefault(condition.key, condition) != condition:
                 doubts.append(f"{where}.Condition: only one test of {condition.key} is supported")
     return statement._replace(conditions=tuple(conditions.values())), doubts
+
+
+def _in_six_parts(given: str | list[str]) -> str | list[str]:
+    """In IAM, a final ``*`` spans colons: ``arn:aws:sqs:*`` is ``arn:aws:sqs:*:*:*``."""
+    if isinstance(given, list):
+        return [str(_in_six_parts(pattern)) for pattern in given]
+    return given + ":*" * (5 - given.count(":")) if given != "*" and given.endswith("*") else given
 
 
 def _is_passed_to_tasks(operator: str, key: str, values: Any) -> bool:

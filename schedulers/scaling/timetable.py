@@ -25,6 +25,8 @@ def next_at(action: ScheduledAction, after: float, zones: Zones) -> float:
         due = times(normalized(action.schedule), zones(action.timezone or "UTC"), since).after(moment)
     except (ExpressionInvalid, OverflowError, ValueError):
         return inf
+    if start > max(after, action.changed_at) and not action.schedule.startswith("at("):
+        return start  # a recurring action also acts at its start
     is_over = due is None or (action.end_time is not None and due.timestamp() > action.end_time)
     return inf if due is None or is_over else due.timestamp()
 

@@ -135,7 +135,7 @@ def reduced(effect, **parts):
         {"Action": None, "NotAction": "ecs:*"},
         {"Resource": None, "NotResource": "arn:aws:sqs:*:*:b"},
         {"Resource": "arn:aws:sqs:*:*:${aws:username}"},
-        {"Resource": "arn:aws:sqs:*"},
+        {"Resource": "arn:aws:sqs:r"},
         {"Resource": "arn:aws:iam::1:role/apps/*"},
         {"Condition": {"Bool": {"aws:MultiFactorAuthPresent": True}}},
         {"Condition": {"ArnLike": {"aws:SourceArn": "*"}}},
@@ -148,6 +148,17 @@ def test_what_cannot_be_evaluated_fails_closed(parts):
     need = Need("sqs:SendMessage", "arn:aws:sqs:r:1:a", {"ecs:cluster": CLUSTERS[0]})
     assert judge(deny.statements, need) is Verdict.DENIED and deny.notes[0].startswith("Statement[0].")
     assert judge(deny.statements, Need("ecs:ListClusters")) is Verdict.SILENT
+
+
+@pytest.mark.parametrize(
+    ("pattern", "fits"),
+    [("arn:aws:sqs:*", True), ("arn:*", True), ("arn:aws:sqs:r:1*", True), ("arn:aws:sns*", False)],
+)
+def test_a_final_star_spans_colons(pattern, fits):
+    need = Need("sqs:SendMessage", "arn:aws:sqs:r:1:a")
+    for effect, verdict in (("Allow", Verdict.ALLOWED), ("Deny", Verdict.DENIED)):
+        result = reduced(effect, Resource=["arn:aws:sqs:r:1:b", pattern])
+        assert judge(result.statements, need) is (verdict if fits else Verdict.SILENT) and not result.notes
 
 
 def test_a_deny_of_some_streams_fails_closed():

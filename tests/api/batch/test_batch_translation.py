@@ -214,6 +214,16 @@ async def test_a_submission_overrides_its_definition(tmp_path, autojump_clock):
         assert job["container"]["resourceRequirements"] == [*resources("0.25"), needs[1]]
 
 
+async def test_a_share_may_end_in_a_star_and_a_list_has_a_thousand_by_default(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (_, batch):
+        [job] = await batch.jobs(await batch.submit(queue="fair", shareIdentifier="a*"))
+        assert job["shareIdentifier"] == "a*"
+        array = await batch.submit(arrayProperties={"size": 1_001})
+        [child] = await batch.jobs(f"{array}:0")
+        page = await batch("ListJobs", arrayJobId=array, jobStatus=child["status"])
+        assert len(page["jobSummaryList"]) == 1_000 and page["nextToken"]
+
+
 async def test_queues_go_by_priority_then_shares_take_turns_and_order_their_own_jobs(
     tmp_path, autojump_clock
 ):

@@ -100,7 +100,8 @@ async def test_a_deployment_locks_its_app_until_it_is_forced_rolled_back_or_drop
         (shown,) = await m.settled()
         assert (shown["id"], shown["affectedApps"], shown["currentStep"]) == (stuck, ["/web"], 1)
         assert [(it["app"]["id"], it["count"]) for it in (await m("GET", "queue"))["queue"]] == [("/web", 3)]
-        for call in (("PUT", "apps/web", {"mem": 9}), ("POST", "apps/web/restart"), ("DELETE", "apps/web")):
+        deletion = ("DELETE", "apps/web?force=false")
+        for call in (("PUT", "apps/web", {"mem": 9}), ("POST", "apps/web/restart"), deletion):
             with pytest.raises(Refused, match="409 App is locked") as refused:
                 await m(*call)
             assert refused.value.body["deployments"] == [{"id": stuck}]
@@ -123,6 +124,10 @@ async def test_a_deployment_locks_its_app_until_it_is_forced_rolled_back_or_drop
         assert (await m.app("web"))["mem"] == 8
         await m.deployed("POST", "apps/web/restart")
         assert len(await m.tasks("web")) == 2 and not before.keys() & await m.tasks("web")
+
+        await m("PUT", "apps/web", {"mem": 5000})
+        await m.deployed("DELETE", "apps/web")  # only here force is the default
+        assert (await m("GET", "apps"))["apps"] == []
 
 
 async def test_a_deletion_is_rolled_back_or_overtaken_and_then_the_id_is_free(tmp_path, autojump_clock):

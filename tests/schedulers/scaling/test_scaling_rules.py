@@ -349,6 +349,15 @@ def test_after_any_outage_the_bounds_are_those_of_the_last_action(hours, bounds)
     assert service.writes == (hours > 7)
 
 
+@pytest.mark.parametrize(("schedule", "count"), [("cron(0 20 * * ? *)", 3), ("at(2030-01-08T00:00:00)", 1)])
+def test_a_recurring_action_also_acts_at_its_start(schedule, count):
+    service = Service(
+        1, 1, 4, scaling={"actions": (action("a", schedule, minimum=3, start_time=NOON + 100),)}
+    )
+    assert service.run(95) == 1
+    assert service.run(10) == count
+
+
 def test_actions_keep_to_their_dates_and_are_passed_over_while_suspended():
     timed = action("a", "rate(1 minute)", minimum=8, start_time=NOON + 100, end_time=NOON + 200)
     service = Service(1, 1, 4, scaling={"actions": (timed,), "schedule_suspended": True})
