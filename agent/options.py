@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
+from agent.decide import paths
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
 from agent.decide.subnets import AUTO, parse_subnet
 from agent.decide.volumes import Unfit
@@ -104,6 +105,8 @@ class AgentOptions(ProgramOptions):
     """Addresses for tasks in the network mode awsvpc, such as ``10.5.1.0/24``, which all machines reach. "":
     any, for this one alone. ``off``: they are in its own network (or the Docker engine's). ``auto``: a
     free one that all machines reach."""
+    wireguard: str = paths.AUTO
+    """When to use it: ``auto`` (where direct routes to other machines' tasks fail), ``always``, ``off``."""
     dns: str = OFF
     """Where the DNS server listens, ``[address:]port``, or ``off``."""
     dns_upstreams: tuple[str, ...] = ()
@@ -157,6 +160,12 @@ class AgentOptions(ProgramOptions):
                 parse_subnet(self.task_subnet)
             except ValueError as error:
                 raise ValueError(f"task_subnet: {error}") from None
+        if self.wireguard not in paths.MODES:
+            raise ValueError(f"wireguard: expected one of {', '.join(paths.MODES)}, got {self.wireguard!r}")
+        if self.wireguard == paths.ALWAYS and self.task_subnet in ("", OFF):
+            raise ValueError(
+                "--wireguard always needs a --task-subnet that other machines reach, such as auto"
+            )
         if self.dns_upstreams and self.dns == OFF:
             raise ValueError("dns_upstreams cannot be used while dns is off")
         for name, texts in (("dns", {self.dns} - {OFF}), ("dns_upstreams", self.dns_upstreams)):

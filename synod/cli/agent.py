@@ -195,6 +195,12 @@ def _introspection_address(text: str) -> str:
     " machine's address.  [default: a subnet local to this machine]",
 )
 @option(
+    "--wireguard",
+    type=click.Choice(["auto", "always", "off"]),
+    default="auto",
+    help="When to reach other machines' task subnets by WireGuard; 'auto': where direct routes fail.",
+)
+@option(
     "--dns",
     default="off",
     metavar="[ADDRESS:]PORT",

@@ -1,4 +1,4 @@
-"""What ``synod machine create`` and ``synod join`` say about a worker: its zone, attributes and GPUs."""
+"""What ``synod machine create`` and ``synod join`` say about a worker: zone, attributes, GPUs, WireGuard."""
 
 from __future__ import annotations
 
@@ -55,6 +55,11 @@ trait_options = options(
         help="A worker's attribute for placement constraints; repeatable.",
     ),
     option("--gpus", type=click.IntRange(0, GPUS_MAX), help="Number of GPUs that a worker offers."),
+    option(
+        "--wireguard",
+        type=click.Choice(["auto", "always", "off"]),
+        help="When a worker's tasks use WireGuard.  [default: auto, where direct routes fail]",
+    ),
 )
 
 

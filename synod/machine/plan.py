@@ -55,6 +55,8 @@ class Machine(NamedTuple):
     attributes: tuple[str, ...] = ()
     """A worker's, each as ``NAME=VALUE``."""
     gpus: int = 0
+    wireguard: str = ""
+    """A worker's ``--wireguard``. Empty: the default."""
 
     @property
     def history(self) -> str:
@@ -96,6 +98,7 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             zone = [f"{ZONE_ATTRIBUTE}={machine.zone}"] if machine.zone else []
             own += [f"--attributes={each}" for each in (*zone, *machine.attributes)]
             own += [f"--resource=GPU={machine.gpus}"] if machine.gpus else []
+            own += [f"--wireguard={machine.wireguard}"] if machine.wireguard else []
         case "balancer":
             own += ["--usage", machine.at(USAGE_PORT)]
     if machine.mark and program not in ("node", "agent"):  # those have it in their directories
