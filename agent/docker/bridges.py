@@ -32,6 +32,7 @@ from agent.decide.subnets import SPARE, free_subnets
 from agent.decide.volumes import Unfit
 from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.spec import INSTANCE, LABEL
+from agent.net.uplinks import link_mtu
 from agent.repeat import repeat
 from cluster.syntax.networks import NETWORKS_LABEL, internal_in, names_in
 
@@ -43,6 +44,7 @@ CREATE_TRIES, CREATE_AGAIN_S = 5, 0.2
 NO_POOL = ("non-overlapping", "fully subnetted")
 """What old and new engines say when their address pools are used up."""
 OPTION = "com.docker.network.bridge."
+MTU = "com.docker.network.driver.mtu"
 
 Provided = list[tuple[dict[str, Any], Sequence[str]]]
 """The engine's networks, each with a container's aliases in it."""
@@ -203,7 +205,7 @@ class Bridges:
             "Internal": is_internal,
             "Labels": {CLUSTER: self._cluster, NETWORK: network, KEY: key, TENANT: tenant},
             # Two agents may ask at once, but the engine never creates two networks on one bridge.
-            "Options": {OPTION + "name": OF_ENGINE + key[:8]},
+            "Options": {OPTION + "name": OF_ENGINE + key[:8], MTU: str(link_mtu())},
         }
         while not (found := [it for it in self._known.values() if it["Labels"].get(KEY) == key]):
             if tenant:

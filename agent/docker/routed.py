@@ -15,7 +15,18 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.blocks import Block, admitted
 from agent.decide.volumes import Unfit
 from agent.docker.api import DockerApi
-from agent.docker.bridges import CLUSTER, NETWORK, OPTION, TENANT, Bridges, Provided, digest, gateway_of, ipam
+from agent.docker.bridges import (
+    CLUSTER,
+    MTU,
+    NETWORK,
+    OPTION,
+    TENANT,
+    Bridges,
+    Provided,
+    digest,
+    gateway_of,
+    ipam,
+)
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.network import TaskNetwork
 from agent.net.uplinks import link_mtu
@@ -24,7 +35,6 @@ from cluster.state.names import NameTable
 from cluster.syntax.networks import ROUTED, is_cut_off, names_in
 
 HAS_RESOLVERS, IS_CUT_OFF = LABEL + "has-resolvers", LABEL + "is-cut-off"
-MTU = "com.docker.network.driver.mtu"
 RETRY_S = 1.0
 GUARDS_SINCE = 28
 """From this version on, the engine drops what other machines send to its containers, unless told."""

@@ -30,7 +30,7 @@ from journal.endpoints import address_of
 from journal.errors import JournalError
 
 LOOK_AGAIN_S = 30.0
-"""So often direct routes and missing tools are looked for, even if nothing has changed."""
+"""So often missing tools are looked for."""
 ROUND_S_MIN = 0.2
 """Machines that join together are handled together."""
 
@@ -57,6 +57,9 @@ class Routes(Feature):
     @classmethod
     async def open(cls, context: Context) -> Self | None:
         if context.network is None or not context.network.subnet:
+            if (context.folder.path / tunnel.KEY).exists():  # it had a subnet before
+                with suppress(OSError):
+                    await trio.to_thread.run_sync(tunnel.remove, context.agent.instance, context.folder.path)
             return None
         routes = cls(context, context.network)
         await routes._look_at_tools()
@@ -65,27 +68,9 @@ class Routes(Feature):
 
     async def run(self) -> None:
         presence, log = self.context.agent.presence, self.context.log
-        try:
-            await keep_repaired(
-                self._round,
-                source="routing table",
-                set_trouble=presence.set_trouble,
-                log=log,
-                is_due=self._due,
-            )
-        finally:
-            with trio.CancelScope(shield=True), suppress(OSError):
-                await self._end_if_removed(self.context.surroundings.machines())
-
-    async def _end_if_removed(self, machines: Machines) -> bool:
-        """Delete the key and the tunnel of an instance that was deregistered; return whether it was."""
-        here = machines.get(self._instance)
-        is_inactive = here is not None and here.status is InstanceStatus.INACTIVE
-        if is_removed := is_inactive or self.context.agent.presence.is_deregistered:
-            self._paths = {}
-            (self.context.folder.path / tunnel.KEY).unlink(missing_ok=True)
-            await trio.to_thread.run_sync(tunnel.clear, self._instance)
-        return is_removed
+        await keep_repaired(
+            self._round, source="routing table", set_trouble=presence.set_trouble, log=log, is_due=self._due
+        )
 
     async def _due(self) -> None:
         await trio.sleep(ROUND_S_MIN)
@@ -94,12 +79,13 @@ class Routes(Feature):
 
     async def _round(self) -> None:
         machines = self.context.surroundings.machines()
-        if await self._end_if_removed(machines):
+        here = machines.get(self._instance)
+        if here is not None and here.status is InstanceStatus.INACTIVE:
+            self._paths = {}
+            await trio.to_thread.run_sync(tunnel.remove, self._instance, self.context.folder.path)
             return
         if trio.current_time() - self._looked_at >= LOOK_AGAIN_S:
             await self._look_at_tools()
-            self._reached = None
-        here = machines.get(self._instance)
         if here is None or here.task_subnet != self._network.subnet:
             self._paths = {}
         else:

@@ -128,8 +128,9 @@ def _create(link: str) -> None:
         run("setsid", "--wait", "env", "-i", "--chdir=/", _path_of(USERSPACE), link)
 
 
-def clear(instance: str) -> None:
-    """Delete an agent's device with its process, routes and rule. Raises ``OSError``."""
+def remove(instance: str, folder: Path) -> None:
+    """Delete an agent's key, and its device with process, routes and rule. Raises ``OSError``."""
+    (folder / KEY).unlink(missing_ok=True)
     name = name_of(instance)
     run("ip", "link", "del", tunnel_of(name))  # first: a process that hangs cannot be asked
     _reroute(name, Setup(), look(name))

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import difflib
+import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 import click
 
 from synod.cli.failures import misuse
 from synod.cli.options import option, options, parse_pairs
+from synod.machine.folder import MachineFolder
 from synod.machine.plan import MACHINE_ATTRIBUTE, WORKER, ZONE_ATTRIBUTE, Machine
 
 GPUS_MAX = 1024
@@ -73,3 +75,9 @@ def with_traits(machine: Machine, traits: Traits) -> Machine:
     if given and WORKER not in machine.wanted:
         raise misuse(f"--{min(given)} is for the role worker")
     return machine._replace(**given)
+
+
+def passed_on(folder: MachineFolder, roles: Collection[str]) -> str:
+    """Return the options for a printed ``synod join``. Without them, two later workers would not encrypt."""
+    is_required = WORKER in roles and os.access(folder.file, os.R_OK) and folder.read().wireguard == "always"
+    return " --wireguard always" if is_required else ""

@@ -11,7 +11,7 @@ import pytest
 from synod.cli import machine_setup
 from synod.cli.agent import agent
 from synod.cli.failures import CommandFailed
-from synod.cli.machine_traits import with_traits
+from synod.cli.machine_traits import passed_on, with_traits
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
 from synod.machine.plan import EDGE, WORKER, Machine, options_of
 from tests.synod.cli.conftest import Synod
@@ -50,6 +50,13 @@ def test_a_repeated_command_changes_only_what_it_names_and_restarts_the_agent(fo
     manager.restart.assert_called_once_with("agent", options_of(machine, "agent", str(folder.path)))
 
 
+def test_wireguard_always_reaches_the_agent_and_later_workers(folder: MachineFolder) -> None:
+    assert not passed_on(folder, [WORKER])
+    machine = folder.write(with_traits(MACHINE, {"wireguard": "always"}))
+    assert agent.make_context("agent", options_of(machine, "agent", "/m")).params["wireguard"] == "always"
+    assert passed_on(folder, [WORKER]) == " --wireguard always" and not passed_on(folder, [EDGE])
+
+
 def test_only_a_worker_has_them() -> None:
     with pytest.raises(CommandFailed, match="--zone is for the role worker"):
         with_traits(MACHINE._replace(wanted=(EDGE,)), {"zone": "a", "gpus": None})
@@ -60,6 +67,7 @@ def test_only_a_worker_has_them() -> None:
     [
         ("machine create --zone a,b", "such as eu-1a; got 'a,b'"),
         ("join t --zone=", "such as eu-1a; got ''"),
+        ("join t --wireguard on", "is not one of 'auto', 'always', 'off'"),
         ("join t --gpus two", "'two' is not a valid integer"),
         ("join t --attributes rack", "'rack' is not NAME=VALUE"),
         ("join t --attributes a=1,b=2", "Repeat the option for each attribute"),
