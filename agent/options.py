@@ -11,6 +11,7 @@ from pathlib import Path
 
 from agent.decide import paths
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
+from agent.decide.reserve import ReserveFor
 from agent.decide.subnets import AUTO, parse_subnet
 from agent.decide.volumes import Unfit
 from agent.dns.listening import parse_server
@@ -61,6 +62,8 @@ class AgentOptions(ProgramOptions):
     """CPU units to offer: 1024 a core. None: all that the machine has."""
     memory: int | None = None
     """MiB to offer. None: all that the machine has."""
+    reserve_for: ReserveFor | None = None
+    """Offer less than all by default, and keep tasks from taking more memory than is offered."""
     resources: Mapping[str, int] = field(default_factory=dict)
     """Further resources to offer, by name."""
     reserved_ports: tuple[int, ...] = ()

@@ -14,6 +14,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.control.presence import AgentError
 from agent.decide.blocks import has_room
 from agent.decide.model import LocalTask
+from agent.decide.reserve import UNBOUNDED, Bounds, offered
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import Bridges, engine_id
@@ -24,7 +25,7 @@ from agent.docker.routed import RoutedBridges
 from agent.host.attributes import docker_capabilities, machine_attributes, process_capabilities
 from agent.host.cgroups import Cgroups
 from agent.host.folder import AgentFolder
-from agent.host.size import CPU_UNITS_A_CORE, Size, measure
+from agent.host.size import CPU_UNITS_A_CORE, Size, measure, processes_max, read_or_empty
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions
 from agent.process import ProcessRuntime
@@ -79,8 +80,17 @@ async def open_runtimes(
     """
     instance, runtimes = folder.identity.instance, options.runtime.each
     groups: Cgroups | str = "they are turned off"
+    bounds = _bounds(options)
     if options.cgroup_parent:
-        groups = Cgroups.find(instance, options.cgroup_parent)
+        groups = await trio.to_thread.run_sync(
+            Cgroups.open,
+            instance,
+            options.cgroup_parent,
+            bounds,
+            lambda why: log.warning("cgroups.no_scope", reason=why),
+        )
+    if isinstance(groups, str) and options.reserve_for:
+        log.warning("reserve.unenforced", reason=f"no control groups: {groups}")
     if isinstance(groups, str) and PROCESS in runtimes:
         log.warning("cgroups.unavailable", reason=groups, why="memory and cpu of processes are not limited")
     cgroups = groups if isinstance(groups, Cgroups) else None
@@ -89,7 +99,7 @@ async def open_runtimes(
     opened: dict[str, Opened] = {}
     for name in runtimes:
         environment = {"SYNOD_CLUSTER": options.cluster, "SYNOD_INSTANCE": instance, **told.get(name, {})}
-        opener = _Opener(options, folder, environment, cgroups, network, link)
+        opener = _Opener(options, folder, environment, cgroups, bounds, network, link)
         if name == PROCESS:
             opened[name] = await opener.processes()
         else:
@@ -114,6 +124,14 @@ def joined(by_runtime: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
     return found
 
 
+def _bounds(options: AgentOptions) -> Bounds:
+    if options.reserve_for is None:
+        return UNBOUNDED
+    size = measure()
+    _, memory_mib = offered(size.cpu, size.memory, options.reserve_for)
+    return Bounds(options.memory or memory_mib, processes_max(read_or_empty))
+
+
 def _log_limits(options: AgentOptions) -> LogLimits:
     return LogLimits(options.log_bytes_max, options.log_files_max, options.log_buffer_bytes_max)
 
@@ -124,6 +142,7 @@ class _Opener:
     folder: AgentFolder
     environment: Mapping[str, str]
     cgroups: Cgroups | None
+    bounds: Bounds
     network: TaskNetwork | None
     link: Link
 
@@ -136,6 +155,7 @@ class _Opener:
             # What is collected is deleted from a spool, so it can be as large as the store at no cost.
             logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
             cgroups=cgroups,
+            bounds=self.bounds,
             file_systems=options.task_file_systems,
             network=network,
             link=self.link,
@@ -184,6 +204,11 @@ class _Opener:
                 "docker.no_live_restore",
                 why="restarting or upgrading the engine stops every task on this machine",
                 action='set "live-restore": true in /etc/docker/daemon.json, then systemctl reload docker',
+            )
+        has_slice = driver == "systemd" and self.cgroups is not None and self.cgroups.scope is not None
+        if options.reserve_for and self.cgroups and driver != "cgroupfs" and not has_slice:
+            log.warning(
+                "reserve.unenforced", reason=f"Docker's cgroup driver {driver} puts containers outside it"
             )
         at_docker = DockerRuntime(
             api,

@@ -11,9 +11,11 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
+from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.docker import firelens, gpus, mesos, spec
 from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
+from agent.docker.bounds import bounded
 from agent.docker.bridges import Bridges, tenant_of
 from agent.docker.confined import confined
 from agent.docker.directories import with_directories
@@ -44,6 +46,9 @@ class Creator:
     environment: Mapping[str, str]
     file_systems: Mapping[str, str]
     cgroups: Cgroups | None
+    bounds: Bounds = UNBOUNDED
+    in_slice: str = ""
+    """The systemd slice for containers, if the engine wants one."""
     network: TaskNetwork | None
     bridges: Bridges
     logs: LogDefaults | None
@@ -115,6 +120,7 @@ class Creator:
             image_variables=(of_image or {}).get("Env") or (),
         )
         config = with_options(config, local, container)
+        config = bounded(config, local, container, self.bounds, self.in_slice)
         config = with_directories(config, local, self._task_folder(local.id))
         config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.link.address())
         config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)

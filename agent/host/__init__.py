@@ -1,6 +1,6 @@
 """This machine.
 
-Its ``size`` and ``attributes``, its ``cgroups``, the agent's directory (``folder``) and what ``confine`` does
-to it, with ``acls``. ``task_inputs`` fetches a task's secrets and environment files. ``trees`` deletes what
-tasks wrote.
+Its ``size`` and ``attributes``, its ``cgroups`` and their place under systemd (``scope``, ``vacate``), the
+agent's directory (``folder``) and what ``confine`` does to it, with ``acls``. ``task_inputs`` fetches a
+task's secrets and environment files. ``trees`` deletes what tasks wrote.
 """

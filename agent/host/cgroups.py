@@ -5,8 +5,8 @@ are its group's below. cpu of a task is a hard limit (a quota), cpu of a contain
 the task, as in ECS. ``memory`` kills, ``memoryReservation`` is what the kernel tries to leave.
 
 Under version 2 systemd owns the hierarchy, and other programs may write only in subtrees that it delegates.
-An agent that runs in a subgroup of one (``DelegateSubgroup=``) has ``<parent>`` there, and otherwise at the
-root. It never moves itself into a subgroup: systemd could not restart it beside tasks that still run.
+So an agent that is a delegated unit, or keeps a reserve, has ``<parent>`` in a ``scope``. Only root can
+create one: another user's is in its unit's group, if systemd can restart it so. Otherwise it is at the root.
 
 Whoever may not make groups runs tasks all the same: ``find`` says why, and the agent says so once.
 """
@@ -17,13 +17,15 @@ import errno
 import os
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.decide.memory import MemoryLimit, container_limit, max_swap, swappiness, task_limit
 from agent.decide.model import LocalTask
+from agent.decide.reserve import UNBOUNDED, Bounds
+from agent.host import scope
 from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
 from cluster.containers.sandbox import memory_mib
@@ -36,8 +38,6 @@ PERIOD_US = 100_000
 QUOTA_US_MIN = 1_000
 SHARES_MIN = 2
 WEIGHT_DEFAULT, WEIGHT_MAX = 100, 10_000
-DELEGATED = ("trusted.delegate", "user.delegate")
-"""Extended attributes that systemd sets on a group that it has delegated."""
 UNLIMITED_V1 = 1 << 60
 """Version 1 has no word for "unlimited", but a number that no machine has."""
 MEMORY_AND_SWAP_V1 = "memory.memsw.limit_in_bytes"
@@ -78,9 +78,36 @@ class Cgroups:
         """Mount points by controller; version 2 has one, under both names."""
         self._others = others
         """Further mount points, where Docker makes groups of the same path."""
+        self.scope: scope.Scope | None = None
+        self._bounds = UNBOUNDED
+        self._earlier: Cgroups | None = None
+        """Where tasks are that an agent without a scope has started."""
         self._pids = next((each for each in others if each.name == "pids"), None)
         if version == 2 and "pids" in read_or_empty(roots["memory"] / top / "cgroup.controllers").split():
             self._pids = roots["memory"]
+
+    @classmethod
+    def open(cls, instance: str, parent: str, bounds: Bounds, warn: Callable[[str], object]) -> Cgroups | str:
+        """As ``find``, in the place that suits this machine. It may wait for systemd."""
+        root, home, top = scope.managed_root(read_or_empty(MOUNTS)), None, None
+        unit = root and scope.own_unit(root, read_or_empty(OWN_GROUPS))
+        is_delegated = unit is not None and scope.is_delegated(unit)
+        if root is not None and (is_delegated or bounds != UNBOUNDED):
+            try:
+                home = scope.Scope(root, unit.name if unit else "")
+                top = home.group
+            except OSError as error:
+                warn(str(error))
+                top = None if scope.can_restart_beside_tasks() else ""
+        groups = cls.find(instance, parent, MOUNTS, OWN_GROUPS, top)
+        if isinstance(groups, Cgroups):
+            groups.scope, groups._bounds = home, bounds
+            earlier = cls._unmade(instance, parent, MOUNTS, OWN_GROUPS)
+            if isinstance(earlier, Cgroups) and earlier.base != groups.base:
+                groups._earlier = earlier
+        elif home is not None:
+            home.close()
+        return groups
 
     @classmethod
     def find(
@@ -89,9 +116,10 @@ class Cgroups:
         parent: str = PARENT_DEFAULT,
         mounts: Path = MOUNTS,
         own: Path = OWN_GROUPS,
+        top: str | None = None,
     ) -> Cgroups | str:
-        """Return the groups of an agent, or why there are none."""
-        made = cls._unmade(instance, parent, mounts, own)
+        """Return the groups of an agent, or why there are none. ``top``: the group to have them in."""
+        made = cls._unmade(instance, parent, mounts, own, top)
         try:
             if isinstance(made, Cgroups):
                 made._make(made.base)
@@ -112,7 +140,9 @@ class Cgroups:
         return next((f"{top} is not writable" for top in tops if not os.access(top, os.W_OK)), "")
 
     @classmethod
-    def _unmade(cls, instance: str, parent: str, mounts: Path, own: Path) -> Cgroups | str:
+    def _unmade(
+        cls, instance: str, parent: str, mounts: Path, own: Path, top: str | None = None
+    ) -> Cgroups | str:
         try:
             one, two = _mounts(mounts.read_text())
         except OSError as error:
@@ -126,20 +156,39 @@ class Cgroups:
         if len(roots) < 2:
             return "the kernel offers no memory and cpu controllers here"
         others = tuple(sorted({*one.values(), *([two] if two else [])} - set(roots.values())))
-        top = _delegated(roots["cpu"], read_or_empty(own)) if version == 2 else ""
+        if top is None:
+            top = _delegated(roots["cpu"], read_or_empty(own)) if version == 2 else ""
         return cls(version, roots, others, f"{top}/{parent}/{instance}".lstrip("/"), top)
 
     @property
     def is_delegated(self) -> bool:
-        """Whether tasks are within the agent's unit, so that its limits hold for them."""
+        """Whether tasks are in the agent's unit or scope. Then it offers at most the unit's limits."""
         return bool(self._top)
+
+    def limit_all(self, memory_mib: int) -> None:
+        """Limit all tasks together. Raises ``OSError``."""
+        if self.scope is not None:
+            scope.limit_slice(memory_mib, self._bounds.processes_all)
+            return
+        if self._pids is not None and self._bounds.processes_all:
+            self._set_processes(self._pids, self.base, self._bounds.processes_all)
+        name = "memory.limit_in_bytes" if self.version == 1 else "memory.max"
+        _write(self._roots["memory"] / self.base / name, memory_mib << 20)
+
+    def _of(self, task: str) -> Cgroups:
+        """Return the groups that a task is in."""
+        earlier = self._earlier
+        return earlier if earlier and (earlier._roots["memory"] / earlier.base / task).is_dir() else self
 
     def path(self, task: str) -> str:
         """Return a task's group as Docker wants to hear of it."""
-        return f"/{self.base}/{task}"
+        return f"/{self._of(task).base}/{task}"
 
     def make_task(self, local: LocalTask) -> None:
         """Make a task's group, and set its limits."""
+        if (earlier := self._of(local.id)) is not self:
+            earlier.make_task(local)
+            return
         group = f"{self.base}/{local.id}"
         self._make(group)
         overrides = local.task.overrides
@@ -161,6 +210,8 @@ class Cgroups:
 
     def make(self, local: LocalTask, container: ContainerDefinition) -> Group:
         """Make a container's group in its task's, and set its limits."""
+        if (earlier := self._of(local.id)) is not self:
+            return earlier.make(local, container)
         self.make_task(local)
         group = self._group(local.id, container.name)
         self._make(group, is_leaf=True)
@@ -174,9 +225,13 @@ class Cgroups:
         if (sandbox := local.definition.sandbox) is not None:
             memory = memory_mib(local.definition, local.task.overrides)
             return self.make_sandbox(local.id, container.name, memory_mib=memory, processes=sandbox.processes)
+        roots = set(self._roots.values())
+        if self._pids is not None and self._bounds.processes_each:
+            self._set_processes(self._pids, group, self._bounds.processes_each)
+            roots.add(self._pids)
         events = "memory.oom_control" if self.version == 1 else "memory.events"
         return Group(
-            procs=tuple(sorted({f"{root}/{group}/cgroup.procs" for root in self._roots.values()})),
+            procs=tuple(sorted(f"{root}/{group}/cgroup.procs" for root in roots)),
             events=f"{self._roots['memory']}/{group}/{events}",
         )
 
@@ -189,11 +244,7 @@ class Cgroups:
         group = self._group(task, container)
         self._make(group, is_leaf=True)
         self._set_memory(group, MemoryLimit(memory_mib))
-        (self._pids / group).mkdir(parents=True, exist_ok=True)
-        if self.version == 2:
-            for above in reversed(Path(group).relative_to(self._top).parents):
-                _enable(self._pids / self._top / above, ("pids",))
-        _write(self._pids / group / "pids.max", processes + BWRAP_PROCESSES)
+        self._set_processes(self._pids, group, processes + BWRAP_PROCESSES)
         events = "memory.oom_control" if self.version == 1 else "memory.events"
         return Group(
             procs=tuple(
@@ -209,7 +260,7 @@ class Cgroups:
 
     def counters(self, task: str, container: str) -> Counters:
         """Return where a process's use is counted. Version 1 may have no cpuacct there."""
-        group = self._group(task, container)
+        group = self._of(task)._group(task, container)
         return Counters(self.version, f"{self._roots['cpu']}/{group}", f"{self._roots['memory']}/{group}")
 
     def has(self, task: str) -> bool:
@@ -219,6 +270,8 @@ class Cgroups:
 
     def remove(self, task: str, containers: Iterable[str] = ()) -> None:
         """Kill what is left in a task's groups, and remove them."""
+        if (earlier := self._of(task)) is not self:
+            earlier.remove(task, containers)
         for root in (*sorted(set(self._roots.values())), *self._others):
             for group in (*(self._group(task, name) for name in containers), f"{self.base}/{task}"):
                 remove_group(root / group)
@@ -230,12 +283,18 @@ class Cgroups:
         for root in (*sorted(set(self._roots.values())), *self._others):
             with suppress(OSError):  # tasks go on, or it is not there
                 (root / self.base).rmdir()
+        if self._earlier is not None:
+            self._earlier.close()
+        if self.scope is not None:
+            self.scope.close()
 
     def _group(self, task: str, container: str) -> str:
         is_taken = self.version == 1 and container in FILES_V1
         return f"{self.base}/{task}/{container}{'@' if is_taken else ''}"
 
     def _make(self, group: str, *, is_leaf: bool = False) -> None:
+        if self.scope is not None:
+            self.scope.keep()
         for root in sorted(set(self._roots.values())):
             if self.version == 1:
                 with suppress(FileNotFoundError):  # the first one, or somebody has removed its parent
@@ -250,6 +309,13 @@ class Cgroups:
                 folder.mkdir(exist_ok=True)
                 if self.version == 2 and not (is_leaf and folder == root / group):
                     _enable(folder)
+
+    def _set_processes(self, pids: Path, group: str, most: int) -> None:
+        (pids / group).mkdir(parents=True, exist_ok=True)
+        if self.version == 2:
+            for above in reversed(Path(group).relative_to(self._top).parents):
+                _enable(pids / self._top / above, ("pids",))
+        _write(pids / group / "pids.max", most)
 
     def _set_memory(self, group: str, limit: MemoryLimit | None, soft_mib: int | None = None) -> None:
         folder = f"{self._roots['memory']}/{group}"
@@ -320,14 +386,9 @@ def remove_group(folder: Path) -> None:
 
 def _delegated(root: Path, groups: str) -> str:
     """Return the group above this process's if it is delegated with both controllers, else ""."""
-    own = next((line.removeprefix("0::/") for line in groups.splitlines() if line.startswith("0::/")), "")
-    above = own.rpartition("/")[0]
-    if above and {"cpu", "memory"} <= set(read_or_empty(root / above / "cgroup.controllers").split()):
-        for name in DELEGATED:
-            with suppress(OSError):
-                if os.getxattr(root / above, name) == b"1":
-                    return above
-    return ""
+    above = scope.own_group(groups).rpartition("/")[0]
+    has_both = {"cpu", "memory"} <= set(read_or_empty(root / above / "cgroup.controllers").split())
+    return above if has_both and scope.is_delegated(root / above) else ""
 
 
 def _groups(folder: Path) -> list[Path]:

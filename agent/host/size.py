@@ -77,6 +77,13 @@ def measure(*, own_group: bool = False) -> Size:
     return size_of(len(os.sched_getaffinity(0)), read_or_empty, own_group=own_group)
 
 
+def processes_max(read: Read) -> int:
+    """Return how many processes and threads the machine can have, or the container that all of it is in."""
+    files = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"]
+    files += (f"{mount.point}/pids.max" for mount in mounts(read("/proc/self/mountinfo")))
+    return min(filter(None, (_number(read(file)) for file in files)), default=0)
+
+
 def _memory_mib(meminfo: str) -> int:
     for line in meminfo.splitlines():
         if line.startswith("MemTotal:"):

@@ -29,6 +29,7 @@ from agent import supervisor
 from agent.decide import health
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
+from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.host.cgroups import Cgroups
 from agent.host.checks import Checks
@@ -71,6 +72,7 @@ class ProcessRuntime(Linked):
         wall: Callable[[], float] = time.time,
         is_confined: bool = False,
         link: Link = STANDALONE,
+        bounds: Bounds = UNBOUNDED,
     ) -> None:
         """``network``: for tasks that have one of their own; None: they are in this machine's."""
         self._folder = folder.resolve()
@@ -84,7 +86,10 @@ class ProcessRuntime(Linked):
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
-        self._supervisors = Supervisors(self._folder)
+        self._bounds = bounds
+        self._supervisors = Supervisors(
+            self._folder, cgroups.scope.admit if cgroups and cgroups.scope else None
+        )
         self._checks = Checks(wall)
         self._fetching: dict[str, trio.CancelScope] = {}
         """By task: a stop interrupts it."""
@@ -298,7 +303,7 @@ class ProcessRuntime(Linked):
             reserve(base.parent, account)
         if not (told or has_network):
             check_probed_port(local, container)
-        return make_spec(
+        spec = make_spec(
             local,
             container,
             base=base,
@@ -314,6 +319,7 @@ class ProcessRuntime(Linked):
             address=self.address,
             is_confined=is_confined,
         )
+        return {**spec, "oomScoreAdj": self._bounds.oom_score_adj(local, container)}
 
 
 class _Closing:

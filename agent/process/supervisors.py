@@ -8,7 +8,7 @@ import signal
 import socket
 import sys
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import trio
@@ -23,8 +23,10 @@ RETRY_S = 0.01
 class Supervisors:
     """Those that one agent process has started. Only the newest gets requests; the others run out."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, place: Callable[[int], None] | None = None) -> None:
+        """``place`` moves a new one, by its pid, out of the agent's control group."""
         self._folder = folder
+        self._place = place
         self._newest: list[socket.socket] = []
         """Its socket, if there is one."""
         self._children: set[int] = set()
@@ -89,12 +91,14 @@ class Supervisors:
                 setsigmask=(),
                 setsigdef=(signal.SIGPIPE, signal.SIGINT, signal.SIGTERM),
             )
+            self._children.add(pid)
+            if self._place is not None:
+                self._place(pid)
         except OSError:
             ours.close()
             raise
         finally:
             theirs.close()
-        self._children.add(pid)
         ours.setblocking(False)
         return ours
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from agent.supervision.isolation import Refused, read_variables
-from agent.supervision.launch import Child, Inherited, launch
+from agent.supervision.launch import Child, Inherited, launch, write_value
 from agent.supervision.output import SPOOL, Copy, Log, Spool, complain
 from agent.supervision.reasons import after_oom_kill
 from agent.supervision.redo import RedoLog
@@ -369,6 +369,9 @@ def remove_groups(spec: dict[str, Any]) -> None:
     What is still in them is killed: it has left its process group.
     """
     deadline = time.monotonic() + GROUP_EMPTY_S_MAX
+    for procs in spec.get("cgroups", ()):
+        with suppress(OSError):  # or it could fork as fast as it is killed
+            write_value(f"{os.path.dirname(procs)}/pids.max", b"0")
     for procs in spec.get("cgroups", ()):
         group = os.path.dirname(procs)
         while not _remove(group) and _kill_all(procs) and time.monotonic() < deadline:

@@ -9,7 +9,7 @@ import resource
 import signal
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from agent.supervision.state import call_libc, is_alive, read_json, write_all
+from agent.supervision.state import call_libc, is_alive, read_bytes, read_json, write_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -44,6 +44,8 @@ def enter(spec: dict[str, Any]) -> None:
         for procs in spec.get("cgroups", ()):
             with open(procs, "w", encoding="ascii") as file:
                 file.write("0")
+        what = "oom_score_adj"
+        raise_oom_score("self", spec)
         for number, soft, hard in spec.get("limits", ()):
             what = f"ulimit {number} {soft}:{hard}"
             resource.setrlimit(number, (soft, hard))
@@ -69,6 +71,14 @@ def enter(spec: dict[str, Any]) -> None:
     except (OSError, ValueError) as error:
         why = os.strerror(error.errno or 0) if isinstance(error, OSError) else str(error)
         raise Refused(f"{what}: {why}", 126) from None
+
+
+def raise_oom_score(pid: int | str, spec: dict[str, Any], least: int = 0) -> None:
+    """Give a process its container's score. It must not inherit the protection of Synod's programs."""
+    path, wanted = f"/proc/{pid}/oom_score_adj", max(spec.get("oomScoreAdj", 0), least, 0)
+    if int(read_bytes(path)) < wanted:
+        with open(path, "w", encoding="ascii") as file:
+            file.write(str(wanted))
 
 
 def forbid_new_privileges() -> None:

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, NoReturn
 
-from agent.supervision.isolation import CHILD_SIGNALS, Refused, enter, execute, join_network
+from agent.supervision.isolation import CHILD_SIGNALS, Refused, enter, execute, join_network, raise_oom_score
 
 FAILED_BYTES_MAX = 1024
 NOT_RELEASED = 125
@@ -42,13 +42,12 @@ class Inherited:
     """What the supervisor has changed for itself, as it got it from the agent."""
 
     open_files: tuple[int, int] | None = None
-    oom_score_adj: bytes | None = None
+    oom_score_adj: int = 0
 
-    def restore(self, pid: int) -> None:
+    def restore(self, pid: int, spec: dict[str, Any]) -> None:
         if self.open_files is not None:
             resource.prlimit(pid, resource.RLIMIT_NOFILE, self.open_files)
-        if self.oom_score_adj is not None:
-            write_value(f"/proc/{pid}/oom_score_adj", self.oom_score_adj)
+        raise_oom_score(pid, spec, self.oom_score_adj)
 
 
 @dataclass(slots=True)
@@ -92,7 +91,7 @@ def launch(spec: dict[str, Any], output: Output, network: int | None, inherited:
         os.close(waits)
     try:
         with suppress(ProcessLookupError, FileNotFoundError):  # a shell that found a syntax error
-            inherited.restore(child.pid)
+            inherited.restore(child.pid, spec)
         if child.failed < 0:
             _enter_groups(spec, child.pid)
     except BaseException:

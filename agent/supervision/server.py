@@ -144,11 +144,11 @@ def serve(root: str) -> None:
         Server(container.Shared(identity, redo, inherited), containers_max).run(agent)
 
 
-def _avoid_oom_killer() -> bytes | None:
-    """Have the kernel kill any task before their supervisor; return the former setting if that changed it."""
+def _avoid_oom_killer() -> int:
+    """Have the kernel kill any task before their supervisor; return the former setting."""
+    before = 0
     with suppress(OSError):  # only root may
-        before = read_bytes("/proc/self/oom_score_adj")
-        if int(before) > OOM_SCORE_ADJ:
+        before = int(read_bytes("/proc/self/oom_score_adj"))
+        if before > OOM_SCORE_ADJ:
             write_value("/proc/self/oom_score_adj", b"%d" % OOM_SCORE_ADJ)
-            return before
-    return None
+    return before

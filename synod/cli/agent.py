@@ -55,6 +55,12 @@ def _introspection_address(text: str) -> str:
 @pool_options
 @option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
 @option("--memory", type=Size(1), help="Memory to offer.  [default: all]")
+@option(
+    "--reserve-for",
+    type=click.Choice(["worker", "server"]),
+    help="Keep CPU, memory and processes for the system and Synod's programs; a server keeps more. All tasks "
+    "together are then limited to the memory that is offered.",
+)
 @resource_option("Custom resource that tasks can claim, such as GPU=2")
 @option(
     "--reserve-port",
@@ -244,6 +250,7 @@ def agent(
         if param.name in ("endpoints", "folder") and given[param.name] is None:
             raise click.MissingParameter(ctx=context, param=param)
 
+    from agent.decide.reserve import ReserveFor
     from agent.docker import Pull
     from agent.docker.images import ImageLimits
     from agent.host.folder import read_identity
@@ -265,6 +272,7 @@ def agent(
         identity=identity,
         reserved_ports=tuple(sorted(set(given["reserved_ports"]))),
         runtime=RuntimeKind(given["runtime"]),
+        reserve_for=given["reserve_for"] and ReserveFor(given["reserve_for"]),
         pull=Pull(given["pull"]),
         images=ImageLimits(keep_images_s, images_disk_percent),
     )

@@ -24,6 +24,9 @@ from synod.machine.managers import TEND, TEND_S, USERS
 
 DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
+NODE_PRECEDENCE, PRECEDENCE = (1000, -900), (500, -800)
+"""A program's weight for CPU and I/O, where other services have 100, and its ``OOMScoreAdjust``."""
+VACATE = "agent.host.vacate"
 
 
 @click.command(
@@ -183,10 +186,7 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         f"Wants=network-online.target{docker}",
         f"After=network-online.target{docker}{others}",
     )
-    if program == "agent":  # one whose instance was removed fails at each start
-        yield from ("StartLimitIntervalSec=3600", "StartLimitBurst=100")
-    else:
-        yield "StartLimitIntervalSec=0"
+    yield "StartLimitIntervalSec=0"
     yield from ("", "[Service]", f"User={user}")
     folders = ("--dir", "--identity") if program in ("node", "agent", "balancer") else ("--identity",)
     for own in filter(None, map(given.get, folders if user != "root" else ())):
@@ -208,6 +208,8 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         yield f"ExecStart={' '.join(map(_quoted, words))}"
         yield f"RestartPreventExitStatus={MISUSE}"
     yield from ("Restart=on-failure", "RestartSec=2", "LimitNOFILE=65536")
+    weight, oom_score_adj = NODE_PRECEDENCE if program == "node" else PRECEDENCE
+    yield from (f"CPUWeight={weight}", f"IOWeight={weight}", f"OOMScoreAdjust={oom_score_adj}")
     if program == "agent":
         yield from (
             "# At a shutdown, and only then, the agent drains and stops its tasks",
@@ -217,9 +219,13 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
             "KillMode=process",
             "OOMPolicy=continue",
             "TasksMax=infinity",
-            "# Tasks' control groups are below the unit's. systemd before 254 ignores DelegateSubgroup",
+            "# It is restarted without limit, unless its instance was deregistered",
+            f"Environment=SYNOD_DEREGISTERED_EXIT={MISUSE}",
+            f"# Tasks are in {name}-tasks.scope. Those of earlier releases, or of an agent that is not root,",
+            "# are below this unit. From systemd 258 they must leave it before it can start again",
             "Delegate=cpu memory pids",
             "DelegateSubgroup=agent",
+            f"ExecStopPost=-{' '.join(map(_quoted, [sys.executable, '-P', '-m', VACATE, given['--dir']]))}",
         )
     if program == "balancer":
         yield from ("# HAProxy outlives its balancer", "KillMode=process")

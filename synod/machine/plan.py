@@ -93,6 +93,7 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own = ["--listen", machine.at(API_PORT)]
         case "agent":
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
+            own += ["--reserve-for", SERVER if SERVER in machine.roles else WORKER]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
             own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}", *machine.placement]
             zone = [f"{ZONE_ATTRIBUTE}={machine.zone}"] if machine.zone else []

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.host import vacate
 from synod.cli.app import app
 from synod.local.state import free_ports
 from tests.synod.cli.conftest import READY_S, Synod
@@ -66,9 +67,14 @@ def test_units_start_again_and_stop_gently(synod: Synod) -> None:
     assert (agent["KillMode"], agent["OOMPolicy"], agent["User"]) == ("process", "continue", "root")
     assert (agent["Delegate"], agent["DelegateSubgroup"]) == ("cpu memory pids", "agent")
     assert "docker.service" in agent["After"]
-    assert (node["StartLimitIntervalSec"], agent["StartLimitBurst"]) == ("0", "100"), (
+    assert node["StartLimitIntervalSec"] == agent["StartLimitIntervalSec"] == "0"
+    assert agent["Environment"] == f"SYNOD_DEREGISTERED_EXIT={agent['RestartPreventExitStatus']}", (
         "a removed agent gives up"
     )
+    assert f" -m {vacate.__name__} /var/lib/synod-agent" in agent["ExecStopPost"]
+    for weight in ("CPUWeight", "IOWeight"):
+        assert int(node[weight]) > int(agent[weight]) > 100
+    assert int(node["OOMScoreAdjust"]) < int(agent["OOMScoreAdjust"]) < 0
     api = settings(synod("systemd", "--user", "www", "api", "--endpoints", "10.0.0.1:7401").out)
     assert api["User"] == "www" and "KillMode" not in api
 

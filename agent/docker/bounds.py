@@ -1,0 +1,23 @@
+"""What a reserve means for a container (``agent.decide.reserve``), in the words of the Docker Engine API."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from agent.decide.model import LocalTask
+from agent.decide.reserve import Bounds
+from cluster.records import ContainerDefinition
+
+
+def bounded(
+    config: dict[str, Any], local: LocalTask, container: ContainerDefinition, bounds: Bounds, in_slice: str
+) -> dict[str, Any]:
+    """Return the body of a create call with the bounds that it does not set itself."""
+    host = config["HostConfig"]
+    defaults = {
+        "CgroupParent": in_slice,
+        "PidsLimit": bounds.processes_each,
+        "OomScoreAdj": bounds.oom_score_adj(local, container),
+    }
+    added = {name: value for name, value in defaults.items() if value and not host.get(name)}
+    return {**config, "HostConfig": {**host, **added}}
