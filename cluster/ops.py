@@ -18,6 +18,7 @@ from cluster.records import (
     DesiredStatus,
     InstanceStatus,
     LastStatus,
+    NetworkMode,
     Sandbox,
     ServiceStatus,
     StopCode,
@@ -339,6 +340,7 @@ async def ensure_definition(
     containers: Sequence[ContainerDefinition],
     now: float,
     sandbox: Sandbox | None = None,
+    network_mode: NetworkMode | None = None,
 ) -> TaskDefinition:
     """Return a revision of a family that says exactly this: an ACTIVE one that exists, or a new one.
 
@@ -352,6 +354,7 @@ async def ensure_definition(
             revision=state.next_revision(family),
             cpu=cpu,
             memory=memory,
+            network_mode=network_mode,
             container_definitions=tuple(containers),
             registered_at=now,
         )

@@ -166,6 +166,10 @@ class Presence:
             return self._alive.trouble
         return "not registered yet" if self.connected_at is None else "the agent's lease may have expired"
 
+    def health(self) -> str:
+        """Return what ``/readyz`` says while the agent is ready."""
+        return f"degraded: {self._alive.warning}" if self._alive.warning else "ok"
+
     async def run(self, more: Mapping[str, str]) -> None:
         """Stay registered, with ``more`` attributes, and alive until cancelled. Raises ``AgentError``."""
         own = {attribute.name: attribute.value or "" for attribute in self.wanted.attributes}

@@ -31,6 +31,7 @@ from agent.docker.network import NONE
 from agent.docker.spec import INSTANCE, PAUSE, TASK, pause_config, pause_name, shares
 
 IMAGE, TAG = "synod-pause", "2"
+REFERENCE, PROGRAM = f"{IMAGE}:{TAG}", "/pause"
 RETRY_S = 1.0
 
 Connect = Callable[[str, int], Awaitable[None]]
@@ -104,7 +105,7 @@ class Pauses:
             if await self._api.inspect(name) is None:
                 await provide_image(self._api)
                 mode = "bridge" if self._connect is None else NONE
-                config = pause_config(local, self._instance, f"{IMAGE}:{TAG}", mode)
+                config = pause_config(local, self._instance, REFERENCE, mode)
                 try:
                     await self._api.create(name, config)
                 except DockerRefused as refused:
@@ -185,7 +186,7 @@ def open_network(pause: Mapping[str, Any]) -> int | None:
 
 async def provide_image(api: DockerApi) -> None:
     """Have the image at an engine. Raises ``Unfit``."""
-    if await api.image(f"{IMAGE}:{TAG}") is None:
+    if await api.image(REFERENCE) is None:
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as tar:
             content = program(str((await api.version()).get("Arch", "")))

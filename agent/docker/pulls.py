@@ -16,7 +16,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
-from agent.docker import spec
+from agent.docker import pause, spec
 from agent.docker.answers import digest_of
 from agent.docker.api import DockerApi, DockerError, DockerRefused, DockerTimeout
 from agent.docker.credentials import Credentials
@@ -94,6 +94,9 @@ class Pulls:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
         spec.check_fit(container)
+        if container.image == pause.REFERENCE:  # `synod doctor` runs it, and no registry has it
+            await pause.provide_image(self.api)
+            return container.image
         if self.fetch_built is not None and is_built(container.image):
             self.notes.write(local.id, container.name, pullStartedAt=self.wall(), isLocalImage=True)
             await self.fetch_built(container.image)

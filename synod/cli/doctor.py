@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from synod.cli.failures import DONE, FAILED
-from synod.cli.options import PORT, dir_option, examples, json_option, option
+from synod.cli.options import PORT, dir_option, examples, identity_option, json_option, option
 from synod.cli.output import emit
 
 
@@ -26,13 +26,18 @@ from synod.cli.output import emit
     type=click.Path(path_type=Path),
     help="The Docker engine's socket.  [default: that of DOCKER_HOST; /var/run/docker.sock]",
 )
+@identity_option("An operator's identity, for trial tasks on a machine that is no server.")
 @json_option
-def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_json: bool) -> int:
+def doctor(
+    folder: Path, ports: tuple[int, ...], docker_socket: Path | None, identity: Path | None, as_json: bool
+) -> int:
     """Check this machine, and print how to fix what is wrong.
 
     Checks ports, Docker and its live-restore, HAProxy, control groups, the firewall, the clock, the disk of
-    --dir and the limit of open files. It needs no cluster and changes nothing. Exit code 1 if there is a
-    problem; a warning alone gives 0.
+    --dir and the limit of open files. That needs no cluster and changes nothing.
+
+    If a cluster runs here, it also asks its programs whether they are ready, and runs small trial tasks: they
+    must start, resolve names and be reachable. Exit code 1 if there is a problem; a warning alone gives 0.
     """
     from synod.cli.common import machine_here
     from synod.doctor.gather import gather
@@ -40,6 +45,7 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     from synod.local import LocalCluster, finds
     from synod.machine.plan import ports_of
 
+    given = folder
     if here := machine_here(folder):
         machine = here.read()
         folder, address, own = here.path, machine.address, None
@@ -51,6 +57,12 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     if facts.has_cluster:
         facts = replace(facts, serves_dns=LocalCluster.load(folder).serves_dns)
     findings = judge(facts)
+    if here or facts.has_cluster:
+        from synod.cli.doctor_work import work_of
+        from synod.doctor.judge_work import judge_work
+
+        if work := work_of(given, identity):
+            findings += judge_work(work)
     is_ok = all(each.level is not Level.PROBLEM for each in findings)
     lines = []
     for each in findings:

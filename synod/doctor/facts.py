@@ -60,3 +60,37 @@ class Facts:
     """The hard limit: processes raise the soft one themselves."""
     serves_dns: bool | None = None
     """Whether the local cluster's agents have ``--dns``. None: there is no such cluster."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trial:
+    """What became of one trial task."""
+
+    kind: str
+    """Such as "a container in network mode bridge"."""
+    not_placed: str = ""
+    not_started: str = ""
+    not_entered: str = ""
+    """Why its network could not be tried."""
+    resolvers: tuple[str, ...] = ()
+    outside: int | None = None
+    """The code of the reply to an outside name; None: no resolver responded."""
+    unknown_namespace: str = ""
+    """One of the cluster's that its resolver does not know."""
+    unreachable: str = ""
+    """Where a balancer would connect to it, and the error."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Work:
+    """How the programs of a running cluster are on this machine."""
+
+    programs: tuple[tuple[str, str], ...]
+    """Each with "ok", or what it says of itself, or why it says nothing."""
+    is_machine: bool
+    """False: they are those of `synod up`."""
+    untried: tuple[str, str] | None = None
+    """Why no task was tried, and the fix."""
+    trials: tuple[Trial, ...] = ()
+    serves_dns: bool = False
+    no_sandbox: str = ""

@@ -9,8 +9,8 @@ from synod.machine.folder import MachineFolder
 from synod.machine.plan import PROBE_PORTS
 
 
-def view_machine(folder: MachineFolder, timeout_s: float) -> list[ProgramView]:
-    """Return the readiness of each program but the node, whose status says more."""
+def view_machine(folder: MachineFolder, timeout_s: float, *, with_node: bool = False) -> list[ProgramView]:
+    """Return the readiness of each program. A node's own status says more than that."""
     machine = folder.read()
 
     def view(program: str) -> ProgramView:
@@ -18,4 +18,4 @@ def view_machine(folder: MachineFolder, timeout_s: float) -> list[ProgramView]:
         said = health(endpoint, timeout_s, folder.identity(program) / TRUSTED)
         return ProgramView(program, None, endpoint, said, "https")
 
-    return view_each([program for program in machine.programs if program != "node"], view)
+    return view_each([program for program in machine.programs if with_node or program != "node"], view)
