@@ -18,6 +18,7 @@ from agent.decide.subnets import AUTO
 from agent.features import Feature
 from agent.features.credentials import TaskCredentials
 from agent.features.directories import JobDirectories
+from agent.features.disk import Disk
 from agent.features.dns import Dns
 from agent.features.endpoints import MesosSandboxes, Monitoring, TaskMetadata
 from agent.features.executors import Executors
@@ -56,6 +57,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Usage,
     JobDirectories,
     BuiltImages,
+    Disk,
     Monitoring,
 )
 """They are opened in this order, and a task passes their hooks in it; from its stop on, in reverse."""

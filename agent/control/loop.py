@@ -224,6 +224,10 @@ class Agent:
         """How much of the journal this agent knows."""
         return self._records.revision
 
+    @property
+    def is_emptying_trash(self) -> bool:
+        return ("empty", "trash") in self._busy
+
     async def run(self, attributes: Mapping[str, str]) -> None:
         """Register with these attributes too, and run tasks until cancelled. Raises ``AgentError``."""
         async with trio.open_nursery() as nursery:

@@ -40,6 +40,10 @@ class Use(Enum):
     DOWNLOAD = 0o644, 0o755
 
 
+class TooLarge(Invalid):
+    """Its files have more bytes than the limit."""
+
+
 class _Rules:
     """Checks the entries of one archive, in their order."""
 
@@ -68,7 +72,7 @@ class _Rules:
         self._kinds[name] = member.type
         self._size += max(member.size, 0)
         if self._size > self._bytes_max:
-            raise Invalid(f"is over {self._bytes_max / MIB:g} MiB (synod agent --job-directory-mib)")
+            raise TooLarge(f"is over {self._bytes_max / MIB:g} MiB (synod agent --job-directory-mib)")
         if len(self._kinds) > ENTRIES_MAX + 1:
             raise Invalid(f"has more than {ENTRIES_MAX} files, directories and links")
 

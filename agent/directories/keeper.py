@@ -6,6 +6,7 @@ is complete, so one that exists is left alone: a container may be using it.
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -14,14 +15,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import IO, TypeVar
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
+from agent.decide.disk import BYTES, lines_of
 from agent.decide.model import LocalTask
-from agent.directories.archives import MIB, Invalid, pack
+from agent.directories.archives import MIB, Invalid, TooLarge, pack
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.model import Archive, Content, Source
 from agent.directories.shared import SharedStore
@@ -250,7 +252,7 @@ class DirectoryKeeper:
                 return await self.shared.call(partial(self.shared.save, archive, write), self.bytes_max)
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
-        save = partial(self.store.save, archive, write)
+        save = partial(self.store.save, archive, partial(self._pack_if_room, directory))
         try:
             return await self._in_thread(save)
         except Full as full:
@@ -262,6 +264,17 @@ class DirectoryKeeper:
                 except Full as full:  # a first attempt has taken it
                     refusal = full
         raise refusal
+
+    def _pack_if_room(self, directory: Path, file: IO[bytes]) -> int:
+        """An archive is a second copy, and must not take the journal's reserve."""
+        usage = shutil.disk_usage(directory.parent)
+        room = max(usage.free - lines_of(BYTES, usage.total).needed, MIB)
+        try:
+            return pack(directory, file, min(self.bytes_max, room), trio.from_thread.check_cancelled)
+        except TooLarge:
+            if room < self.bytes_max:
+                raise OSError(errno.ENOSPC, "the machine's disk is nearly full") from None
+            raise
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)

@@ -209,6 +209,11 @@ class DockerApi(trio.abc.AsyncResource):
         """Return everything about a container, by id or name; None where there is none."""
         return await self._find(f"/containers/{container}/json")
 
+    async def layer_bytes(self, container: str) -> int:
+        """Return the size of a container's writable layer. The engine walks all of it for that."""
+        body = await self._send("GET", f"/containers/{container}/json", params={"size": "1"}, absent_ok=True)
+        return max(int(json.loads(body or b"{}").get("SizeRw") or 0), 0)
+
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """Create a container; return its id. Refused with 409 where the name is taken."""
         return await self._create(

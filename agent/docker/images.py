@@ -21,6 +21,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerError, DockerRefused
+from agent.docker.storage import layers_directory
 from agent.repeat import repeat
 from agent.supervisor import write_json
 from journal.clocks import is_future
@@ -57,7 +58,8 @@ def removable(pulled: Mapping[str, Pulled], images: Sequence[Mapping[str, Any]],
         image["Id"]
         for image in images
         if image["Id"] in pulled and image["Id"] not in used and image["Id"] not in parents
-        if set(_names(image, "RepoTags")) <= set(pulled[image["Id"]].tags)
+        # With containerd's image store, a digest that was pulled is among the tags.
+        if {tag for tag in _names(image, "RepoTags") if "@" not in tag} <= set(pulled[image["Id"]].tags)
     ]
     return sorted(found, key=lambda image_id: pulled[image_id].used_at)
 
@@ -159,23 +161,27 @@ class Images:
         log = partial(self._log.warning, "images.not_collected")
         await repeat(partial(self.collect, limits), COLLECT_S, (DockerError, OSError), log)
 
-    async def collect(self, limits: ImageLimits) -> None:
-        """Remove what is too old, and more while the disk is too full. Raises ``DockerError``."""
+    async def collect(self, limits: ImageLimits, is_short: Callable[[], bool] = lambda: False) -> None:
+        """Remove what is too old, and more while the disk is too full, or short. Raises ``DockerError``."""
         for name in list(self._begun):
             if name not in self._under_way:
                 await self._settle(name)
         if not self._pulled:
             return
-        root = (await self._api.info()).get("DockerRootDir", "")
+        root = layers_directory(await self._api.info())
+
+        def is_full() -> bool:
+            return limits.disk_percent < 100 and (is_short() or _percent_used(root) > limits.disk_percent)
+
         before, refused = dict(self._pulled), set[str]()
         try:
-            while await self._remove_one(limits, root, refused):
+            while await self._remove_one(limits, is_full, refused):
                 pass
         finally:
             if self._pulled != before:
                 self._save()
 
-    async def _remove_one(self, limits: ImageLimits, root: str, refused: set[str]) -> bool:
+    async def _remove_one(self, limits: ImageLimits, is_full: Callable[[], bool], refused: set[str]) -> bool:
         """Remove the least recently used image if it is due; say whether to look for another."""
         async with self._lock:
             now, known = self._wall(), set(self._pulled)
@@ -191,7 +197,7 @@ class Images:
             for image_id in removable(self._pulled, list(images.values()), used | refused)[:1]:
                 unused_s = now - self._pulled[image_id].used_at
                 is_old = 0 < limits.keep_s <= unused_s
-                if is_old or (unused_s >= UNUSED_S_MIN and _percent_used(root) > limits.disk_percent):
+                if is_old or (unused_s >= UNUSED_S_MIN and is_full()):
                     await self._remove(images[image_id], "unused" if is_old else "disk pressure")
                     refused.add(image_id)  # if it is still there, it is not tried again in this round
                     return True

@@ -21,6 +21,7 @@ class Notes:
 
     def __init__(self, folder: Path, wall: Callable[[], float]) -> None:
         self._folder, self._wall = folder, wall
+        self._unwritten: dict[tuple[str, str], dict[str, Any]] = {}
 
     def read(self, task: str, container: str) -> dict[str, Any]:
         file = container_folder(self._folder, task, container) / "docker.json"
@@ -30,17 +31,27 @@ class Notes:
             return {}
         except ValueError as error:
             raise OSError(errno.EIO, f"{file} is damaged: {error}") from error
-        return note if isinstance(note, dict) else {}
+        return {**note, **self._unwritten.get((task, container), {})} if isinstance(note, dict) else {}
 
     def write(self, task: str, container: str, **changes: Any) -> None:
         folder = container_folder(self._folder, task, container)
         folder.mkdir(parents=True, exist_ok=True)
         write_json(str(folder / "docker.json"), {**self.read(task, container), **changes})
+        self._unwritten.pop((task, container), None)
+
+    def write_of_end(self, task: str, container: str, **changes: Any) -> None:
+        """Note how a container has ended; in memory if the disk is full, so that its task can stop."""
+        try:
+            self.write(task, container, **changes)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            self._unwritten.setdefault((task, container), {}).update(changes)
 
     def vanished_at(self, task: str, container: str, note: Mapping[str, Any]) -> float:
         """Return when it was first missed: what is reported of it must not change."""
         if "vanishedAt" not in note:
-            self.write(task, container, vanishedAt=self._wall())
+            self.write_of_end(task, container, vanishedAt=self._wall())
             note = self.read(task, container)
         return float(note["vanishedAt"])
 

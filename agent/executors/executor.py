@@ -23,6 +23,7 @@ from agent.repeat import repeat
 from agent.serve.task_metadata import listen_at
 from cluster.codec import Record
 from cluster.records import DesiredStatus
+from cluster.records.disk import is_eviction
 from cluster.records.frameworks import ExecutorEvent
 from journal.errors import JournalError
 
@@ -236,6 +237,9 @@ class Executor:
         if local is not None and (local.is_lost or self._host.agent.boots.is_past(local)):
             why = "ExecutorEndedError: the executor ended with its machine"
             self._ending = Ending(wire.LOST, "REASON_AGENT_RESTARTED", why)
+        elif local is not None and is_eviction(local.task.stop_code, local.task.stopped_reason):
+            why = local.task.stopped_reason or ""
+            self._ending = Ending(wire.FAILED, "REASON_CONTAINER_LIMITATION_DISK", why)
         elif self.note.failure:
             self._ending = Ending(wire.FAILED, self.note.failure_code, self.note.failure)
         for task in list(self.session.live.values()):

@@ -84,6 +84,10 @@ class JobDirectories(Feature):
             self.context.nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
         await repeat(self._keeper.fetcher.trim, COLLECT_S, OSError, failed)
 
+    async def drop_fetched(self) -> None:
+        """Delete the copies of inputs that no task is waiting for."""
+        await self._keeper.fetcher.trim(self._keeper.fetcher.bytes_max)
+
     def routes(self) -> Mapping[str, Route]:
         return {PATH: Route(self._server.respond, roles=None)}
 

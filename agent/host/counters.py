@@ -82,16 +82,23 @@ class Processes:
         self._proc = str(proc)
 
     def count(self, leader: int) -> Counted | None:
-        """Return the sum over a process, the session that it leads, and their descendants."""
+        """Return the sum over the ``members``."""
+        used, _ = self._table
+        if not (seen := self.members(leader)):
+            return None
+        ticks, pages = (sum(column) for column in zip(*(used[pid] for pid in seen), strict=True))
+        return Counted(ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE"))
+
+    def members(self, leader: int) -> set[int]:
+        """Return a process, the session that it leads, and their descendants; nothing if it has ended."""
         used, followers = self._table
         if leader not in used:
-            return None
+            return set()
         seen, due = {leader}, [leader]
         while due:
             due += (new := followers[due.pop()] - seen)
             seen |= new
-        ticks, pages = (sum(column) for column in zip(*(used[pid] for pid in seen), strict=True))
-        return Counted(ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE"))
+        return seen
 
     @cached_property
     def _table(self) -> tuple[dict[int, tuple[int, int]], dict[int, set[int]]]:

@@ -40,7 +40,7 @@ _OF_CONTAINER = (
 )
 _OF_TASK = {
     "jobRoleArn": "taskRoleArn",
-    **{name: name for name in ("executionRoleArn", "volumes", "runtimePlatform")},
+    **{name: name for name in ("executionRoleArn", "volumes", "runtimePlatform", "ephemeralStorage")},
 }
 _WHOLE = re.compile(r"[0-9]{1,9}")
 _AMOUNTS = {"VCPU": re.compile(r"[0-9]{1,6}(\.[0-9]{1,6})?|\.[0-9]{1,6}"), "MEMORY": _WHOLE, "GPU": _WHOLE}
@@ -71,6 +71,8 @@ def task_definition(name: str, properties: Json, log_group: str, **fields: Any) 
         raise invalid("containerProperties.image is required.")
     if not {"cpu", "memory"} <= resources.keys():
         raise invalid("containerProperties.resourceRequirements must have VCPU and MEMORY.")
+    if (gib := (properties.get("ephemeralStorage") or {}).get("sizeInGiB") or 0) < 0:
+        raise invalid(f"containerProperties.ephemeralStorage: expected a size in GiB, got {gib}.")
     params = as_ecs(name, properties, log_group)
     params["containerDefinitions"][0] |= resources
     return record_of(TaskDefinition, params | fields)

@@ -39,7 +39,7 @@ _CONTAINER = f"""
         efsVolumeConfiguration(fileSystemId rootDirectory authorizationConfig.accessPointId))
     linuxParameters(devices(hostPath containerPath permissions) initProcessEnabled sharedMemorySize
         tmpfs(containerPath size mountOptions) maxSwap swappiness)
-    logConfiguration(logDriver options secretOptions(name valueFrom))
+    logConfiguration(logDriver options secretOptions(name valueFrom)) ephemeralStorage.sizeInGiB
 """
 _MOUNT_PORTS = """containerProperties.volumes(
     efsVolumeConfiguration.transitEncryptionPort s3filesVolumeConfiguration.transitEncryptionPort
@@ -61,7 +61,7 @@ def log_group_for(call: Call, name: str) -> str:
 @acts_on(
     f"jobDefinitionName type containerProperties({_CONTAINER}) {SETTINGS} schedulingPriority tags"
     " platformCapabilities",
-    stored="containerProperties(fargatePlatformConfiguration ephemeralStorage)",
+    stored="containerProperties.fargatePlatformConfiguration",
     ignored={
         "containerProperties.networkConfiguration": "jobs have no public addresses",
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",

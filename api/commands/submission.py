@@ -54,6 +54,7 @@ from cluster.records import (
     PlacementConstraint,
     QueuedRun,
     TaskDefinition,
+    TaskOverride,
 )
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
@@ -204,6 +205,8 @@ class _Checker:
             overrides = run_task.overrides_of(_of_main(changes, definition), definition)
             if why := definition.sandbox and sandbox.refusal(definition, overrides):
                 raise Misused(why)
+        if disk := given.step.run.overrides and given.step.run.overrides.disk:
+            overrides = replace(overrides or TaskOverride(), disk=disk)
         run = QueuedRun(
             task_definition="",
             count=given.step.count,

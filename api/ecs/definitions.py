@@ -75,8 +75,8 @@ _MOUNT_OPTIONS = """volumes(
     f"""family containerDefinitions({_CONTAINER}) volumes({_VOLUME}) cpu memory networkMode pidMode ipcMode
     taskRoleArn executionRoleArn placementConstraints(type expression) requiresCompatibilities tags(key value)
     runtimePlatform(cpuArchitecture operatingSystemFamily) inferenceAccelerators(deviceName deviceType)
-    trustedExecutionConfiguration.isolationMode""",
-    stored="""proxyConfiguration ephemeralStorage enableFaultInjection
+    trustedExecutionConfiguration.isolationMode ephemeralStorage.sizeInGiB""",
+    stored="""proxyConfiguration enableFaultInjection
     containerDefinitions(credentialSpecs portMappings.appProtocol resourceRequirements.sharingStrategy)""",
     ignored={
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
@@ -153,6 +153,8 @@ def without_nulls(given: Mapping[str, Any]) -> dict[str, Any]:
 def with_amounts(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a task definition or of overrides, with ``cpu`` and ``memory`` as numbers."""
     fields, readers = without_nulls(given), {"cpu": cpu_units, "memory": memory_mib}
+    if (gib := fields.get("ephemeralStorage", {}).get("sizeInGiB") or 0) < 0:
+        raise client(f"Invalid 'ephemeralStorage' setting for task: expected a size in GiB, got {gib}.")
     return fields | {name: read(fields[name]) for name, read in readers.items() if name in fields}
 
 

@@ -72,9 +72,9 @@ NETWORK = "networkConfiguration.awsvpcConfiguration(subnets securityGroups)"
 _TASK = f"""
     cluster taskDefinition group startedBy tags(key value) propagateTags enableECSManagedTags {NETWORK}
     overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
-        inferenceAcceleratorOverrides(deviceName deviceType))
+        inferenceAcceleratorOverrides(deviceName deviceType) ephemeralStorage.sizeInGiB)
 """
-_STORED = "referenceId overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)"
+_STORED = "referenceId overrides.containerOverrides.resourceRequirements.sharingStrategy"
 NO_PUBLIC_IP = {"networkConfiguration.awsvpcConfiguration.assignPublicIp": "tasks have no public addresses"}
 ALWAYS_EXEC = Exemption(
     "unenforced", "false does not turn exec off; deny ecs:ExecuteCommand in policies", lambda is_on: not is_on

@@ -73,6 +73,7 @@ def definition_of(spec: Json, revision: int, version: int, path: str = "") -> Ta
     fields = {
         "family": ids.family(spec["id"]),
         "revision": revision,
+        "disk": math.ceil(spec["disk"]) or None,
         "containerDefinitions": [container],
         "volumes": [{"name": f"v{at}", "host": {"sourcePath": it["hostPath"]}} for at, it in volumes],
         # A process is in the host's network anyway. In the mode bridge the agent picks its ports.

@@ -15,14 +15,14 @@ from dataclasses import dataclass, replace
 from api.mesos import updates
 from api.mesos.launches import Wanted
 from api.mesos.programs import Program
-from api.mesos.resources import Held, held, scalars
+from api.mesos.resources import Held, disk_mib, held, scalars
 from api.mesos.wire import Json, Message, dumps, value_of
 from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of
 from cluster.fit.feasible import Judge, need_of
 from cluster.offers import frameworks, together
 from cluster.offers.by_content import Revisions, using
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
-from cluster.records import Claim, DesiredStatus, Task, TaskDefinition
+from cluster.records import Claim, DesiredStatus, Task, TaskDefinition, TaskOverride
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.frameworks import (
     EXECUTORS,
@@ -269,8 +269,11 @@ class _Launcher:
                 raise _Refused("Executor terminating", is_final=False, reason="REASON_EXECUTOR_TERMINATED")
             at = self._state.definition(view.task.task_definition)
             found = view.id, view.task, at.record.job_digest if at else ""
+        overrides = task.program.overrides
+        if found and overrides and found[1].overrides and found[1].overrides.disk is None:
+            overrides = replace(overrides, disk=None)  # earlier releases did not record it
         if found and (found[1].overrides, found[2]) != (
-            task.program.overrides,
+            overrides,
             task.program.definition.job_digest,
         ):
             raise _Refused(f"ExecutorInfo is not compatible with that of running executor {task.executor_id}")
@@ -309,7 +312,8 @@ class _Launcher:
         link = replace(
             link, task_id=task.task_id, task_name=task.name, executor=executor[0] if executor else ""
         )
-        own_program = Program(program.definition, None if executor else program.overrides, task.claim)
+        inside = TaskOverride(disk=disk) if (disk := disk_mib(task.info)) else None
+        own_program = Program(program.definition, inside if executor else program.overrides, task.claim)
         mine = LaunchedTask(
             task_id=task.task_id,
             instance=instance,

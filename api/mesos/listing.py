@@ -15,7 +15,7 @@ from api.mesos.registration import stored_info
 from api.mesos.resources import address_of, attributes_of, disk_of, ranges_of, scalars
 from api.mesos.wire import VERSION, Json
 from cluster.kinds import Kind
-from cluster.records import Claim, InstanceStatus, LastStatus, StopCode
+from cluster.records import Claim, InstanceStatus, LastStatus, StopCode, Task
 from cluster.records.frameworks import FRAMEWORK, Framework, LaunchedTask
 from cluster.state import ClusterState, InstanceView, TaskView
 
@@ -48,6 +48,11 @@ def resources_of(amounts: Mapping[str, int], ports: Iterable[int] = ()) -> Json:
         "cpus": cpus,
         **({"ports": f"[{spans}]"} if spans else {}),
     }
+
+
+def _resources_of_task(task: Task) -> Json:
+    disk = task.overrides.disk if task.overrides else None
+    return {**resources_of(task.claim.numbers(), task.claim.ports), "disk": float(disk or 0)}
 
 
 class Listing:
@@ -149,13 +154,13 @@ class Listing:
         ]
 
     def _executor(self, view: TaskView) -> Json:
-        link, claim = view.task.framework, view.task.claim
+        link = view.task.framework
         assert link is not None
         ids = {"executor_id": link.executor_id, "framework_id": link.id, "slave_id": view.instance}
-        return {**ids, "name": "", "resources": resources_of(claim.numbers(), claim.ports)}
+        return {**ids, "name": "", "resources": _resources_of_task(view.task)}
 
     def _task(self, framework: Framework, view: TaskView, launched: LaunchedTask | None) -> Json:
-        link, claim = view.task.framework, view.task.claim
+        link = view.task.framework
         assert link is not None
         state = _state_of(view)
         status: Json = {"state": state, "timestamp": view.task.created_at}
@@ -172,7 +177,7 @@ class Listing:
             "slave_id": view.instance,
             "role": framework.role,
             "state": state,
-            "resources": resources_of(claim.numbers(), claim.ports),
+            "resources": _resources_of_task(view.task),
             "statuses": [] if state == updates.STAGING else [status],
             **(json.loads(launched.listed) if launched and launched.listed else {}),
         }

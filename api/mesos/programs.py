@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass, replace
 
 from api.mesos.containers import Container, container_of
-from api.mesos.resources import claim_of
+from api.mesos.resources import claim_of, disk_mib
 from api.mesos.wire import Invalid, Message
 from cluster.batch.submission import MAIN
 from cluster.offers.by_content import digested
@@ -95,7 +95,8 @@ def _existing(info: Message, definition: TaskDefinition, asked: Claim) -> Progra
         ports_udp=own.ports_udp,
         resources={name: max(own.resources.get(name, 0), asked.resources.get(name, 0)) for name in names},
     )
-    return Program(definition, TaskOverride(container_overrides=(override,)), claim)
+    disk = max(disk_mib(info) or 0, definition.disk_mib()) or None
+    return Program(definition, TaskOverride(container_overrides=(override,), disk=disk), claim)
 
 
 def _new(info: Message, defaults: Defaults, claim: Claim, is_executor: bool) -> Program:
@@ -145,7 +146,7 @@ def _new(info: Message, defaults: Defaults, claim: Claim, is_executor: bool) -> 
     )
     udp = (each for each in main.port_mappings if each.protocol is Protocol.UDP)
     ports_udp = tuple(sorted(port for each in udp for port in each.claimed(NetworkMode.BRIDGE)))
-    overrides = TaskOverride(container_overrides=(override,))
+    overrides = TaskOverride(container_overrides=(override,), disk=disk_mib(info))
     return Program(digested(definition), overrides, replace(claim, ports_udp=ports_udp))
 
 

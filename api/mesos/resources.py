@@ -6,6 +6,7 @@ numbers also fit in Synod's.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -72,6 +73,12 @@ def claim_of(info: Message) -> Claim:
         raise info.invalid("resources", "gpus must be a whole number")
     named = {GPU: gpus // 1000} if gpus else {}
     return Claim(cpu=cpus * 1024 // 1000, memory=mem // 1000, ports=tuple(sorted(ports)), resources=named)
+
+
+def disk_mib(info: Message) -> int | None:
+    """Return the ``disk`` among resources that ``claim_of`` accepts. It is a limit, and claims no room."""
+    disks = (each for each in info.parts("resources") if each.text("name") == "disk")
+    return math.ceil(sum(each.part("scalar").number("value") for each in disks)) or None
 
 
 def scalars(amounts: Mapping[str, int]) -> dict[str, float]:

@@ -18,6 +18,7 @@ from api.mesos.wire import DEPTH_MAX, Invalid, Json, event, parse, value_of
 from cluster.kinds import Kind
 from cluster.offers import frameworks
 from cluster.records import DesiredStatus, HealthStatus, LastStatus, StopCode
+from cluster.records.disk import is_eviction
 from cluster.records.frameworks import UNHEALTHY, Framework, LaunchedTask
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer
@@ -207,6 +208,8 @@ def end_of(view: TaskView) -> Json:
         health = {"healthy": False} if task.stopped_reason == UNHEALTHY else {}
         return {**said, "state": KILLED, **early, **health}
     failed = {**said, "state": FAILED, "source": "SOURCE_AGENT"}
+    if is_eviction(status.stop_code, status.stopped_reason):
+        return {**failed, "reason": "REASON_CONTAINER_LIMITATION_DISK"}
     if task.framework and task.framework.executor and status.exit_code != 0:
         return {**failed, "reason": "REASON_EXECUTOR_TERMINATED"}
     if status.stop_code is StopCode.TASK_FAILED_TO_START:

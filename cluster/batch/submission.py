@@ -22,7 +22,7 @@ DURATION_S_MAX = 365 * 86_400
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubmittedStep(Record):
     step: Step
-    """Of its ``run``, only ``count`` and ``priority`` are read."""
+    """Of its ``run``, only ``count``, ``priority`` and the ``disk`` of its overrides are read."""
     place: str = ""
     """Where it was written, to begin an error with: ``job.yaml:7: tasks.fetch``."""
     definition: Mapping[str, Any] = empty_map()
@@ -51,9 +51,8 @@ class Submission(Record):
         params = self.to_map()
         for each in params["steps"]:
             each["step"] = {name: value for name, value in each["step"].items() if value != usual.get(name)}
-            each["step"]["run"] = {
-                name: each["step"]["run"][name] for name in ("taskDefinition", "count", "priority")
-            }
+            run, read = each["step"]["run"], ("taskDefinition", "count", "priority", "overrides")
+            each["step"]["run"] = {name: run[name] for name in read if name in run}
         return params
 
     def problem(self) -> str | None:

@@ -394,6 +394,8 @@ class TaskOverride(Record):
     container_overrides: tuple[ContainerOverride, ...] = ()
     cpu: int | None = None
     memory: int | None = None
+    disk: int | None = None
+    """Not ECS's: ``ephemeralStorage`` in MiB."""
     task_role_arn: str = ""
     execution_role_arn: str = ""
 

@@ -126,6 +126,8 @@ class TaskDefinition(Record):
     cpu: int | None = None
     memory: int | None = None
     """Of the whole task; None: what its containers say."""
+    disk: int | None = None
+    """Not ECS's: ``ephemeralStorage`` in MiB."""
     container_definitions: tuple[ContainerDefinition, ...]
     volumes: tuple[Volume, ...] = ()
     network_mode: NetworkMode | None = None
@@ -196,6 +198,15 @@ class TaskDefinition(Record):
             ports_udp=tuple(sorted(self._ports(Protocol.UDP))),
             resources=named,
         )
+
+    def disk_mib(self, overrides: TaskOverride | None = None) -> int:
+        """Return how much a task of it may write; 0: no limit. Placement does not count it."""
+        for record in (overrides or self, self):
+            storage = record.extra.get("ephemeralStorage")
+            gib = storage.get("sizeInGiB") if isinstance(storage, Mapping) else None
+            if (mib := record.disk or (gib * 1024 if isinstance(gib, int) else 0)) > 0:
+                return mib
+        return 0
 
     def _accelerators(self, overrides: TaskOverride | None = None) -> dict[str, str]:
         """Return the types of its inference accelerators by their names: each is a resource of that type."""

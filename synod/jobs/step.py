@@ -12,7 +12,7 @@ from cluster.batch.submission import SubmittedStep
 from cluster.fit.strategies import read_items
 from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
-from cluster.records import QueuedRun, Sandbox
+from cluster.records import QueuedRun, Sandbox, TaskOverride
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
 from cluster.syntax.index_sets import COUNT_MAX
 from synod.jobs import definition, values
@@ -23,7 +23,7 @@ KEYS = (
     *definition.KEYS,
     *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
     *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "grace"),
-    *("constraints", "strategy", "pool", "tags"),
+    *("constraints", "strategy", "pool", "tags", "disk"),
 )
 ELSEWHERE = {
     written: key
@@ -31,6 +31,7 @@ ELSEWHERE = {
         "command": "cmd run script args",
         "environment": "env",
         "memory": "mem",
+        "disk": "storage ephemeralstorage",
         "count": "replicas completions array ntasks",
         "after": "dependson depends dependencies needs requires",
         "attempts": "retries retry maxretries",
@@ -51,9 +52,10 @@ def read_step(
 ) -> SubmittedStep:
     """``names``: of all tasks of the job."""
     count, priority = task.get("count", between(1, COUNT_MAX), 1), task.get("priority", read_priority, 0)
+    overrides = TaskOverride(**task.read(disk=values.mib)) if "disk" in task else None
     step = Step(
         name=name,
-        run=QueuedRun(task_definition="", count=count, priority=priority),
+        run=QueuedRun(task_definition="", count=count, priority=priority, overrides=overrides),
         after=_dependencies(task, names),
         retry_rules=_retry_rules(task),
         retry_delay_s=task.get("retry_delay", values.duration, 1.0),

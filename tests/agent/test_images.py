@@ -129,9 +129,13 @@ async def test_a_full_disk_takes_none_of_the_operators_images(docker: Dockerd, t
         tagged, ours = await it.run("tagged"), await it.run("ours")
         await tag(it.here.api, tagged, "keep:1")
         await it.restarted(2 * UNUSED_S_MIN).collect(ImageLimits(keep_s=0, disk_percent=100))
+        await it.restarted(2 * UNUSED_S_MIN).collect(ImageLimits(keep_s=0, disk_percent=100), lambda: True)
         assert await it.has(ours) == [True]
         await it.restarted(2 * UNUSED_S_MIN).collect(ImageLimits(keep_s=0, disk_percent=0))
         assert await it.has(ours, theirs, it.source.image("tagged"), IMAGE) == [False, True, True, True]
+        later = await it.run("later")
+        await it.restarted(2 * UNUSED_S_MIN).collect(ImageLimits(keep_s=0, disk_percent=99), lambda: True)
+        assert await it.has(later, theirs) == [False, True]
 
 
 @pytest.mark.parametrize("is_pulled_again", [False, True])

@@ -30,6 +30,21 @@ def small_disk(folder: Path, mib: int) -> Iterator[Callable[[int], None]]:
         subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
+@contextmanager
+def small_ext4(folder: Path, mib: int, inodes: int) -> Iterator[None]:
+    """Mount a file system on a block device: there the kernel counts what each process writes."""
+    folder.mkdir()
+    image = folder.with_suffix(".img")
+    make = ["/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-N", str(inodes), str(image), f"{mib}M"]
+    subprocess.run(make, check=True, capture_output=True)
+    subprocess.run(["mount", "-o", "loop", str(image), str(folder)], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", str(folder)], check=True)
+        image.unlink()
+
+
 def is_taken(journal: SyncJournal, key: bytes, value: bytes = b"1") -> bool:
     """Put a key; whether it was taken, not refused for the sake of a full disk."""
     try:

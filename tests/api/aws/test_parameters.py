@@ -71,7 +71,7 @@ def test_a_contradictory_declaration_fails_at_import(names: str, stored: str) ->
 
 async def test_what_a_newer_botocore_adds_is_refused_by_name(tmp_path, monkeypatch, autojump_clock) -> None:
     newer = Loader().load_service_model("ecs", "service-2")
-    for shape in ("ListTasksRequest", "PortMapping", "EphemeralStorage"):
+    for shape in ("ListTasksRequest", "PortMapping", "ProxyConfiguration"):
         newer["shapes"][shape]["members"]["novelty"] = {"shape": "String"}
     monkeypatch.setattr(virtual, "_model", lambda _name: ServiceModel(newer, "ecs"))
     monkeypatch.setattr(
@@ -96,9 +96,9 @@ async def test_what_a_newer_botocore_adds_is_refused_by_name(tmp_path, monkeypat
             )
         assert (await ecs("ListTaskDefinitions"))["taskDefinitionArns"] == []
 
-        stored = {"sizeInGiB": 21, "novelty": "inside what is stored only"}
+        stored = {"containerName": "main", "novelty": "inside what is stored only"}
         await ecs(
-            "RegisterTaskDefinition", family="a", containerDefinitions=[container], ephemeralStorage=stored
+            "RegisterTaskDefinition", family="a", containerDefinitions=[container], proxyConfiguration=stored
         )
 
 

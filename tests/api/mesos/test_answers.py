@@ -315,6 +315,23 @@ def test_an_executor_is_started_once_for_each_agent_and_again_after_its_end():
     )
 
 
+def test_disk_is_a_limit_of_a_task_and_adds_to_its_executors():
+    world = World()
+    executor = executor_info(resources=resources(cpus=1, mem=64, disk=5))
+    size = resources(cpus=0.1, mem=32, disk=9.5)
+    assert (
+        world.launch(task_info("own", resources=size), task_info("in", resources=size, executor=executor))
+        == []
+    )
+    views = world.task("own"), world.task("in"), world.executor()
+    assert [view.task.overrides.disk for view in views] == [10, 10, 5]
+    # As for an executor that an earlier release has launched.
+    assert world.launch(task_info("a", executor=executor_info("old", resources=resources(cpus=1)))) == []
+    assert (
+        world.launch(task_info("b", executor=executor_info("old", resources=resources(cpus=1, disk=5)))) == []
+    )
+
+
 def decided(world, task):
     """Return an ACCEPT, and its offer that is not committed yet."""
     offer = world.hold()

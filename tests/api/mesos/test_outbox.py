@@ -110,6 +110,11 @@ OUT_OF_MEMORY = ContainerStatus(
             {"exit_code": None, "stop_code": StopCode.TASK_FAILED_TO_START},
             ["FAILED", "CONTAINER_LAUNCH_FAILED"],
         ),
+        (
+            None,
+            {"exit_code": 137, "stopped_reason": "DiskLimitError: x"},
+            ["RUNNING", "FAILED", "CONTAINER_LIMITATION_DISK"],
+        ),
         (StopCode.USER_INITIATED, {"exit_code": 0}, ["RUNNING", "KILLED", None]),
         (StopCode.USER_INITIATED, {"exit_code": None}, ["KILLED", "TASK_KILLED_DURING_LAUNCH"]),
         (

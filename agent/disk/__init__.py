@@ -1,0 +1,6 @@
+"""Measures what tasks take of the disk, for ``agent.features.disk``. ``agent.decide.disk`` has the rules.
+
+* ``places``: where a task's files are. ``layers``: where those of its containers are;
+* ``meter``: adds them up, a slice of time at once;
+* ``writers``: what its processes have open, and have written.
+"""

@@ -1,0 +1,189 @@
+"""Adds up a task's files.
+
+A task with millions of files must not hide one that fills the disk in seconds. So a measurement is a
+generator, which gets a slice of time in each round.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from collections import Counter
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from agent.decide.disk import BYTES, INODES, Resource, Use
+from agent.disk.places import Kind
+from agent.disk.writers import OpenFile, open_files, written_bytes
+from agent.host.counters import Processes
+
+BLOCK_BYTES, PAGE_BYTES = 512, 4096
+SLICE_S_MIN = 0.002
+FOLLOWED_FILES_MAX = 1_000
+"""Of one task's files outside its directories."""
+
+Amounts = Counter[tuple[int, Resource]]
+"""By device and resource."""
+
+
+class Subject(NamedTuple):
+    """What to measure of a task."""
+
+    places: Mapping[str, Kind]
+    leaders: Sequence[int] = ()
+    """The first process of each container that runs."""
+    is_process: bool = True
+    volumes: tuple[str, ...] = ()
+    """Directories in which a process's files do not count against its claim."""
+    layer_device: int = 0
+    layer_bytes: int = 0
+    """Of writable layers that only the engine can measure."""
+
+
+@dataclass(slots=True)
+class _Tally:
+    held: Amounts = field(default_factory=Counter)
+    scratch_bytes: int = 0
+    kept: dict[str, Amounts] = field(default_factory=dict)
+
+    def add(self, kind: Kind, place: str, device: int, size: int) -> None:
+        amounts = self.kept.setdefault(place, Counter()) if kind is Kind.KEPT else self.held
+        amounts[device, BYTES] += size
+        amounts[device, INODES] += 1
+        if kind is Kind.SCRATCH:
+            self.scratch_bytes += size
+
+
+class Meter:
+    """Of one task. ``advance`` blocks; nothing else may be called meanwhile."""
+
+    def __init__(self) -> None:
+        self.is_complete = False
+        """Whether a measurement has ever ended."""
+        self._walk: Generator[None] | None = None
+        self._last, self._next = _Tally(), _Tally()
+        self._first: dict[str, Amounts] = {}
+        """What outlives the task, as it was when it was first seen."""
+        self._followed: dict[str, int] = {}
+        """The inodes of a process's files outside its directories and volumes, by path."""
+        self._written = 0
+
+    @property
+    def is_under_way(self) -> bool:
+        return self._walk is not None
+
+    @property
+    def claimed_bytes(self) -> int:
+        """Return what counts against the task's claim."""
+        elsewhere = (self._growth(path) for path in self._followed)
+        grown = sum(size for each in elsewhere for (_, resource), size in each.items() if resource is BYTES)
+        return max(self._last.scratch_bytes, self._next.scratch_bytes) + grown
+
+    def use(self, device: int, resource: Resource) -> Use:
+        key = device, resource
+        return Use(
+            held=max(self._last.held[key], self._next.held[key]),
+            kept=sum(self._growth(place)[key] for place in self._last.kept),
+            written=self._written if resource is BYTES else self._written // PAGE_BYTES,
+            is_complete=self.is_complete,
+        )
+
+    def grown_most(self, device: int, resource: Resource) -> str:
+        return max(self._last.kept, key=lambda place: self._growth(place)[device, resource], default="")
+
+    def _growth(self, place: str) -> Amounts:
+        return self._last.kept[place] - self._first[place] if place in self._last.kept else Counter()
+
+    def close(self) -> None:
+        if self._walk is not None:
+            self._walk.close()
+
+    def advance(
+        self, subject: Subject, pids: Collection[int], watched: Collection[int], until: float
+    ) -> None:
+        """Go on with the measurement, or begin one."""
+        self._written = written_bytes(pids)
+        self._walk = self._walk or self._measure(subject, pids, watched)
+        for _ in self._walk:
+            if time.monotonic() >= until:
+                return
+        self._walk, self._last, self._next, self.is_complete = None, self._next, _Tally(), True
+        self._first = {place: self._first.get(place, amounts) for place, amounts in self._last.kept.items()}
+
+    def _measure(self, subject: Subject, pids: Collection[int], watched: Collection[int]) -> Generator[None]:
+        tally, opened = self._next, dict[tuple[int, int], OpenFile]()
+        if subject.layer_bytes:
+            tally.add(Kind.SCRATCH, "", subject.layer_device, subject.layer_bytes)
+        for file in open_files(pids, watched):
+            if file is not None:
+                opened[file.facts.st_dev, file.facts.st_ino] = file
+            yield
+        linked = set[tuple[int, int]]()
+        for place, kind in subject.places.items():
+            for facts in _entries(place, subject.places):
+                opened.pop(key := (facts.st_dev, facts.st_ino), None)
+                if key not in linked:
+                    tally.add(kind, place, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+                    if facts.st_nlink > 1 and not stat.S_ISDIR(facts.st_mode):
+                        linked.add(key)
+                yield
+        self._add_others(subject, opened.values())
+
+    def _add_others(self, subject: Subject, opened: Collection[OpenFile]) -> None:
+        """Add the open files that no directory of the task has, and those that were open earlier."""
+        elsewhere = {}
+        for path, inode in list(self._followed.items()):
+            del self._followed[path]
+            with suppress(OSError):
+                if (facts := os.lstat(path)).st_ino == inode:
+                    elsewhere[path], self._followed[path] = facts, inode
+        own = tuple(f"{place}/" for place in subject.places)
+        for path, facts, is_in_layer in opened:
+            is_in_layer &= not subject.is_process
+            is_in_volume = path.startswith(subject.volumes) if subject.is_process else not is_in_layer
+            if not facts.st_nlink:
+                device = subject.layer_device if is_in_layer else facts.st_dev
+                kind = Kind.OVERHEAD if is_in_volume else Kind.SCRATCH
+                self._next.add(kind, "", device, facts.st_blocks * BLOCK_BYTES)
+            elif not is_in_layer and not path.startswith(own):
+                elsewhere[path] = facts
+                if not is_in_volume and len(self._followed) < FOLLOWED_FILES_MAX:
+                    self._followed[path] = facts.st_ino
+        for path, facts in elsewhere.items():
+            self._next.add(Kind.KEPT, path, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+
+
+def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], budget_s: float) -> None:
+    """Give each meter a slice. Those that did not finish last time come last, and share what is left."""
+    processes, end = Processes(), time.monotonic() + budget_s
+    for done, meter in enumerate(sorted(subjects, key=lambda meter: meter.is_under_way)):
+        pids = {pid for leader in subjects[meter].leaders for pid in processes.members(leader)}
+        now = time.monotonic()
+        meter.advance(
+            subjects[meter], pids, watched, now + max((end - now) / (len(subjects) - done), SLICE_S_MIN)
+        )
+
+
+def _entries(top: str, skipped: Collection[str]) -> Iterator[os.stat_result]:
+    """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
+    directories, device = [], 0
+    with suppress(OSError):
+        if not os.path.islink(top):  # noqa: PTH114
+            directories, device = [top], os.lstat(top).st_dev
+    while directories:
+        with suppress(OSError), os.scandir(directories.pop()) as entries:
+            for entry in entries:
+                try:
+                    facts = entry.stat(follow_symlinks=False)
+                except OSError:
+                    continue
+                if (
+                    entry.is_dir(follow_symlinks=False)
+                    and facts.st_dev == device
+                    and entry.path not in skipped
+                ):
+                    directories.append(entry.path)
+                yield facts

@@ -1,0 +1,25 @@
+"""Where an engine keeps images and containers' writable layers."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+CONTAINERD_CONFIG, CONTAINERD_ROOT = Path("/etc/containerd/config.toml"), "/var/lib/containerd"
+_SNAPSHOTTER = ["driver-type", "io.containerd.snapshotter.v1"]
+
+
+def layers_directory(info: Mapping[str, Any]) -> str:
+    """Return it for an engine's ``info``. With containerd's image store, ``data-root`` does not move it."""
+    own = str(info.get("DockerRootDir", ""))
+    address = (info.get("Containerd") or {}).get("Address", "")
+    is_child = address.endswith("/docker/containerd/containerd.sock")  # the engine has started it
+    if is_child or _SNAPSHOTTER not in (info.get("DriverStatus") or ()):
+        return own
+    root = CONTAINERD_ROOT
+    with suppress(OSError, ValueError):
+        root = str(tomllib.loads(CONTAINERD_CONFIG.read_text("utf-8")).get("root") or root)
+    return root if Path(root).is_dir() else own

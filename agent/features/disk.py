@@ -1,0 +1,265 @@
+"""Enforces tasks' disk claims, and keeps tasks from filling the disk (``agent.decide.disk``)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, Self
+
+import trio
+
+from agent.decide import disk
+from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
+from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
+from agent.disk import places
+from agent.disk.layers import Layers
+from agent.disk.meter import Meter, Subject, advance_all
+from agent.disk.places import Kind
+from agent.docker.api import DockerError
+from agent.docker.storage import layers_directory
+from agent.features import Context, Feature
+from agent.features.directories import JobDirectories
+from agent.host.folder import VOLUMES
+
+ROUND_S = 0.1
+"""How long one round measures, unless there are very many tasks."""
+MEASURING_PART, REST_S_MAX = 20, 10.0
+"""While the free room stays as it is, measuring takes this part of the time at most, up to such a rest."""
+STOPPED_AT_ONCE_MAX = 100
+"""Stopped tasks that one round measures."""
+CACHES_S, CACHES_WAIT_S = 60.0, 10.0
+"""How often caches are emptied while room is short, and how long a task that does not grow waits for that."""
+
+
+class Watch(NamedTuple):
+    path: str
+    device: int
+    gauge: Gauge
+
+
+class Disk(Feature):
+    def __init__(self, context: Context, layers_path: str, engine_path: str) -> None:
+        super().__init__(context)
+        self._agent, self._tasks = context.agent, context.folder.path / "tasks"
+        self._layers = Layers(context.engine, context.nursery) if context.engine else None
+        self._layer_device = _device(layers_path)
+        paths = {_device(path): path for path in (engine_path, layers_path, str(context.folder.path))}
+        self._watches = [
+            Watch(path, device, Gauge(resource))
+            for device, path in paths.items()
+            for resource in (BYTES, INODES)
+            if device
+        ]
+        self._claimants: set[str] = set()
+        self._meters: dict[str, Meter] = {}
+        self._final: set[str] = set()
+        """Tasks that were measured after their end."""
+        self._evicted: set[str] = set()
+        self._cleared: set[str] = set()
+        self._busy: set[str] = set()
+        self._caches_at = float("-inf")
+        self._trouble = ""
+        for local in self._agent.local.values():
+            self.before_write(local)
+        self._look()
+
+    @classmethod
+    async def open(cls, context: Context) -> Self:
+        info = {}
+        if context.engine is not None:
+            with suppress(DockerError):  # it has just answered, when its runtime was opened
+                info = await context.engine.info()
+        return cls(context, layers_directory(info), info.get("DockerRootDir", ""))
+
+    def before_write(self, local: LocalTask) -> None:
+        if local.definition.disk_mib(local.task.overrides):
+            self._claimants.add(local.id)
+
+    async def run(self) -> None:
+        due_at, gauges = 0.0, [watch.gauge for watch in self._watches]
+        while True:
+            self._look()
+            began = trio.current_time()
+            if began >= due_at or any(gauge.has_moved for gauge in gauges):
+                is_done = await self._round()
+                rest_s = min(max(LOOK_S_MAX, MEASURING_PART * (trio.current_time() - began)), REST_S_MAX)
+                due_at = began + (0 if any(gauge.is_short for gauge in gauges) and not is_done else rest_s)
+            await trio.sleep(min(gauge.pause_s for gauge in gauges))
+
+    def _look(self) -> None:
+        """Read how much is free, and say whether the agent takes tasks."""
+        for path, _, gauge in self._watches:
+            with suppress(OSError):
+                facts = os.statvfs(path)
+                room = facts.f_bavail * facts.f_frsize, facts.f_blocks * facts.f_frsize
+                is_bytes = gauge.resource is BYTES
+                gauge.observe(trio.current_time(), *(room if is_bytes else (facts.f_favail, facts.f_files)))
+        trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
+        if trouble != self._trouble:
+            self._trouble = trouble
+            self._agent.presence.set_trouble(trouble, source="disk")
+            if trouble:
+                self.context.log.warning("disk.short", reason=trouble)
+            else:
+                self.context.log.info("disk.recovered")
+
+    async def _round(self) -> bool:
+        """Measure, and act on it. Return whether nothing is under way that the next round has to see."""
+        is_watched = any(watch.gauge.is_watched for watch in self._watches)
+        claims = self._claims()
+        tasks = {*self._agent.local} if is_watched else {*claims}
+        self._forget(tasks)
+        subjects = dict(self._subjects(tasks, is_watched))
+        ended = {task for task in subjects if self._has_ended(task)}
+        if subjects:
+            meters = {self._meters.setdefault(task, Meter()): subject for task, subject in subjects.items()}
+            devices = {watch.device for watch in self._watches}
+            await trio.to_thread.run_sync(advance_all, meters, devices, ROUND_S, abandon_on_cancel=True)
+            self._look()
+        self._final |= {task for task in ended if not self._meters[task].is_under_way}
+        for task, claim in claims.items():
+            if task in self._meters and (used := self._meters[task].claimed_bytes) > claim:
+                self._evict(task, disk.over_limit(used, claim))
+        unknown = {task for task in tasks - self._final if self._has_ended(task)}
+        for watch in self._watches:
+            if watch.gauge.is_watched:
+                self._relieve(watch, claims, has_unknown=bool(unknown))
+        is_measuring = any(meter.is_under_way for meter in self._meters.values())
+        return not (unknown or is_measuring or self._busy or self._evicted - self._final)
+
+    def _claims(self) -> dict[str, int]:
+        """Return the limits of the tasks that have one, and have not ended."""
+        local = self._agent.local
+        self._claimants = {task for task in self._claimants if not self._has_ended(task)}
+        inside: dict[str, list[LocalTask]] = {self._agent.host_of(task): [] for task in self._claimants}
+        if any(local[task].task.framework for task in self._claimants):
+            for each in local.values():
+                if each.executor in inside and not self._has_ended(each.id):
+                    inside[each.executor].append(each)
+        claims = {task: disk.claim_bytes(local[task], inside[task]) for task in inside.keys() & local.keys()}
+        return {task: claim for task, claim in claims.items() if claim}
+
+    def _forget(self, tasks: set[str]) -> None:
+        for task in self._meters.keys() - tasks:
+            self._meters.pop(task).close()
+        self._final &= tasks
+        self._evicted &= self._agent.local.keys()
+        self._cleared &= self._agent.local.keys()
+
+    async def before_removal(self, local: LocalTask) -> None:
+        if self._layers is not None:
+            self._layers.forget(local.id)
+
+    def _states(self, task: str) -> list[ContainerState]:
+        local, states = self._agent.local.get(task), self._agent.machine.containers
+        return [states.get((task, each.name), ContainerState()) for each in local.containers] if local else []
+
+    def _is_left(self, task: str) -> bool:
+        return any(state.phase in LEFT for state in self._states(task))
+
+    def _has_ended(self, task: str) -> bool:
+        """An evicted task does not wait for its report: the journal may need its room to take that."""
+        is_over = task not in self._agent.local or self._agent.has_stopped(task)
+        return is_over or (task in self._evicted and not self._is_left(task))
+
+    def _subjects(self, tasks: set[str], is_watched: bool) -> Iterator[tuple[str, Subject]]:
+        stopped = 0
+        for task in sorted(tasks - self._final, key=lambda task: task not in self._meters):
+            if self._has_ended(task) and (stopped := stopped + 1) > STOPPED_AT_ONCE_MAX:
+                continue
+            if (subject := self._subject(self._agent.local[task])) is not None:
+                wanted = {
+                    path: kind for path, kind in subject.places.items() if is_watched or kind is not Kind.KEPT
+                }
+                yield task, subject._replace(places=wanted)
+
+    def _subject(self, local: LocalTask) -> Subject | None:
+        own, states = places.places_of(local, self._tasks / local.id), self._states(local.id)
+        if local.executor:
+            return Subject(own)
+        if self._layers is not None and not local.is_process:
+            subject = self._layers.of(local, [(state.phase, state.attempt) for state in states])
+            return subject and subject._replace(
+                places={**subject.places, **own}, layer_device=self._layer_device
+            )
+        volumes = (
+            str(self.context.folder.path / VOLUMES),
+            *self.context.options.task_file_systems.values(),
+            *(volume.host.source_path for volume in local.definition.volumes if volume.host),
+        )
+        leaders = [state.pid for state in states if state.pid and state.phase is Phase.RUNNING]
+        return Subject(own, leaders, volumes=tuple(f"{Path(path)}/" for path in volumes if path))
+
+    def _relieve(self, watch: Watch, claims: dict[str, int], *, has_unknown: bool) -> None:
+        path, device, gauge = watch
+        uses: dict[str, Use] = {
+            task: meter.use(device, gauge.resource)._replace(
+                claim=claims.get(task, 0) if gauge.resource is BYTES else 0,
+                is_running=task not in self._evicted and not self._has_ended(task),
+            )
+            for task, meter in self._meters.items()
+            if task in self._agent.local
+        }
+        now = trio.current_time()
+        if gauge.is_short and now >= self._caches_at + CACHES_S and "" not in self._busy:
+            self._caches_at = now
+            self._start("", self._empty_caches)
+        is_emptying = "" in self._busy and now < self._caches_at + CACHES_WAIT_S
+        is_freeing = has_unknown or is_emptying or self._agent.is_emptying_trash
+        for task in gauge.victims(uses, is_freeing=is_freeing):
+            elsewhere = self._meters[task].grown_most(device, gauge.resource)
+            self._evict(task, disk.under_pressure(gauge, path, uses[task], elsewhere))
+        for task in gauge.to_clear(uses):
+            if task not in self._busy and task in self._final:
+                self._start(task, partial(self._free, self._agent.local[task]))
+
+    def _evict(self, task: str, reason: str) -> None:
+        if task not in self._evicted and not self._has_ended(task):
+            self._evicted.add(task)
+            self.context.log.warning("task.evicted", task=task, reason=reason)
+            self._agent.evict(task, reason)
+
+    def _start(self, task: str, act: Callable[[], Awaitable[None]]) -> None:
+        """Free room in the background. ``task`` "": that of caches."""
+
+        async def run() -> None:
+            await act()
+            self._busy.discard(task)
+
+        self._busy.add(task)
+        self.context.nursery.start_soon(run)
+
+    async def _free(self, local: LocalTask) -> None:
+        """Delete a stopped task's scratch files. If it is picked again, remove it with its logs."""
+        if local.id in self._cleared:
+            if await self._agent.release(local.id):
+                self.context.log.warning("task.removed", task=local.id, why="the disk is nearly full")
+            return
+        self._cleared.add(local.id)
+        await trio.to_thread.run_sync(places.clear, local, self._tasks / local.id, abandon_on_cancel=True)
+        self.context.log.warning("task.files_deleted", task=local.id, why="the disk is nearly full")
+        self._final.discard(local.id)
+
+    async def _empty_caches(self) -> None:
+        def is_short() -> bool:
+            self._look()
+            return any(gauge.is_short for _, device, gauge in self._watches if device == self._layer_device)
+
+        context = self.context
+        try:
+            await context.feature(JobDirectories).drop_fetched()
+            if context.runtimes.docker and context.watched.clock.certain.is_set():
+                await context.runtimes.docker.images.collect(context.options.images, is_short)
+        except (DockerError, OSError) as error:
+            context.log.warning("disk.not_freed", reason=str(error))
+
+
+def _device(path: str) -> int:
+    """Return 0 for what cannot be seen from here."""
+    try:
+        return Path(path).stat().st_dev if path else 0
+    except OSError:
+        return 0

@@ -1,0 +1,104 @@
+"""What counts as a task's, with real files and processes."""
+
+import errno
+import os
+import subprocess
+from contextlib import contextmanager
+from unittest.mock import Mock
+
+from agent.decide.disk import BYTES, INODES, MIB
+from agent.disk import places
+from agent.disk.meter import Meter, Subject, advance_all
+from agent.docker import storage
+from agent.docker.images import Pulled, removable
+from agent.docker.notes import Notes
+from tests.support.agent.processes import local_task
+
+LOCAL = local_task("true")
+
+
+def put(path, mib=1):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("ab") as file:
+        file.write(os.urandom(mib * MIB))
+    return path
+
+
+def measured(meter, subject, device):
+    advance_all({meter: subject}, {device}, 60)
+    use = meter.use(device, BYTES)
+    return meter.claimed_bytes // MIB, use.held // MIB, use.kept // MIB
+
+
+@contextmanager
+def holding(*paths):
+    """Yield a process that has files open for writing."""
+    files = [os.open(path, os.O_WRONLY) for path in paths]
+    with subprocess.Popen(
+        ["cat"], stdin=subprocess.PIPE, pass_fds=files, stderr=subprocess.DEVNULL
+    ) as process:
+        for file in files:
+            os.close(file)
+        yield process.pid
+
+
+def test_scratch_counts_against_the_claim_and_clearing_it_leaves_the_rest(tmp_path):
+    folder, outside = tmp_path / "tasks" / LOCAL.id, put(tmp_path / "outside" / "file", 4)
+    own = put(folder / "main" / "work" / "deep" / "file")
+    os.link(own, own.with_name("same"))
+    (folder / "main" / "work" / "link").symlink_to(outside.parent)
+    put(folder / ".volumes" / "v" / "file")
+    stay = [outside, *(put(folder / name) for name in (".job/output/a", ".job/inputs/a", "main/log"))]
+    meter, subject, device = Meter(), Subject(places.places_of(LOCAL, folder)), tmp_path.stat().st_dev
+    assert measured(meter, subject, device) == (3, 5, 0)
+    places.clear(LOCAL, folder)
+    assert measured(meter, subject, device) == (1, 3, 0) and all(path.exists() for path in stay)
+
+
+def test_open_files_count_if_they_are_deleted_or_grow_elsewhere(tmp_path):
+    folder, device, meter = tmp_path / "tasks" / LOCAL.id, tmp_path.stat().st_dev, Meter()
+    own, deleted = put(folder / "main" / "work" / "file"), put(tmp_path / "deleted")
+    elsewhere, in_volume = put(tmp_path / "elsewhere", 4), put(tmp_path / "volume" / "file", 4)
+    subject = Subject(places.places_of(LOCAL, folder), volumes=(f"{in_volume.parent}/",))
+    with holding(own, deleted, elsewhere, in_volume) as pid:
+        deleted.unlink()
+        assert measured(meter, subject._replace(leaders=[pid]), device) == (2, 2, 0)
+        put(elsewhere, 2), put(in_volume, 1)
+        assert measured(meter, subject._replace(leaders=[pid]), device) == (4, 2, 3)
+        assert meter.grown_most(device, BYTES) == str(elsewhere)
+    assert measured(meter, subject, device) == (3, 1, 2)
+    elsewhere.unlink()
+    assert measured(meter, subject, device) == (1, 1, 0)
+
+
+def test_a_measurement_goes_on_where_its_time_ran_out(tmp_path):
+    for number in range(10):
+        (tmp_path / str(number)).touch()
+    meter, counts = Meter(), []
+    while not meter.is_complete:
+        meter.advance(Subject({str(tmp_path): places.Kind.SCRATCH}), (), (), until=0)
+        counts.append(meter.use(tmp_path.stat().st_dev, INODES).held)
+    assert counts == [*range(1, 11), 10]
+
+
+def test_containerds_image_store_is_not_below_the_engines_directory(tmp_path, monkeypatch):
+    monkeypatch.setattr(storage, "CONTAINERD_CONFIG", config := tmp_path / "config.toml")
+    monkeypatch.setattr(storage, "CONTAINERD_ROOT", str(tmp_path))
+    classic = {"DockerRootDir": "/data", "DriverStatus": [["Backing Filesystem", "extfs"]]}
+    store = {**classic, "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
+    child = {**store, "Containerd": {"Address": "/var/run/docker/containerd/containerd.sock"}}
+    assert list(map(storage.layers_directory, (classic, store, child))) == ["/data", str(tmp_path), "/data"]
+    config.write_text('root = "/usr"')
+    assert storage.layers_directory(store) == "/usr"
+
+
+def test_a_vanished_container_is_noted_with_no_byte_free(tmp_path, monkeypatch):
+    notes = Notes(tmp_path, iter(range(5, 9)).__next__)
+    notes.write("t", "main", id="x")
+    monkeypatch.setattr("agent.docker.notes.write_json", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    assert [notes.vanished_at("t", "main", notes.read("t", "main")) for _ in range(2)] == [5, 5]
+
+
+def test_a_digest_among_the_tags_keeps_no_image():
+    images = [{"Id": "a", "RepoTags": ["x@sha256:1"]}, {"Id": "b", "RepoTags": ["x@sha256:2", "keep:1"]}]
+    assert removable(dict.fromkeys("ab", Pulled((), 0.0)), images, set()) == ["a"]

@@ -1,0 +1,146 @@
+"""Which tasks are stopped, and when: a model of a disk, on virtual time."""
+
+from dataclasses import dataclass, replace
+
+import pytest
+
+from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use, claim_bytes, lines_of
+from api.marathon import translate
+from api.marathon.spec import read_app
+from cluster.records import TaskOverride
+from journal.limits import Limits
+from journal.storage.sizing import fitted
+from tests.support.agent.processes import local_task
+
+GIB = 1024 * MIB
+CAPACITY = 100 * GIB
+RESERVE = fitted(Limits(), CAPACITY).disk_reserve_bytes
+LINES = lines_of(BYTES, CAPACITY)
+KILL_S, DELETE_S = 0.1, 2.0
+
+
+@dataclass
+class Writer:
+    """Its rates are bytes a second: into its own files, into a volume, elsewhere unseen, and overwritten."""
+
+    held: float = 0
+    claim: int = 0
+    scratch: float = 0
+    volume: float = 0
+    unseen: float = 0
+    overwrites: float = 0
+    ends_at: float = float("inf")
+
+    def use(self, now):
+        ran = min(now, self.ends_at)
+        written = (self.scratch + self.volume + self.unseen + self.overwrites) * ran
+        held = 0 if now >= self.ends_at + DELETE_S else self.held + self.scratch * ran
+        return Use(int(held), self.claim, int(self.volume * ran), int(written), self.ends_at == float("inf"))
+
+    def taken(self, now):
+        return self.use(now).held + (self.volume + self.unseen) * min(now, self.ends_at) - self.held
+
+
+def play(free, tasks, *, foreign=0, seconds=60):
+    """Return the tasks that were stopped, and the least that was free."""
+    gauge, now, stopped, least = Gauge(BYTES), 0.0, set(), free
+    while now < seconds:
+        left = max(int(free - foreign * now - sum(task.taken(now) for task in tasks.values())), 0)
+        least = min(least, left)
+        gauge.observe(now, left, CAPACITY)
+        if gauge.is_watched:
+            for name in gauge.victims(
+                {name: task.use(now) for name, task in tasks.items()}, is_freeing=False
+            ):
+                stopped.add(name)
+                tasks[name].ends_at = now + KILL_S
+        now += gauge.pause_s
+    return stopped, least
+
+
+def bystanders():
+    return {
+        "small": Writer(held=MIB, scratch=1000),
+        "database": Writer(volume=10_000, overwrites=3 * GIB),
+        "within its claim": Writer(held=50 * GIB, claim=60 * GIB),
+    }
+
+
+@pytest.mark.parametrize("where", ["scratch", "volume", "unseen"])
+@pytest.mark.parametrize(("free", "rate"), [(GIB, 10 * MIB), (5 * GIB, 200 * MIB), (30 * GIB, GIB)])
+def test_a_writer_is_stopped_before_the_reserve_and_nobody_else_is(where, free, rate):
+    stopped, least = play(free, {"hog": Writer(**{where: rate}), **bystanders()})
+    assert stopped == {"hog"} and least > LINES.needed > RESERVE
+
+
+@pytest.mark.parametrize("where", ["scratch", "volume", "unseen"])
+def test_so_are_fifty_writers(where):
+    hogs = {str(number): Writer(**{where: 10 * MIB}) for number in range(50)}
+    stopped, least = play(2 * GIB, {**hogs, **bystanders()})
+    assert stopped <= hogs.keys() and least > RESERVE
+
+
+def test_a_disk_that_somebody_else_fills_costs_only_tasks_that_hold_much_beyond_their_claims():
+    assert play(2 * GIB, bystanders(), foreign=100 * MIB) == (set(), 0)
+    assert play(2 * GIB, {"large": Writer(held=GIB), **bystanders()}, foreign=100 * MIB)[0] == {"large"}
+
+
+def test_the_task_that_is_furthest_over_its_claim_goes_and_only_that():
+    tasks = {"claims": Writer(held=9 * GIB, claim=10 * GIB, scratch=10 * MIB), "a": Writer(held=2 * GIB)}
+    assert play(GIB, {**tasks, "b": Writer(held=GIB)})[0] == {"a"}
+
+
+def test_no_task_makes_room_for_one_that_fills_a_volume():
+    assert play(GIB, {"large": Writer(held=9 * GIB), "hog": Writer(volume=10 * MIB)})[0] == {"hog"}
+
+
+def test_one_large_file_that_fits_stops_nobody():
+    gauge = Gauge(BYTES)
+    for now, written in enumerate((0, 0, 9 * GIB, 9 * GIB)):
+        gauge.observe(now / 10, LINES.short + 9 * GIB - written, CAPACITY)
+        assert not gauge.victims({"a": Use(held=written)}, is_freeing=False) and not gauge.is_short
+
+
+def test_what_stopped_tasks_have_left_goes_before_a_running_task():
+    gauge, running = Gauge(BYTES), {"running": Use(held=9 * GIB)}
+    sizes = {"small": GIB // 8, "large": GIB // 2, "tiny": 9, "medium": GIB // 4}
+    stopped = {name: Use(held=size, is_running=False) for name, size in sizes.items()}
+    gauge.observe(0, LINES.needed, CAPACITY)
+    assert gauge.to_clear(running | stopped) == ["large", "medium"]
+    assert gauge.to_clear({"tiny": stopped["tiny"]}) == []
+    for _ in range(2):
+        assert not gauge.victims(running | stopped, is_freeing=False)
+        assert not gauge.victims(running, is_freeing=True)
+    assert gauge.victims(running, is_freeing=False) == ["running"]
+
+
+def test_an_agent_takes_tasks_again_only_with_room_to_spare():
+    gauge, said = Gauge(BYTES), []
+    for now, free in enumerate((LINES.short, LINES.short - 1, LINES.short + MIB, LINES.recovered)):
+        gauge.observe(now, free, CAPACITY)
+        said.append(gauge.is_short)
+    assert said == [False, True, True, False]
+
+
+def test_a_file_system_without_a_number_of_inodes_is_never_short_of_them():
+    gauge = Gauge(INODES)
+    gauge.observe(0, 0, 0)
+    assert not gauge.is_short and not gauge.is_watched and gauge.pause_s == 1
+
+
+def test_claims():
+    def claiming(disk=None, **extra):
+        local = local_task("true")
+        definition = replace(local.definition, extra=extra)
+        return replace(
+            local, definition=definition, task=replace(local.task, overrides=TaskOverride(disk=disk))
+        )
+
+    assert claim_bytes(claiming(ephemeralStorage={"sizeInGiB": 21}), []) == 21 * GIB
+    assert claim_bytes(claiming(5, ephemeralStorage={"sizeInGiB": 21}), []) == 5 * MIB
+    for unset in (None, "x", {}, {"sizeInGiB": 0}, {"sizeInGiB": -1}, {"sizeInGiB": "1"}):
+        assert claim_bytes(claiming(ephemeralStorage=unset), []) == 0
+    assert claim_bytes(claiming(1), [claiming(2), claiming(4)]) == 7 * MIB
+    assert claim_bytes(claiming(1), [claiming(2), claiming()]) == 0
+    spec = read_app({"id": "/a", "cmd": "x", "disk": 9.5, "portDefinitions": []})
+    assert translate.definition_of(spec, 1, 1).disk_mib() == 10

@@ -1,0 +1,126 @@
+"""A journal, an agent and Docker on one small file system, and tasks that write without end."""
+
+import json
+import os
+from contextlib import ExitStack
+
+import pytest
+
+from journal.sync import connect
+from synod.local.aws import client
+from tests.dockerd import IMAGE, dockerd
+from tests.support.small_disk import free_mib, is_taken, small_ext4
+from tests.support.waiting import until
+from tests.synod.cli.conftest import synod
+from tests.volumes.world import local_cluster
+
+__all__ = ["synod"]
+pytestmark = pytest.mark.system
+
+BLOCK = "dd if=/dev/zero bs=1048576 count={} 2>/dev/null"
+APPEND = f"echo began; while :; do {BLOCK.format(2)}; sleep 0.06; done >> big"
+FILES = "n=0; while :; do for m in $(seq 100); do echo > $n.$m; done; n=$((n+1)); sleep 0.07; done"
+OWN, CONTAINER = {"working_directory": ""}, {"image": IMAGE}
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    disk = tmp_path_factory.mktemp("greedy") / "disk"
+    with ExitStack() as stack:
+        stack.enter_context(small_ext4(disk, 400, 8000))
+        engine = stack.enter_context(dockerd(options=("--data-root", str(disk / "docker"))))
+        cluster = stack.enter_context(local_cluster(disk, [None], "off"))
+        cluster.stop(only={"agent-1"}, tasks=False)
+        cluster.start_agent(1, docker_socket=str(engine.socket), runtime="process,docker")
+        cluster.wait_agents(120)
+        yield Machine(cluster, disk, stack.enter_context(connect(cluster.endpoints, **cluster.terms)))
+
+
+class Machine:
+    def __init__(self, cluster, disk, journal):
+        self.cluster, self.disk, self.journal = cluster, disk, journal
+        self.ecs = client(cluster)
+        self.job = disk / "project" / "job.json"
+        self.job.parent.mkdir()
+        self.fill("used", left_mib=250)
+
+    def fill(self, name, *, left_mib):
+        with (self.disk / name).open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, (free_mib(self.disk) - left_mib) << 20)
+        return self.disk / name
+
+    def logged(self, program, event):
+        (log,) = self.cluster.folder.glob(f"*/{program}.log")
+        return log.read_text().count(f"event='{event}'")
+
+    def attempts(self):
+        return self.synod("job", "attempts", "job", "--json").out
+
+    def run_bystander(self):
+        main = {"name": "main", "image": "x", "memory": 16, "command": ["sleep", "600"]}
+        self.ecs.register_task_definition(family="f", containerDefinitions=[main])
+        return self.ecs.run_task(taskDefinition="f", overrides={"ephemeralStorage": {"sizeInGiB": 21}})
+
+    def submit(self, command, **step):
+        self.job.write_text(json.dumps({"tasks": {"main": {"command": command, **step}}}))
+        done = self.synod("job", "run", str(self.job))
+        assert done.code == 0, done
+
+    def fails(self, command, **step):
+        """Run a job until it has failed, and return the reason. The journal takes writes all the while."""
+        evicted, full = self.logged("agent-1", "task.evicted"), self.logged("node-1", "disk.full")
+        self.submit(command, **step)
+        until(lambda: self.logged("agent-1", "task.evicted") > evicted)
+        until(lambda: "FAILED" in self.attempts())
+        assert is_taken(self.journal, b"probe") and self.logged("node-1", "disk.full") == full
+        return self.attempts()
+
+    def is_short(self):
+        return "delete files or enlarge it" in self.synod("status", "--json").out
+
+
+@pytest.fixture
+def machine(running, synod, monkeypatch):
+    monkeypatch.setenv("SYNOD_DIR", str(running.cluster.folder))
+    running.synod = synod
+    yield running
+    until(lambda: not running.is_short())
+
+
+@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
+def test_a_task_is_stopped_at_its_limit(machine, runtime):
+    reason = machine.fails(f"{BLOCK.format(3)} > big; sleep 600", disk="2M", **runtime)
+    assert "DiskLimitError: the task wrote" in reason and "its limit is 2 MiB" in reason
+
+
+@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
+@pytest.mark.parametrize(("command", "unit"), [(APPEND, "MiB"), (FILES, "inodes")], ids=["bytes", "inodes"])
+def test_an_endless_writer_is_stopped_and_its_files_go(machine, runtime, command, unit):
+    bystander = machine.run_bystander()["tasks"][0]["taskArn"]
+    reason = machine.fails(command, **runtime)
+    assert "DiskPressureError" in reason and f"{unit} with no claim" in reason
+    until(lambda: not machine.is_short())
+    assert machine.ecs.stop_task(task=bystander)["task"]["lastStatus"] == "RUNNING"
+    if runtime is OWN and command is APPEND:
+        assert "began" in machine.synod("job", "logs", "job").out
+
+
+def test_files_outside_its_directories_stay_and_the_agent_says_that_it_takes_no_tasks(machine):
+    big = machine.job.with_name("big")
+    assert f"it wrote to {big}, which stays" in machine.fails(APPEND)
+    until(machine.is_short)
+    assert "enlarge it" in str(machine.run_bystander()["failures"])
+    big.unlink()
+
+
+def test_a_pinned_volume_stays(machine):
+    volumes = {"data": {"pinned": True}}
+    assert "which stays" in machine.fails(f"cd $SYNOD_VOLUME_DATA; {APPEND}", volumes=volumes)
+    (big,) = machine.cluster.agent_folder(1).glob("volumes/*/data/big")
+    big.unlink()
+
+
+def test_a_task_that_takes_the_last_byte_at_once_is_stopped_and_the_cluster_recovers(machine):
+    machine.submit("fallocate -l 1G big; cat /dev/zero >> big; sleep 600", **OWN)
+    until(lambda: "DiskPressureError" in machine.attempts())
+    until(lambda: is_taken(machine.journal, b"probe"))
