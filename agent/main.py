@@ -6,13 +6,14 @@ Whatever starts agents must not end their tasks with them: under systemd that is
 
 from __future__ import annotations
 
+import os
 import uuid
 from contextlib import AsyncExitStack, closing
 
 import trio
 
 from agent.assembly import assemble, registration_of
-from agent.control.presence import AgentError, Foreign, SubnetTaken
+from agent.control.presence import AgentError, Deregistered, Foreign, SubnetTaken
 from agent.control.succession import succeed
 from agent.decide.subnets import AUTO
 from agent.features import Feature
@@ -26,6 +27,7 @@ from agent.features.host import HostChanged
 from agent.features.images import BuiltImages
 from agent.features.logs import Logs
 from agent.features.network import Network, SecurityGroups
+from agent.features.reserve import Reserve
 from agent.features.upkeep import Upkeep
 from agent.features.usage import Usage
 from agent.features.volumes import Volumes
@@ -43,9 +45,13 @@ from journal.security.identity import Role
 
 __all__ = ["EXIT_FAILED", "EXIT_OK", "AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run"]
 
+DEREGISTERED_EXIT = "SYNOD_DEREGISTERED_EXIT"
+"""The variable by which a unit asks for another exit code than 1 where a restart cannot help."""
+
 FEATURES: tuple[type[Feature], ...] = (
     SecurityGroups,
     Upkeep,
+    Reserve,
     Executors,
     TaskCredentials,
     TaskMetadata,
@@ -65,7 +71,19 @@ FEATURES: tuple[type[Feature], ...] = (
 
 def run(options: AgentOptions) -> int:
     """Run an agent until SIGTERM or SIGINT; return the exit code. Only a shutdown stops its tasks."""
-    return run_with("agent", options, _run_in_folder, expected=(AgentError, FolderError, NameInvalid))
+    is_deregistered = False
+
+    async def main(options: AgentOptions) -> None:
+        nonlocal is_deregistered
+        try:
+            await _run_in_folder(options)
+        except* Deregistered:
+            is_deregistered = True
+            raise
+
+    code = run_with("agent", options, main, expected=(AgentError, FolderError, NameInvalid))
+    wanted = os.environ.get(DEREGISTERED_EXIT, "")
+    return int(wanted) if is_deregistered and wanted.isdecimal() else code
 
 
 async def _run_in_folder(options: AgentOptions) -> None:
