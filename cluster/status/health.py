@@ -101,7 +101,7 @@ def task_health(view: TaskView, instance: InstanceView | None) -> Health:
     if instance is not None and not instance.connected:
         return Health(State.AWAY, AGENT_AWAY, instance.away_since)
     if phase is Phase.STOPPING:
-        return Health(State.STOPPING, view.task.stopped_reason or "")
+        return Health(State.STOPPING, view.task.stopped_reason or (status and status.stopped_reason) or "")
     if status is None or phase is Phase.PENDING:
         reasons = (container.reason for container in (status.containers if status else ()))
         return Health(State.PENDING, next(filter(None, reasons), ""))
@@ -120,7 +120,7 @@ def _ended(view: TaskView) -> Health:
     status = view.status
     assert status is not None
     reason = status.stopped_reason or view.task.stopped_reason or ""
-    has_crashed = view.task.stopping_at is None and status.exit_code != 0
+    has_crashed = view.stopping_at is None and status.exit_code != 0
     return Health(State.FAILED if has_crashed or _was_unhealthy(view) else State.STOPPED, reason)
 
 
@@ -194,7 +194,7 @@ def last_failed(state: ClusterState, view: ServiceView) -> TaskView | None:
     ended = state.tasks(view.cluster, started_by=view.service.primary.id, last=LastStatus.STOPPED)
     must_run = view.service.restart is None
     for task in reversed(ended):
-        if _ended(task).state is State.FAILED or (must_run and task.task.stopping_at is None):
+        if _ended(task).state is State.FAILED or (must_run and task.stopping_at is None):
             return task
     return None
 
@@ -217,7 +217,7 @@ def _failure(
     last = last_failed(state, view)
     reason = f"{_tasks(rollout.failed_tasks)} of {view.service.task_definition} failed"
     if last is not None and last.status is not None:
-        exit_code = last.status.exit_code if last.task.stopping_at is None else None
+        exit_code = last.status.exit_code if last.stopping_at is None else None
         reason += f": {_ended(last).reason}{'' if exit_code is None else f' (exit code {exit_code})'}"
         if _was_unhealthy(last):
             return None if is_whole else Health(State.UNHEALTHY, reason)

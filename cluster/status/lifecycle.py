@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
+from cluster.records import HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
 from cluster.records.services import Condition, Dependency, DeploymentRollout
 from cluster.state import ClusterState, ServiceView
 from cluster.storage.handover import lingering
@@ -117,7 +117,7 @@ def _count(state: ClusterState, view: ServiceView, condition: Condition) -> int:
         task.status
         for task in state.service_tasks(view.cluster, view.name)
         if task.task.started_by == progress.id
-        and task.task.desired_status is DesiredStatus.RUNNING
+        and not task.is_to_stop
         and task.status is not None
         and task.last_status is LastStatus.RUNNING
     ]

@@ -121,7 +121,7 @@ def why_ended(view: TaskView) -> str:
     assert view.status is not None
     reasons = [view.status.stopped_reason, *(container.reason for container in view.status.containers)]
     told = "; ".join(dict.fromkeys(filter(None, reasons)))
-    has_exited = view.task.stopping_at is None and view.status.stop_code is not StopCode.TASK_FAILED_TO_START
+    has_exited = view.stopping_at is None and view.status.stop_code is not StopCode.TASK_FAILED_TO_START
     code = view.status.exit_code
     return f"{told} (exit code {code})" if has_exited and code is not None else told
 

@@ -235,7 +235,7 @@ class Progress:
         away_s = self._absences.away_s(attempt.instance)
         if away_s is None or away_s == inf:
             return away_s is not None
-        if task.task.desired_status is DesiredStatus.STOPPED:  # there is no work to save
+        if task.is_to_stop:  # there is no work to save
             return self._is_due(min(self._grace_s(step), self._absences.grace_s) - away_s)
         return (
             attempt.unreachable_at is not None

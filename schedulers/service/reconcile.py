@@ -232,7 +232,7 @@ def _may_serve(making: Making, view: TaskView) -> bool:
     instance = making.state.instance(making.cluster, view.instance)
     return (
         making.service.status is ServiceStatus.ACTIVE
-        and view.task.desired_status is DesiredStatus.RUNNING
+        and not view.is_to_stop
         and instance is not None
         and instance.status is InstanceStatus.ACTIVE
     )

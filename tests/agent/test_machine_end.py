@@ -14,6 +14,7 @@ from cluster import keys
 from cluster.records.jobs import Attempt, Outcome
 from cluster.records.services import Restart
 from cluster.state import Phase
+from cluster.status.health import State, last_failed, task_health
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
 from schedulers.job.outcomes import ended
@@ -82,6 +83,9 @@ async def test_a_service_that_is_never_restarted_comes_back_after_a_power_cut(tm
         state = await here.until(lambda state: len(runtime.starts) == 2 and is_steady(state))
         view = state.service(CLUSTER, "web")
         assert view.rollout.deployment(view.service.deployments[0].id).failed_tasks == 0
+        assert last_failed(state, view) is None
+        [lost] = (task for task in state.tasks(CLUSTER) if task.stopped)
+        assert task_health(lost, None)[:2] == (State.STOPPED, "The machine was restarted")
 
 
 async def test_a_shutdown_drains_and_stops_tasks_and_a_restart_does_not(tmp_path, autojump_clock):
@@ -99,6 +103,10 @@ async def test_a_shutdown_drains_and_stops_tasks_and_a_restart_does_not(tmp_path
             nursery.start_soon(sigterm, agent)
             await here.until(lambda state: state.task(CLUSTER, task).phase is Phase.STOPPING)
             await trio.sleep(10)
+            assert (
+                task_health((await here.now()).task(CLUSTER, task), None).reason
+                == "The machine was shut down"
+            )
             assert not runtime.signals, "a balancer holds it"
             await here.journal.offer(Offer((Delete(held),)))
         assert runtime.signals == [(task, "main", False)]

@@ -14,8 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
+from agent.supervision.boot_notes import this_boot
 from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
+from cluster.records.tasks import MACHINE_SHUT_DOWN
 from synod.chaos.control import steady
 from synod.chaos.traffic import Load, Route, web_command
 from synod.local.api import health, trusted_by
@@ -381,3 +383,37 @@ def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):
     ecs.update_service(service="web", desiredCount=0)
     assert world.synod(*exposing, "--remove")["routes"] == []
     assert service()["loadBalancers"] == []
+
+
+def test_a_machine_shuts_down_and_no_request_fails(world):
+    ecs, cluster, (port,) = world.ecs, world.cluster, free_ports(1)
+    cluster.start_agent(2)
+    cluster.wait_agents(WITHIN_S)
+    container = {"name": "main", "image": "none", "memory": 64, "portMappings": [{"containerPort": 80}]}
+    ecs.register_task_definition(
+        family="shop", containerDefinitions=[{**container, "command": web_command("shop", "1")}]
+    )
+    ecs.create_service(serviceName="shop", taskDefinition="shop", desiredCount=0)
+    exposing = ("expose", "shop", "--port", port, "--host", "shop", "--drain", 300)
+    world.synod(*exposing)
+    ecs.update_service(service="shop", desiredCount=2)
+    until(lambda: world.synod(*exposing)["routes"][0]["targets"] == {"healthy": 2})
+    until(lambda: all(ask(port, at=f"127.0.0.{n}", method="GET", Host="shop") != 503 for n in (1, 2)))
+    load = Load([Route(f"127.0.0.{n}", port, "shop") for n in (1, 2)], 100)
+    try:
+        cluster.kill("balancer-2", signal.SIGSTOP)
+        (cluster.agent_folder(2) / f"shutdown.{this_boot()}").touch()
+        os.kill(cluster.running()["agent-2"], signal.SIGTERM)
+        until(lambda: "draining" in world.synod(*exposing)["routes"][0]["targets"])
+        assert cluster.tasks_of(2), "the stopped balancer's HAProxy still sends to it"
+        cluster.kill("balancer-2", signal.SIGCONT)
+        until(lambda: "agent-2" not in cluster.running())
+        assert not cluster.tasks_of(2)
+        until(lambda: len(cluster.tasks_of(1)) == 2)
+    finally:
+        outcomes = load.stop()
+    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_astray]
+    stopped = ecs.list_tasks(serviceName="shop", desiredStatus="STOPPED")["taskArns"]
+    assert [task["stoppedReason"] for task in ecs.describe_tasks(tasks=stopped)["tasks"]] == [
+        MACHINE_SHUT_DOWN
+    ]
