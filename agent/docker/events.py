@@ -6,9 +6,9 @@ stream all that run are looked at.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import trio
@@ -17,6 +17,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.docker import spec
 from agent.docker.api import DockerApi, DockerAway, DockerError
 from agent.docker.pause import Pauses
+from agent.docker.restarts import Restarts
 
 RETRY_S = 1.0
 _EVENTS = ("start", "die", "destroy", "health_status")
@@ -29,13 +30,11 @@ class Events:
     api: DockerApi
     instance: str
     pauses: Pauses
+    restarts: Restarts
     on_trouble: Callable[[str], None]
-    wall: Callable[[], float]
     log: FilteringBoundLogger
 
     def __post_init__(self) -> None:
-        self._away_from = self._away_until = math.inf
-        """The latest time during which the engine could not be reached."""
         self._watched: dict[tuple[str, str], trio.Event] = {}
         self._started, self._starts = trio.open_memory_channel[tuple[str, str] | None](float("inf"))
         """Containers that were started; None: starts may have been missed."""
@@ -49,16 +48,15 @@ class Events:
         is_told = False
         while True:
             try:
-                await self.api.events(filters, self._hear)
+                await self.api.events(filters, partial(self._hear, await self.api.info()))
                 is_told = False
             except DockerError as error:
                 if not is_told:
                     self.log.warning("docker.events_lost", reason=str(error))
-                if isinstance(error, DockerAway) and not is_told:
-                    self._away_from, self._away_until = self.wall(), math.inf
                 if is_told and isinstance(error, DockerAway):  # twice: not only a stream that broke
                     self.on_trouble("Docker cannot be reached")
                 is_told = isinstance(error, DockerAway)
+            self.restarts.on_lost()
             await trio.sleep(RETRY_S)
 
     def next_of(self, where: tuple[str, str]) -> trio.Event:
@@ -68,9 +66,6 @@ class Events:
     def wake(self, where: tuple[str, str]) -> None:
         if (waiting := self._watched.pop(where, None)) is not None:
             waiting.set()
-
-    def was_away(self, at: float) -> bool:
-        return self._away_from <= at <= self._away_until
 
     async def started(self) -> tuple[str, str]:
         while (told := await self._starts.receive()) is None:
@@ -88,10 +83,10 @@ class Events:
     def _tell_start(self, labels: Mapping[str, str]) -> None:
         self._started.send_nowait((labels.get(spec.TASK, ""), labels.get(spec.CONTAINER, "")))
 
-    def _hear(self, event: Mapping[str, Any]) -> None:
+    def _hear(self, info: Mapping[str, Any], event: Mapping[str, Any]) -> None:
         """Wake who waits for a container; ``{}``: the stream has just begun, so wake everybody."""
         if not event:
-            self._away_until = min(self._away_until, self.wall())
+            self.restarts.on_connected(info)
             self.on_trouble("")
             self._started.send_nowait(None)
             self.pauses.ended("")

@@ -34,6 +34,7 @@ from agent.docker.network import JOINED
 from agent.docker.notes import Notes, pull_times
 from agent.docker.pause import Pauses, open_network
 from agent.docker.pulls import IMAGES_PULLED_MAX, Pull, Pulls
+from agent.docker.restarts import Restarts
 from agent.docker.sandbox import Sandboxes
 from agent.docker.starting import EXIT_NOT_STARTED, REFUSALS_MAX, Starter
 from agent.docker.stopping import stop_all
@@ -51,8 +52,6 @@ __all__ = ["EXIT_NOT_STARTED", "IMAGES_PULLED_MAX", "REFUSALS_MAX", "DockerRunti
 
 LOOK_AGAIN_S = 60.0
 """A running container is looked at so often even if no event tells of it."""
-EXIT_UNKNOWN = 255
-"""What an engine that comes back says of a container whose end it has missed."""
 
 
 class DockerRuntime(Linked):
@@ -92,8 +91,9 @@ class DockerRuntime(Linked):
         self._checks = Checks(wall)
         self.pauses = Pauses(api, instance, None if network is None else self._connect, link.is_reserved)
         self._notes = Notes(self._folder, wall)
+        self._restarts = Restarts(api, instance, self._notes, wall, log)
         self._events = Events(
-            api, instance, self.pauses, on_trouble=lambda why: self.on_trouble(why), wall=wall, log=log
+            api, instance, self.pauses, self._restarts, on_trouble=lambda why: self.on_trouble(why), log=log
         )
         self.pulls = Pulls(
             api,
@@ -140,6 +140,7 @@ class DockerRuntime(Linked):
         """Listen to the engine's events, and do what follows from them, for as long as the agent lives."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.pauses.run)
+            nursery.start_soon(self._restarts.run)
             await self._events.listen()
 
     async def inspect(self, task: str, container: str) -> ContainerState:
@@ -172,10 +173,8 @@ class DockerRuntime(Linked):
             )
         state = replace(state_of(found), attempt=attempt, **pull_times(note))
         state = replace(state, image_digest=note.get("imageDigest", state.image_digest))
-        if state.exit_code == EXIT_UNKNOWN and self._was_missed(task, container, state.stopped_at):
-            why = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
-            state = replace(state, exit_code=None, reason=why)
         with faults_as_oserror():
+            state = await self._restarts.judged(task, container, state)
             folder = container_folder(self._folder, task, container)
             state = await self.sandboxes.judged(state, folder, had_oom_kill=had_oom_kill(found))
         if state.phase is Phase.STOPPED and note.get("after") == found["State"]["FinishedAt"]:
@@ -235,20 +234,29 @@ class DockerRuntime(Linked):
         while True:
             try:
                 note = self._notes.read(*where)
+                if (told := note.get("probe")) is None or known.started_at is None:
+                    return
+                # Opened once: no check may fail because the engine is away.
+                namespace = await self.network_of(where[0]) if note.get("hasGroups") else None
                 break
             except OSError:
                 await trio.sleep(RETRY_S)
-        if (told := note.get("probe")) is None or known.started_at is None:
-            return
+
+        async def inside() -> int | None:
+            return None if namespace is None else os.dup(namespace)
+
         check = HealthCheck.from_map(told["check"])
         assert check.probe is not None
         own = (*(each.private_ipv4_address for each in known.network_interfaces), *known.addresses)
         addresses = probes.of_machine(self.address) if told["isOnHost"] else own[:1]
-        inside = partial(self.network_of, where[0]) if note.get("hasGroups") else None
         passes = partial(probes.passes, check.probe, addresses, told["port"], check.timeout, inside)
-        while True:
-            await self._checks.until_changed(where, known.started_at, check, known.started_at, passes)
-            self._events.wake(where)
+        try:
+            while True:
+                await self._checks.until_changed(where, known.started_at, check, known.started_at, passes)
+                self._events.wake(where)
+        finally:
+            if namespace is not None:
+                os.close(namespace)
 
     async def _changed(self, task: str, container: str, known: ContainerState) -> ContainerState:
         while True:
@@ -315,13 +323,3 @@ class DockerRuntime(Linked):
     async def _connect(self, task: str, pid: int) -> None:
         assert self._network is not None
         await self._network.connect(task, self._task_folder(task), pid)
-
-    def _was_missed(self, task: str, container: str, ended_at: float | None) -> bool:
-        """Say whether a container ended while the engine was away. It is noted for later agents."""
-        if ended_at is None:
-            return False
-        if self._notes.read(task, container).get("missedEnd") == ended_at:
-            return True
-        if was_away := self._events.was_away(ended_at):
-            self._notes.write(task, container, missedEnd=ended_at)
-        return was_away

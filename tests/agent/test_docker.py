@@ -294,7 +294,7 @@ async def test_exit_code_255_from_an_engine_that_was_away_is_unknown(docker: Doc
         own, missed = (here.task("sh", "-c", "exit 255") for _ in range(2))
         away = trio.Event()
         runtime = here.agent()
-        runtime.on_trouble = lambda _: away.set()  # as released programs do
+        runtime.on_trouble = lambda why: why and away.set()  # as released programs do
         await started(runtime, own)
         assert (await ended(runtime, own)).exit_code == 255
         with patch.object(here.api, "events", AsyncMock(side_effect=docker_api.DockerAway("killed"))):
