@@ -100,6 +100,7 @@ def prepared(machine: Machine, asked: Sequence[str], offered: Sequence[str]) -> 
             warn(f"this machine will be no edge: {error}. Then repeat this command with --roles edge")
             new.remove(EDGE)
     if WORKER in new:
+        host.require_network_tools()
         machine = machine._replace(runtime=host.runtime())
         if "docker" not in machine.runtime:
             warn(f"there is no Docker at {host.DOCKER_SOCKET}: this worker runs processes, and no images")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import shutil
 import socket
 import uuid
 from collections.abc import Iterable
@@ -18,12 +19,27 @@ from synod.machine.folder import MachineError
 from synod.machine.plan import Machine, ports_of
 
 DOCKER_SOCKET = Path("/var/run/docker.sock")
+NETWORK_TOOLS = {"ip": "iproute2", "iptables": "iptables", "unshare": "util-linux"}
+"""Each with its package in Debian."""
+SYSTEM_PATH = ("/usr/sbin", "/sbin")
 NAME_IT = "Name the address at which the other machines reach this one, with --address."
 
 
 def require_root() -> None:
     if os.geteuid():
         raise MachineError("this command needs root", "Run it with sudo.")
+
+
+def require_network_tools() -> None:
+    """Raise ``MachineError`` if a worker's agent could not create the network of its tasks."""
+    path = os.pathsep.join([os.environ.get("PATH", ""), *SYSTEM_PATH])
+    if missing := {
+        name: package for name, package in NETWORK_TOOLS.items() if not shutil.which(name, path=path)
+    }:
+        raise MachineError(
+            f"the role worker needs {' and '.join(missing)}, which this machine does not have",
+            f"On Debian and Ubuntu: apt-get install {' '.join(missing.values())}",
+        )
 
 
 def has_systemd() -> bool:

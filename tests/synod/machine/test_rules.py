@@ -14,9 +14,9 @@ import pytest
 from journal.security.authority import Authority
 from journal.security.tokens import TokenInvalid
 from synod.cli.common import LOCAL_FOLDER, or_machine
-from synod.cli.machine_setup import planned
+from synod.cli.machine_setup import planned, prepared
 from synod.cli.systemd import machine_units
-from synod.machine import disk
+from synod.machine import disk, host
 from synod.machine.enrol import add_node, require_same_cluster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
@@ -262,3 +262,15 @@ def test_a_server_with_a_revoked_operator_leaves_only_if_its_node_is_removed(
     monkeypatch.setattr(server, "has_identity", lambda _program: True)
     with nullcontext() if may_leave else pytest.raises(MachineError, match="cannot remove its node 2"):
         check_no_member(server, server.read()._replace(node=2), server.endpoints())
+
+
+def test_a_worker_without_iptables_is_refused_with_the_package_to_install(
+    tmp_path: Path, monkeypatch
+) -> None:
+    for name in ("ip", "unshare"):
+        (tmp_path / name).touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(host, "SYSTEM_PATH", ())
+    with pytest.raises(MachineError, match="worker needs iptables, which") as refusal:
+        prepared(Machine("main", "m-1234", "127.0.0.1", "1234", False), ["worker"], ["worker"])
+    assert refusal.value.hint.endswith("apt-get install iptables")
