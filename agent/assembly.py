@@ -32,7 +32,7 @@ from agent.features import Context
 from agent.features.dns import Dns
 from agent.features.host import HostFacts
 from agent.features.images import BuiltImages
-from agent.features.network import SecurityGroups, choose_subnet, leave_network, open_network
+from agent.features.network import SecurityGroups, choose_subnet, leaving_network, open_network
 from agent.features.volumes import Volumes
 from agent.host.attributes import machine_attributes
 from agent.host.confine import Tenants, prepare
@@ -114,7 +114,7 @@ async def assemble(
     # being removed; the journal and the engine outlast all that uses them.
     stack.enter_context(_until_released(agent, log))
     if network is not None:
-        stack.push_async_callback(leave_network, agent, log)
+        await stack.enter_async_context(leaving_network(agent, network, log))
     log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
     nursery = await stack.enter_async_context(trio.open_nursery())
     ending = Exit(agent, folder.path, nursery, log)

@@ -56,7 +56,9 @@ class Holds:
         self.admitted = self.wanted & self.held
         """What may be opened."""
 
-    def offers(self, see: Callable[[Target], SeenTarget], busy: Set[Place]) -> Iterator[Offer]:
+    def offers(
+        self, see: Callable[[Target], SeenTarget], busy: Set[Place], source: str = ""
+    ) -> Iterator[Offer]:
         """Yield what brings the journal up to date. ``busy``: where a slot is open, or has sessions."""
         seen: dict[bytes, list[SeenTarget]] = {key: [] for key in self._records}
         reads: dict[bytes, tuple[bytes, ...]] = {}
@@ -73,8 +75,8 @@ class Holds:
         parts = []
         for key, targets in seen.items():
             at = self._records.get(key)
-            if at is None or at.record.targets != tuple(targets):
-                record = replace(at.record if at else self._blank[key], targets=tuple(targets))
+            if at is None or (at.record.targets, at.record.source) != (tuple(targets), source):
+                record = replace(at.record if at else self._blank[key], targets=tuple(targets), source=source)
                 mutation = Put(key, record.pack()) if targets else Delete(key)
                 expect = () if key in self._invalid else ((key, at.revision if at else 0),)
                 parts.append(Offer((mutation,), reads=reads.get(key, ()), expect=expect, at=self.revision))

@@ -338,7 +338,7 @@ class Balancing:
                 self._wanted.groups[target.group], target, opened.get(place), self._probes.found.get(place)
             )
 
-        return list(self._holds.offers(health, busy))
+        return list(self._holds.offers(health, busy, self.source))
 
     async def _tell(self, offers: list[Offer]) -> bool:
         """Offer the news, and this process's own record; return whether the journal answered in time."""

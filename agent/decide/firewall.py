@@ -1,93 +1,105 @@
-"""Finds other programs' firewall rules that are likely to cut tasks off. PURE.
+"""Finds other programs' firewall rules that cut tasks off. PURE.
 
 In nftables a packet passes every table, and a drop in any of them is final: the agent's own ACCEPT rules
 cannot overrule firewalld's table, or that of ``/etc/nftables.conf``. The agent does not edit those. It
-reports each base chain that drops by default, unless it has a rule about the tasks' bridge or subnet.
+follows the packets that tasks depend on through them, and reports the chains that drop any.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
-from fnmatch import fnmatchcase
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 from typing import Any
+
+from agent.decide.network import OF_ENGINE, PREFIX
+from agent.decide.ruleset import Packet, Ruleset
+from agent.decide.subnets import UNTOLD
 
 EFFECTS = {
     "forward": "tasks cannot reach other machines, or be reached from them",
     "input": "tasks cannot reach this machine's DNS server, metadata endpoint and Service Connect aliases",
 }
+RESOLVERS, DNS_PORT = IPv4Network("240.53.0.0/16"), 53
+"""Where ``agent.dns.listening`` serves containers."""
+REPAIRED = {("ip", "filter", "INPUT"), ("ip", "filter", "FORWARD")}
+"""The chains of iptables, in which the agent and Docker put their own rules."""
+ZONE = "synod"
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Block:
-    """A base chain that drops what no rule accepts."""
+    """A base chain that drops tasks' packets."""
 
     family: str
     table: str
     chain: str
     hook: str
+    stops_names: bool = field(default=False, compare=False)
+    """No query can reach the agent's DNS server. Other packets may have a rule that allows some."""
+
+    def describe(self, bridge: str) -> str:
+        chain = f"{self.family} {self.table} {self.chain}"
+        return f"the firewall's chain {chain} drops packets of {bridge}: {EFFECTS[self.hook]}"
 
     def remedy(self, bridge: str) -> str:
+        """Return a shell command. ``bridge`` may end in ``*``."""
         if self.table == "firewalld":
-            return f"firewall-cmd --permanent --zone=trusted --add-interface={bridge}; firewall-cmd --reload"
+            # A zone's target covers what comes from it. Forwarding into it needs a policy.
+            policy = f"--policy=to-{ZONE}"
+            changes = (
+                f"--new-zone={ZONE}",
+                f"--zone={ZONE} --set-target=ACCEPT",
+                f"--zone={ZONE} --change-interface={bridge.replace('*', '+')}",
+                f"--new-policy=to-{ZONE}",
+                f"{policy} --set-target=ACCEPT",
+                f"{policy} --add-ingress-zone=ANY --add-egress-zone={ZONE}",
+            )
+            return "".join(f"firewall-cmd --permanent {each}; " for each in changes) + "firewall-cmd --reload"
         ways = ("iifname", "oifname") if self.hook == "forward" else ("iifname",)
         where = f"{self.family} {self.table} {self.chain}"
-        return "; ".join(f"nft insert rule {where} {way} {bridge} accept" for way in ways)
+        commands = "; ".join(f"nft insert rule {where} {way} '\"{bridge}\"' accept" for way in ways)
+        return f"{commands}  # to outlast a reboot, add the same to /etc/nftables.conf"
 
 
-def blocks(ruleset: Any, bridge: str, subnet: IPv4Network, hooks: Collection[str] = EFFECTS) -> set[Block]:
-    """Return the chains at ``hooks`` that drop the tasks' packets. ``ruleset``: ``nft -j list ruleset``."""
-    chains, rules = list(_objects(ruleset, "chain")), list(_objects(ruleset, "rule"))
-    by_chain: dict[tuple[str, str, str], list[Any]] = {}
-    for rule in rules:
-        by_chain.setdefault((rule["family"], rule["table"], rule["chain"]), []).append(rule.get("expr", []))
-    found = set()
-    for chain in chains:
-        if chain["family"] not in ("ip", "inet") or chain.get("hook") not in hooks:
-            continue
-        block = Block(chain["family"], chain["table"], chain["name"], chain["hook"])
-        own = by_chain.get((block.family, block.table, block.chain), [])
-        if chain.get("policy") == "drop" or any(map(_drops_all, own)):
-            leaves = _reachable(by_chain, block)
-            if not any(_is_about(leaf, bridge, subnet) for leaf in leaves):
-                found.add(block)
+def pattern_of(bridge: str) -> str:
+    """Return what a rule should name, so that it covers the bridges of that kind that come later."""
+    return next((f"{prefix}*" for prefix in (PREFIX, OF_ENGINE) if bridge.startswith(prefix)), bridge)
+
+
+def blocks(
+    ruleset: Any,
+    bridge: str,
+    subnet: IPv4Network,
+    hooks: Collection[str] = EFFECTS,
+    uplink: str | None = None,
+) -> set[Block]:
+    """Return the chains at ``hooks`` that drop the tasks' packets. ``ruleset``: ``nft -j list ruleset``.
+
+    ``uplink``: the link to the other machines, if it is known.
+    """
+    rules, found = Ruleset(ruleset), set()
+    for hook, packet in _packets(bridge, subnet, uplink):
+        for chain, is_certain in rules.drops(hook, packet) if hook in hooks else ():
+            if chain not in REPAIRED:
+                found.add(Block(*chain, hook, stops_names=is_certain and packet.port == DNS_PORT))
     return found
 
 
-def _objects(ruleset: Any, kind: str) -> Iterator[Mapping[str, Any]]:
-    return (each[kind] for each in ruleset["nftables"] if kind in each)
+def drops_outsiders(ruleset: Any, uplink: str | None) -> bool:
+    """Say whether the machine's own ports are closed by default."""
+    return any(Ruleset(ruleset).drops("input", Packet(from_link=uplink)))
 
 
-def _drops_all(statements: list[Mapping[str, Any]]) -> bool:
-    kinds = {kind for statement in statements for kind in statement} - {"counter", "log"}
-    return kinds in ({"drop"}, {"reject"})
-
-
-def _reachable(by_chain: Mapping[tuple[str, str, str], list[Any]], block: Block) -> Iterator[str]:
-    """Yield every name and address in the rules of a base chain, and of the chains that it jumps to."""
-    seen, left = {block.chain}, [block.chain]
-    while left:
-        for leaf in _leaves(by_chain.get((block.family, block.table, left.pop()), [])):
-            yield leaf
-            if leaf not in seen and (block.family, block.table, leaf) in by_chain:
-                seen.add(leaf)
-                left.append(leaf)
-
-
-def _leaves(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict) and "addr" in value and "len" in value:
-        yield f"{value['addr']}/{value['len']}"
-    elif isinstance(value, dict | list):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _leaves(each)
-
-
-def _is_about(leaf: str, bridge: str, subnet: IPv4Network) -> bool:
-    if "/" in leaf:
-        with suppress(ValueError):
-            return IPv4Network(leaf, strict=False).supernet_of(subnet)
-    return fnmatchcase(bridge, leaf)
+def _packets(bridge: str, subnet: IPv4Network, uplink: str | None) -> Iterator[tuple[str, Packet]]:
+    """The query comes first, because a set keeps the first of equal blocks."""
+    yield (
+        "input",
+        Packet(from_link=bridge, source=subnet, destination=RESOLVERS, protocol="udp", port=DNS_PORT),
+    )
+    yield "input", Packet(from_link=bridge, source=subnet)
+    yield "forward", Packet(from_link=bridge, to_link=uplink, source=subnet)
+    if not bridge.startswith(PREFIX):  # Docker's are reached by their published ports
+        yield "forward", Packet(from_link=uplink, to_link=bridge, destination=subnet, is_translated=True)
+    elif not subnet.subnet_of(UNTOLD.within):
+        yield "forward", Packet(from_link=uplink, to_link=bridge, destination=subnet)

@@ -170,6 +170,9 @@ def mending(network: Network, found: Found) -> Iterator[Command]:
         yield ("ip", "link", "set", name, "mtu", str(found.link_mtu))
     if not bridge.is_up:
         yield ("ip", "link", "set", name, "up")
+    for link, facts in sorted(found.links.items()):
+        if link.startswith(f"{name}-") and facts.is_up and not facts.master:  # its bridge was deleted
+            yield ("ip", "link", "set", link, "master", name)
     rules = _rules(network)
     if network.checks_sources:
         yield from _mending_sources(network, found)

@@ -19,6 +19,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from cluster.records.memberships import ipv4_or_empty
 
 DELAY_S_MAX = 3_600
 """The longest deregistration delay that a group can have. No hold keeps a task for longer."""
@@ -106,6 +107,15 @@ class Traffic:
             for target in () if hold.has_own_address else hold.targets:
                 found.setdefault(target.port, []).append(Held(balancer, hold.service))
         return found
+
+    @property
+    def is_heard(self) -> bool:
+        return self._is_heard
+
+    def sources(self) -> frozenset[str] | None:
+        """Return the addresses of the balancers that hold host ports; None if any is unknown."""
+        sources = {ipv4_or_empty(hold.source) for hold in self._holds.values() if not hold.has_own_address}
+        return frozenset(sources) if "" not in sources else None
 
     def ports(self) -> frozenset[int]:
         """Return what must not be given away as a dynamic port."""

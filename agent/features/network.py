@@ -6,7 +6,8 @@ comes from the journal's tail. Without it the routes stay as they are.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Self
 
@@ -15,15 +16,15 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.control.groups import Groups, why_unenforceable
 from agent.control.loop import Agent
-from agent.control.presence import AgentError
+from agent.control.presence import AgentError, Deregistered
 from agent.decide.groups import Site
 from agent.decide.model import LEFT
 from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
 from agent.dns.listening import ROUTED
 from agent.dns.upstream import PORT as DNS_PORT
 from agent.features import Context, Feature
+from agent.features.firewall import Firewall
 from agent.host.folder import AgentFolder
-from agent.net.firewall import report_blocks
 from agent.net.network import (
     ENDED_S_MAX,
     Reserved,
@@ -35,13 +36,13 @@ from agent.net.network import (
 )
 from agent.net.repair import keep_repaired
 from agent.process.names import machine_resolvers
-from agent.serve.task_metadata import engine_bridge
 from cluster import keys
 from cluster.fit.demands import SECURITY_GROUPS
 from cluster.keys import Kind
 from journal.client import Journal
-from journal.errors import JournalError
+from journal.errors import JournalError, PermissionDenied
 from journal.offers import prefix_range
+from journal.program.process import leaves
 
 RETRY_S = 5.0
 LOOK_AGAIN_S = 30.0
@@ -52,12 +53,11 @@ class Network(Feature):
     async def run(self) -> None:
         context, network, log = self.context, self.context.network, self.context.log
         context.nursery.start_soon(context.surroundings.run, context.journal, log)
+        if firewall := await Firewall.open(context):
+            context.nursery.start_soon(firewall.run)
         if network is not None:
             keep = partial(keep_repaired, set_trouble=context.agent.presence.set_trouble, log=log)
             context.nursery.start_soon(partial(keep, network.repair, source="network"))
-            context.nursery.start_soon(report_blocks, network.interface, ("forward", "input"), log)
-        if context.engine and (bridge := await engine_bridge(context.engine)):  # forwarding is the engine's
-            context.nursery.start_soon(report_blocks, bridge, ("input",), log)
         if network is not None and network.subnet:
             await self._keep_routes(network)
 
@@ -148,12 +148,26 @@ def open_network(
     return None
 
 
-async def leave_network(agent: Agent, log: FilteringBoundLogger) -> None:
-    """Remove what was made for the network of tasks, if none is left that is in it."""
-    if any(state.phase in LEFT for state in agent.machine.containers.values()):
-        return
-    with trio.CancelScope(shield=True):
-        try:
-            await trio.to_thread.run_sync(clear, agent.instance, ENDED_S_MAX)
-        except OSError as error:
-            log.warning("network.left", reason=str(error))
+@asynccontextmanager
+async def leaving_network(
+    agent: Agent, network: TaskNetwork, log: FilteringBoundLogger
+) -> AsyncIterator[None]:
+    """At the agent's end, remove what was made for the network of tasks, unless something needs it.
+
+    A balancer here needs the routes to other machines while the agent restarts. So with those, the network
+    stays until the instance is removed.
+    """
+    is_removed = False
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        is_removed = any(isinstance(error, Deregistered | PermissionDenied) for error in leaves(group))
+        raise
+    finally:
+        has_tasks = any(state.phase in LEFT for state in agent.machine.containers.values())
+        if not has_tasks and (is_removed or not network.others):
+            with trio.CancelScope(shield=True):
+                try:
+                    await trio.to_thread.run_sync(clear, agent.instance, ENDED_S_MAX)
+                except OSError as error:
+                    log.warning("network.left", reason=str(error))

@@ -1,51 +1,44 @@
-"""Keeps the firewall rules of tasks in place while they run, and reports other rules that cut them off.
-
-Reloading a firewall flushes every rule, and the kernel tells nobody whose they were: so they are polled.
-"""
+"""Reads the machine's nftables rules, for ``agent.decide.firewall``."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
-from ipaddress import IPv4Interface, IPv4Network
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Network
 
-import trio
-from structlog.typing import FilteringBoundLogger
-
-from agent.decide.firewall import EFFECTS, Block, blocks
+from agent.decide.firewall import Block, blocks, drops_outsiders, pattern_of
 from agent.net.network import links, run
-from agent.net.repair import REPAIR_S
-
-INSPECT_S = 15.0
-"""Longer, because all rules of the machine are read."""
 
 
-async def report_blocks(gateway: IPv4Interface, hooks: Collection[str], log: FilteringBoundLogger) -> None:
-    """Log each chain that drops the packets of the bridge at ``gateway``, once, until cancelled."""
-    reported: set[Block] = set()
-    while True:
-        bridge, found = await trio.to_thread.run_sync(find_blocks, gateway, hooks)
-        for block in sorted(found - reported):
-            log.warning(
-                "network.blocked",
-                chain=f"{block.family} {block.table} {block.chain}",
-                why=f"it drops by default and has no rule for {bridge}: {EFFECTS[block.hook]}",
-                action=block.remedy(bridge),
-            )
-        if reported and not found:
-            log.info("network.unblocked")
-        reported = found
-        await trio.sleep(INSPECT_S if bridge else REPAIR_S)
+@dataclass(frozen=True, slots=True)
+class Inspection:
+    blocks: tuple[tuple[str, Block], ...] = ()
+    """Each with the bridge that it blocks, as ``pattern_of`` names it."""
+    drops_outsiders: bool = False
 
 
-def find_blocks(gateway: IPv4Interface, hooks: Collection[str]) -> tuple[str, set[Block]]:
-    """Return the bridge that has an address, and what blocks it; "" until a task has needed the bridge."""
-    bridge = ""
+def inspect(
+    is_bridge: Callable[[str], bool], address: str, expected: Mapping[str, IPv4Network] | None = None
+) -> Inspection | None:
+    """Return what the firewall does to tasks; None without nft, permission, or output that we can read.
+
+    ``address``: the machine's, or "". ``expected``: bridges by pattern, to judge while there is none yet.
+    """
     try:
-        bridge = next((name for name, link in links().items() if gateway in link.addresses), "")
-        if not bridge:
-            return "", set()
-        ruleset = json.loads(run("nft", "-j", "list", "ruleset"))
-        return bridge, blocks(ruleset, bridge, IPv4Network(gateway.network), hooks)
+        ruleset, present = json.loads(run("nft", "-j", "list", "ruleset")), links()
+        addresses = [(name, each) for name, link in present.items() for each in link.addresses]
+        uplink = next((name for name, each in addresses if str(each.ip) == address), None)
+        bridges = {name: each.network for name, each in addresses if is_bridge(name)}
+        patterns = set(map(pattern_of, bridges))
+        bridges |= {
+            pattern: subnet for pattern, subnet in (expected or {}).items() if pattern not in patterns
+        }
+        found = {
+            (pattern_of(bridge), block)
+            for bridge, subnet in bridges.items()
+            for block in blocks(ruleset, bridge, subnet, uplink=uplink)
+        }
+        return Inspection(tuple(sorted(found)), drops_outsiders(ruleset, uplink))
     except (OSError, ValueError, KeyError, TypeError):
-        return bridge, set()  # no nft, no permission, or output of a version that we cannot read
+        return None

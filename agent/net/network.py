@@ -140,6 +140,11 @@ class TaskNetwork:
         return str(self._network.subnet) if self._network.is_open else ""
 
     @property
+    def others(self) -> Mapping[IPv4Network, IPv4Address]:
+        """The subnets of other machines, and the addresses of these."""
+        return self._network.others
+
+    @property
     def pins_sources(self) -> bool:
         return self._network.pins_sources
 
@@ -190,10 +195,10 @@ class TaskNetwork:
                     await trio.to_thread.run_sync(self._mend)
 
     async def repair(self) -> None:
-        """Restore what somebody removed, once there is a bridge. Raises ``OSError``."""
-        if _exists(self._network.name):
+        """Restore what somebody removed, once the bridge was needed. Raises ``OSError``."""
+        if self._mended is not None or any(self._network.name in link for _, link in socket.if_nameindex()):
             async with self._lock:
-                await trio.to_thread.run_sync(self._mend)
+                await trio.to_thread.run_sync(self._route if self._network.others else self._mend)
 
     async def make(self, task: str, folder: Path) -> int:
         """Return an open namespace for a task that has none, connected. ``folder`` is the task's.

@@ -306,6 +306,8 @@ class SeenTargets(Record):
     has_own_address: bool = False
     """Whether the task has a network of its own, so that its ports are not its machine's."""
     targets: tuple[SeenTarget, ...] = ()
+    source: str = ""
+    """As in ``BalancerProcess``: the agent lets it through the firewall to dynamic ports."""
 
 
 def is_ssl_policy(name: str) -> bool:

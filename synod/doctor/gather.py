@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import json
 import os
 import resource
 import shutil
@@ -16,13 +15,13 @@ from pathlib import Path
 
 import psutil
 
-from agent.decide.firewall import Block, blocks
-from agent.decide.subnets import UNTOLD
+from agent.decide.firewall import Block, pattern_of
+from agent.decide.network import OF_ENGINE, PREFIX
+from agent.decide.subnets import OF_AUTO, UNTOLD
 from agent.host.cgroups import Cgroups
-from agent.net.network import links, run
+from agent.net.firewall import inspect
 from balancer.haproxy import HaproxyError, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
-from synod.doctor.judge import TASK_BRIDGES
 from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
 from synod.local.state import HOST
 from synod.machine.host import bind_error
@@ -59,7 +58,7 @@ def gather(
         has_live_restore=engine.has_live_restore,
         haproxy=_haproxy(),
         cgroups_problem=Cgroups.problem(),
-        blocks=_blocks(),
+        blocks=_blocks(address),
         is_clock_synchronized=_is_synchronized(),
         disk=_disk(folder / "node" if address else folder),
         open_files=hard if hard >= 0 else 2**31,
@@ -88,19 +87,12 @@ def _haproxy() -> Program:
         return Program(problem="not found", fix=INSTALL_HAPROXY)
 
 
-def _blocks() -> tuple[tuple[str, Block], ...] | None:
-    try:
-        ruleset = json.loads(run("nft", "-j", "list", "ruleset"))
-        # In iptables' own table an agent adds the rules for its bridge itself.
-        of_tasks = blocks(ruleset, TASK_BRIDGES, UNTOLD.within)
-        found = [(TASK_BRIDGES, it) for it in of_tasks if (it.family, it.table) != ("ip", "filter")]
-        for address in bridge.addresses if (bridge := links().get(DOCKER_BRIDGE)) else ():
-            found += [
-                (DOCKER_BRIDGE, it) for it in blocks(ruleset, DOCKER_BRIDGE, address.network, ["input"])
-            ]
-    except (OSError, ValueError, KeyError, TypeError):
-        return None
-    return tuple(sorted(set(found)))
+def _blocks(address: str) -> tuple[tuple[str, Block], ...] | None:
+    def is_bridge(link: str) -> bool:
+        return link == DOCKER_BRIDGE or link.startswith((PREFIX, OF_ENGINE))
+
+    inspection = inspect(is_bridge, address, {pattern_of(PREFIX): (OF_AUTO if address else UNTOLD).within})
+    return inspection.blocks if inspection else None
 
 
 def _is_synchronized() -> bool | None:

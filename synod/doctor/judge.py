@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
-from agent.decide.firewall import EFFECTS
 from synod.doctor.facts import Disk, Facts, Program
 
 SYNC_MS_SLOW = 10.0
@@ -16,7 +15,6 @@ SYNC_MS_STALLED = 1_000.0
 FREE_MIB_MIN = 512
 """These two are the limits of a node's alarms ``disk_slow`` and ``disk_nearly_full``."""
 OPEN_FILES_MIN = 8_192
-TASK_BRIDGES = "sytn*"
 OTHER_PORTS = "other ports: synod up --base-port PORT, in a new --dir"
 
 
@@ -113,13 +111,9 @@ def _firewall(facts: Facts) -> Iterator[Finding]:
         fix = "install nft: apt-get install nftables" if facts.is_root else "run this as root"
         yield Finding("firewall", Level.UNKNOWN, "its rules cannot be read", fix)
     elif not facts.blocks:
-        yield Finding("firewall", Level.OK, "no nftables chain drops tasks' packets by default")
+        yield Finding("firewall", Level.OK, "no nftables chain drops tasks' packets")
     for bridge, block in facts.blocks or ():
-        chain = f"{block.family} {block.table} {block.chain}"
-        # firewalld writes a prefix as iptables does; nft needs quotes around one, and so does the shell.
-        name = bridge.replace("*", "+") if block.table == "firewalld" else f"'\"{bridge}\"'"
-        text = f"chain {chain} drops by default and has no rule for {bridge}: {EFFECTS[block.hook]}"
-        yield Finding("firewall", Level.WARNING, text, block.remedy(name))
+        yield Finding("firewall", Level.WARNING, block.describe(bridge), block.remedy(bridge))
 
 
 def _clock(is_synchronized: bool | None) -> Finding:

@@ -87,3 +87,8 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
 
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
                 clear(instance, ENDED_S_MAX)
+        if instance and (folder / "docker-rules.json").exists():
+            from agent.net import engine
+
+            with contextlib.suppress(OSError):
+                engine.clear(instance)

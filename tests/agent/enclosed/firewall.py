@@ -18,7 +18,7 @@ from agent.decide.firewall import Block, blocks
 from agent.decide.network import name_of
 from agent.dns.listening import ROUTED
 from agent.host.folder import read_identity
-from agent.net.firewall import find_blocks
+from agent.net.firewall import inspect
 from agent.net.network import look
 from cluster import offers
 from cluster.feed import follow
@@ -66,6 +66,10 @@ class Task:
             subprocess.run(words, capture_output=True, stdin=subprocess.DEVNULL, check=False).returncode == 0
         )
 
+    def blocks(self) -> list[Block]:
+        inspection = inspect(lambda link: link == self.bridge, "")
+        return [block for _, block in inspection.blocks]
+
     def log(self) -> str:
         return (self.folder / "agent.log").read_text()
 
@@ -104,6 +108,11 @@ def test_rules_come_back_after_a_flush(task: Task, outside: str) -> None:
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
 
 
+def test_a_bridge_that_was_deleted_comes_back_with_its_tasks(task: Task, outside: str) -> None:
+    run("ip", "link", "del", task.bridge)
+    until(lambda: task.does(f"busybox wget -qO- {outside}"))
+
+
 def test_a_closed_machine_serves_tasks_metadata_and_names_and_nothing_else(task: Task) -> None:
     with socket.create_server((str(task.gateway.ip), 28099)):
         other_port = f"busybox nc {task.gateway.ip} 28099 -e true"
@@ -115,7 +124,7 @@ def test_a_closed_machine_serves_tasks_metadata_and_names_and_nothing_else(task:
             until(lambda: task.does("busybox wget -qO- $ECS_CONTAINER_METADATA_URI_V4"))
             resolver = f"$(grep -o '{ROUTED[0].exploded.removesuffix('0.0')}.*' /etc/resolv.conf)"
             until(lambda: task.does(f"busybox nc {resolver} 53 -e true"))
-            assert find_blocks(task.gateway, ("forward", "input"))[1] == set(), "our rules are in that table"
+            assert not task.blocks(), "our rules are in that table"
         finally:
             run("iptables", "-P", "INPUT", "ACCEPT")
 
@@ -124,29 +133,54 @@ def test_another_tables_drop_is_reported_with_a_remedy_that_works(task: Task, ou
     run("nft", DROPS)
     assert not task.does(f"busybox wget -qO- {outside}")
     until(lambda: "inet other passing" in task.log())
-    [block] = find_blocks(task.gateway, ("forward", "input"))[1]
-    assert block.remedy(task.bridge) in task.log()
-    run("sh", "-ec", block.remedy(task.bridge))
+    [block] = task.blocks()
+    assert repr(block.remedy("sytn*")) in task.log()
+    run("sh", "-ec", block.remedy("sytn*"))
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
-    assert find_blocks(task.gateway, ("forward", "input"))[1] == set()
+    assert not task.blocks()
+
+
+def blocked(hook: str, rules: str) -> set[Block]:
+    others = """
+        set machines { type ipv4_addr; flags interval; elements = { 10.5.0.0/16 }; }
+        chain zones { ip saddr 10.5.0.0/16 accept; }
+        chain closed { tcp dport 22 accept; reject; }
+        chain empty { }"""
+    table = f"table inet t {{ {others}\n chain c {{ type filter hook {hook} priority 0; {rules}\n }}; }}"
+    script = 'nft "$1" && nft -j list ruleset'
+    ruleset: Any = json.loads(run("unshare", "--net", "sh", "-c", script, "sh", table))
+    return blocks(ruleset, "sytn12345", IPv4Network("10.5.1.0/24"), uplink="eth0")
 
 
 @pytest.mark.parametrize(
-    ("rules", "is_blocked"),
+    ("rules", "is_blocked", "stops_names"),
     [
-        ("", False),
-        ("tcp dport 25 drop", False),
-        ("counter reject", True),  # as firewalld ends its chains
-        ('iifname "eth0" accept; drop', True),
-        ('iifname "sytn*" accept; drop', False),
-        ("jump zones; drop", False),
-        ("ip saddr 10.9.0.0/16 accept; drop", True),
+        ("", False, False),
+        ("tcp dport 25 drop", False, False),
+        ("counter reject", True, True),  # as firewalld ends its chains
+        ('iifname "eth0" accept; drop', True, True),
+        ('iifname != "eth0" accept; drop', False, False),
+        ('iifname "sytn*" accept; drop', False, False),
+        ("jump zones; drop", False, False),
+        ("ip saddr 10.9.0.0/16 accept; drop", True, True),
+        ("ip saddr @machines accept; drop", False, False),
+        ("ip saddr 10.0.0.0/8 tcp dport 22 accept; drop", True, True),
+        ("ip saddr 10.5.1.7 accept; drop", True, False),
+        ("udp dport { 53, 123 } accept; drop", True, False),
+        ("policy drop; ct state established,related accept; icmp type echo-request accept", True, True),
+        ('policy drop; iifname vmap { "sytn12345" : goto closed, "eth0" : accept }', True, True),
+        ("goto empty; drop", False, False),
+        ("meta mark 1 accept; drop", True, False),
+        ("meta mark 1 return; drop", True, False),
     ],
 )
-def test_which_chains_count_as_dropping(rules: str, is_blocked: bool) -> None:
-    zones = "chain zones { ip saddr 10.5.0.0/16 accept; }"
-    table = f"table inet t {{ {zones}; chain c {{ type filter hook input priority 0; {rules}\n }}; }}"
-    script = 'nft "$1" && nft -j list ruleset'
-    ruleset: Any = json.loads(run("unshare", "--net", "sh", "-c", script, "sh", table))
-    found = blocks(ruleset, "sytn12345", IPv4Network("10.5.1.0/24"))
+def test_which_chains_keep_tasks_from_the_agent(rules: str, is_blocked: bool, stops_names: bool) -> None:
+    found = blocked("input", rules)
     assert found == ({Block("inet", "t", "c", "input")} if is_blocked else set())
+    assert any(block.stops_names for block in found) == stops_names
+
+
+def test_forwarding_has_to_be_open_in_both_directions() -> None:
+    assert blocked("forward", 'iifname "sytn*" accept; reject')  # as firewalld's zone "trusted" alone
+    assert blocked("forward", 'oifname "sytn*" accept; reject')
+    assert not blocked("forward", 'iifname "sytn*" accept; iifname "eth0" oifname "sytn*" accept; reject')

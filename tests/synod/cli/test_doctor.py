@@ -68,7 +68,7 @@ def test_a_sound_machine_has_nothing_to_fix(facts: Facts) -> None:
         ({"cgroups_problem": "no", "is_root": False}, "cgroups", "warning", "as root"),
         ({"cgroups_problem": "no"}, "cgroups", "warning", "read-write"),
         ({"blocks": None, "is_root": False}, "firewall", "unknown", "as root"),
-        ({"blocks": FIREWALLD}, "firewall", "warning", "--add-interface=sytn+;"),
+        ({"blocks": FIREWALLD}, "firewall", "warning", "--change-interface=sytn+;"),
         ({"is_clock_synchronized": False}, "clock", "warning", "set-ntp"),
         ({"is_clock_synchronized": None}, "clock", "unknown", "synod status"),
         ({"disk": replace(DISK, sync_ms=(1.0, 11.0, 11.0))}, "disk", "warning", "SSD"),

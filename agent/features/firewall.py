@@ -1,0 +1,143 @@
+"""Keeps the firewall rules of Docker's containers, and reports other programs' rules that cut tasks off."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import IPv4Network
+from typing import Self
+
+import trio
+
+from agent.decide.engine_rules import Wanted, ports_of
+from agent.decide.firewall import RESOLVERS
+from agent.decide.model import LEFT, ContainerState, Phase
+from agent.decide.network import OF_ENGINE, name_of
+from agent.features import Context, Feature
+from agent.net.engine import EngineRules, clear, read_rules
+from agent.net.firewall import Inspection, inspect
+from agent.net.repair import keep_repaired
+from agent.serve.introspection import OFF
+from cluster.network.aliases import FOR_CONTAINERS
+from cluster.records import ContainerDefinition
+
+INSPECT_S = 15.0
+"""Longer than a repair's pause, because all rules of the machine are read."""
+POLL_S = 0.5
+"""For ports that have come or gone. It runs no program."""
+
+
+class Firewall(Feature):
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._name = name_of(context.agent.instance)
+        self._inspection = Inspection()
+        self._rules: EngineRules | None = None
+        self._mended_for: object = None
+
+    @classmethod
+    async def open(cls, context: Context) -> Self | None:
+        return cls(context) if os.geteuid() == 0 and (context.engine or context.network) else None
+
+    async def run(self) -> None:
+        context = self.context
+        if context.engine:
+            with suppress(OSError):  # without iptables, Docker has no rules either
+                await trio.to_thread.run_sync(read_rules)
+                self._rules = EngineRules(context.engine, context.folder.path, self._name, context.log)
+                await self._rules.repair_dockers()
+        await self._inspect()
+        context.nursery.start_soon(self._keep_inspecting)
+        if self._rules is not None:
+            await self._keep_rules(self._rules)
+
+    async def _keep_inspecting(self) -> None:
+        while True:
+            await trio.sleep(INSPECT_S)
+            await self._inspect()
+
+    async def _inspect(self) -> None:
+        context, before = self.context, self._inspection.blocks
+        of_docker = self._rules.default_bridge if self._rules else ""
+
+        def is_bridge(link: str) -> bool:
+            is_own = link == self._name or link.startswith(f"{self._name}b")
+            return is_own or (bool(of_docker) and (link == of_docker or link.startswith(OF_ENGINE)))
+
+        inspection = await trio.to_thread.run_sync(inspect, is_bridge, context.registration.address)
+        self._inspection, reasons = inspection or Inspection(), []
+        for bridge, block in self._inspection.blocks:
+            if (bridge, block) not in before:
+                chain, why = f"{block.family} {block.table} {block.chain}", block.describe(bridge)
+                context.log.warning("network.blocked", chain=chain, why=why, action=block.remedy(bridge))
+            if block.stops_names and context.options.dns != OFF:
+                reasons.append(f"{block.describe(bridge)}; `synod doctor` there shows how to open it")
+        if before and not self._inspection.blocks:
+            context.log.info("network.unblocked")
+        context.agent.presence.set_trouble(
+            next(iter(reasons), ""), source="blocked", takes_processes=bool(context.runtimes.processes)
+        )
+
+    async def _keep_rules(self, rules: EngineRules) -> None:
+        context = self.context
+        agent = context.agent
+
+        async def repair() -> None:
+            self._mended_for = self._inputs()
+            await rules.repair_dockers()
+            has_firewall, knows_peers = self._inspection.drops_outsiders, agent.traffic.is_heard
+            await rules.repair_own(self._wanted(rules), has_firewall=has_firewall, knows_peers=knows_peers)
+
+        async def until_changed() -> None:
+            await trio.sleep(POLL_S)
+            while self._inputs() == self._mended_for:  # noqa: ASYNC110
+                await trio.sleep(POLL_S)
+
+        try:
+            for container in list(agent.machine.unseen):  # or the rules of their ports would be removed
+                await agent.machine.adopted(container)
+            await keep_repaired(
+                repair,
+                source="firewall",
+                set_trouble=agent.presence.set_trouble,
+                log=context.log,
+                takes_processes=bool(context.runtimes.processes),
+                is_due=until_changed,
+            )
+        finally:
+            if not any(state.phase in LEFT for state in agent.machine.containers.values()):
+                with trio.CancelScope(shield=True), suppress(OSError):
+                    await trio.to_thread.run_sync(clear, agent.instance)
+
+    def _publishing(self) -> Iterator[tuple[ContainerDefinition, ContainerState]]:
+        agent = self.context.agent
+        for (task, name), state in agent.machine.containers.items():
+            if state.phase is Phase.RUNNING and state.network_bindings and task in agent.local:
+                yield agent.local[task].container(name), state
+
+    def _peers(self) -> frozenset[IPv4Network] | None:
+        """Return the cluster's machines, tasks and balancers; None if some are unknown."""
+        network, balancers = self.context.network, self.context.agent.traffic.sources()
+        if network is None or not network.subnet or balancers is None:
+            return None
+        machines = map(IPv4Network, (*network.others.values(), *balancers))
+        return frozenset((*network.others, *machines))
+
+    def _inputs(self) -> object:
+        published = [(state.network_bindings, state.addresses) for _, state in self._publishing()]
+        return published, published and self._peers()
+
+    def _wanted(self, rules: EngineRules) -> Wanted:
+        context = self.context
+        listeners = (listener.socket.getsockname() for listener in context.metadata_sockets)
+        gateways = {str(bridge.address.ip) for bridge in rules.bridges}
+        return Wanted(
+            name=self._name,
+            default_bridge=rules.default_bridge,
+            bridges=tuple(bridge.name for bridge in rules.bridges),
+            services=(RESOLVERS, FOR_CONTAINERS) if context.options.dns != OFF else (),
+            metadata=tuple((host, port) for host, port in listeners if host in gateways),
+            ports=tuple(port for each in self._publishing() for port in ports_of(*each, rules.bridges)),
+            peers=self._peers(),
+        )

@@ -1,0 +1,95 @@
+"""What is restored of Docker's rules, and what the agent adds. ``enclosed/engine.py`` has the packets."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import IPv4Interface, IPv4Network
+
+from agent.decide.engine_rules import (
+    Bridge,
+    Port,
+    Wanted,
+    dockers_rules,
+    mending,
+    peers_in,
+    ports_of,
+    restoring,
+    was_flushed,
+)
+from agent.decide.model import ContainerState
+from agent.decide.traffic import Traffic
+from cluster.records import ContainerDefinition, NetworkBinding, PortMapping, SeenTargets
+
+NAME = "sytn12345"
+OF_NETWORK = ["-A FORWARD -o br-1 -j DOCKER", "-A FORWARD -i br-1 ! -o br-1 -j ACCEPT"]
+DOCKERS = [
+    "-N DOCKER",
+    "-N DOCKER-USER",
+    "-A FORWARD -j DOCKER-USER",
+    "-A FORWARD -o docker0 -j DOCKER",
+    "-A DOCKER ! -i docker0 -o docker0 -j DROP",
+]
+PORT = Port("tcp", 32768, "", "172.17.0.2", 80, is_dynamic=True)
+
+
+def test_rules_of_containers_of_the_operator_and_of_deleted_networks_are_not_restored() -> None:
+    others = [
+        "-P FORWARD DROP",
+        "-A FORWARD -s 10.0.0.0/8 -o docker0 -j ACCEPT",
+        "-A DOCKER-USER -i docker0 -j DROP",
+        "-A DOCKER -d 172.17.0.2/32 ! -i docker0 -o docker0 -p tcp -m tcp --dport 80 -j ACCEPT",
+    ]
+    present = {"filter": [*DOCKERS, *OF_NETWORK, *others]}
+    assert dockers_rules(present, ["docker0", "br-1"]) == {"filter": [*DOCKERS, *OF_NETWORK]}
+    assert dockers_rules(present, ["docker0"]) == {"filter": DOCKERS}
+
+
+def test_a_network_that_is_being_deleted_is_no_flush() -> None:
+    remembered = {"filter": [*DOCKERS, *OF_NETWORK]}
+    assert not was_flushed(remembered, {"filter": DOCKERS}, "docker0")
+    assert was_flushed(remembered, {"filter": DOCKERS[:2]}, "docker0"), "iptables -F keeps the chains"
+
+
+def test_published_ports_pass_after_the_operators_rules_and_before_dockers_drop() -> None:
+    jump = f"-A FORWARD -j {NAME}-pub"
+    script = restoring(NAME, {"filter": DOCKERS}, {"filter": ["-N DOCKER", jump]}).splitlines()
+    assert script[1:-1] == [
+        "-N DOCKER-USER",
+        f"-D FORWARD -j {NAME}-pub",
+        "-I FORWARD -o docker0 -j DOCKER",
+        "-I FORWARD -j DOCKER-USER",
+        DOCKERS[-1],
+    ]
+    assert f"-I FORWARD 2 -j {NAME}-pub" in mending(Wanted(name=NAME, ports=(PORT,)), {"filter": DOCKERS})
+
+
+def test_only_dynamic_ports_are_left_to_the_firewall_and_only_if_the_peers_are_known() -> None:
+    peers = frozenset({IPv4Network("10.0.0.2/32")})
+    wanted = Wanted(name=NAME, ports=(PORT,), peers=peers)
+    assert peers_in(NAME, {"nat": mending(wanted, {}).splitlines()}) == peers
+    for other in (replace(wanted, peers=None), replace(wanted, ports=(PORT._replace(is_dynamic=False),))):
+        assert "-dyn" not in mending(other, {})
+    traffic = Traffic()
+    traffic.hear_hold("t", "new", SeenTargets(source="10.0.0.2"))
+    assert traffic.sources() == {"10.0.0.2"}
+    traffic.hear_hold("t", "of an earlier release", SeenTargets())
+    assert traffic.sources() is None
+
+
+def test_no_port_is_opened_on_loopback_or_into_an_internal_network() -> None:
+    container = ContainerDefinition(name="c", port_mappings=(PortMapping(container_port=81, host_port=81),))
+    bindings = [("0.0.0.0", 80, 32768), ("10.0.0.1", 81, 81), ("127.0.0.1", 82, 82), ("::", 83, 83)]
+    state = ContainerState(
+        addresses=("172.18.0.2", "172.17.0.2"),
+        network_bindings=tuple(
+            NetworkBinding(bind_ip=ip, container_port=a, host_port=b) for ip, a, b in bindings
+        ),
+    )
+    bridges = (
+        Bridge("docker0", IPv4Interface("172.17.0.1/16")),
+        Bridge("br-1", IPv4Interface("172.18.0.1/16"), True),
+    )
+    assert list(ports_of(container, state, bridges)) == [
+        PORT,
+        Port("tcp", 81, "10.0.0.1", "172.17.0.2", 81, False),
+    ]
