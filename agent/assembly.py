@@ -23,6 +23,7 @@ from agent.both import BothRuntimes
 from agent.control.loop import Agent
 from agent.control.shutdown import Exit
 from agent.control.surroundings import Surroundings
+from agent.decide.reserve import offered
 from agent.decide.resolvers import Resolvers
 from agent.decide.subnets import AUTO
 from agent.dns.listening import ROUTED
@@ -283,8 +284,9 @@ def registration_of(
     """Return what an agent says of itself when it registers, on a machine of that size and with those
     attributes (None: this one's)."""
     size = size or measure()
-    cpu = size.cpu if options.cpu is None else options.cpu
-    memory = size.memory if options.memory is None else options.memory
+    cpu, memory = offered(size.cpu, size.memory, options.reserve_for)
+    cpu = cpu if options.cpu is None else options.cpu
+    memory = memory if options.memory is None else options.memory
     dns = DnsMode.OFF if options.dns == OFF else DnsMode.ON
     given = {
         **(machine_attributes() if known is None else known),

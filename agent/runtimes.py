@@ -25,6 +25,7 @@ from agent.docker.routed import RoutedBridges
 from agent.host.attributes import docker_capabilities, machine_attributes, process_capabilities
 from agent.host.cgroups import Cgroups
 from agent.host.folder import AgentFolder
+from agent.host.scope import SLICE
 from agent.host.size import CPU_UNITS_A_CORE, Size, measure, processes_max, read_or_empty
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions
@@ -220,6 +221,8 @@ class _Opener:
             environment=self.environment,
             # systemd's driver wants slices, which are systemd's to make: then limits are each container's.
             cgroups=self.cgroups if driver == "cgroupfs" else None,
+            bounds=self.bounds,
+            in_slice=SLICE if has_slice else "",
             credentials=Credentials(log),
             file_systems=options.task_file_systems,
             network=network,

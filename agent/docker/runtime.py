@@ -18,6 +18,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
+from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.docker import firelens, spec
 from agent.docker.answers import had_oom_kill, network_interfaces, state_of
@@ -76,6 +77,8 @@ class DockerRuntime(Linked):
         logs: LogDefaults | None = None,
         bridges: Bridges | None = None,
         link: Link = STANDALONE,
+        bounds: Bounds = UNBOUNDED,
+        in_slice: str = "",
     ) -> None:
         """``network``: gives tasks with a network of their own their addresses; None: the engine does.
         ``gpus_total``: how many the machine has for tasks."""
@@ -115,6 +118,8 @@ class DockerRuntime(Linked):
             environment=dict(environment or {}),
             file_systems=dict(file_systems or {}),
             cgroups=cgroups,
+            bounds=bounds,
+            in_slice=in_slice,
             network=network,
             bridges=self.bridges,
             logs=logs,

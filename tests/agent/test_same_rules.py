@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.reserve import Bounds
 from agent.docker import DockerRuntime, Pull
 from agent.docker.api import DockerApi
 from agent.host.cgroups import UNLIMITED_V1, Cgroups, remove_group
@@ -31,6 +32,7 @@ pytestmark = pytest.mark.system
 HOG = "dd if=/dev/zero of=/dev/null bs=100M count=1"
 NOTICED = "sleep 0.5"
 """Docker hears of an OOM kill by an event, which a container's exit could overtake."""
+BOUNDS = Bounds(offered_mib=320, machine_processes=200)
 READY = "sleep 601"
 """A script that runs this is ready for its signal."""
 
@@ -52,6 +54,8 @@ CASES = {
     "is stopped after a child's OOM kill": Case(f"{HOG}; {NOTICED}; exec {READY}", 143, signal="TERM"),
     "handles SIGTERM": Case(f"trap 'exit 7' TERM; {READY} & wait", 7, signal="TERM"),
     "ignores SIGTERM": Case(f"trap '' TERM; exec {READY}", 137, signal="TERM KILL"),
+    "gives way to the system": Case("exit $(($(cat /proc/self/oom_score_adj) / 10))", 90),
+    "forks without end": Case("for n in $(seq 31); do sleep 600 & done; exit 0", 2),
     "leaves a daemon behind": Case("setsid sleep 600 & exit 5", 5),
 }
 
@@ -113,13 +117,13 @@ def open_host(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
 
     @asynccontextmanager
     async def opened() -> AsyncIterator[Host]:
-        groups = Cgroups.find("i", parent=parent)
+        groups = Cgroups.open("i", parent, BOUNDS, pytest.fail)
         assert isinstance(groups, Cgroups), groups
         async with DockerApi(engine.socket if engine else tmp_path / "none") as api:
-            runtime: ProcessRuntime | DockerRuntime = ProcessRuntime(tmp_path, cgroups=groups)
+            runtime: ProcessRuntime | DockerRuntime = ProcessRuntime(tmp_path, cgroups=groups, bounds=BOUNDS)
             if engine:
                 given = {"wall": time.time, "log": get_logger(), "pull": Pull.PREFER_CACHED}
-                runtime = DockerRuntime(api, tmp_path, f"i-{task}", cgroups=groups, **given)
+                runtime = DockerRuntime(api, tmp_path, f"i-{task}", cgroups=groups, bounds=BOUNDS, **given)
             host = Host(runtime, groups, task)
             try:
                 with trio.fail_after(DEADLINE_S):
@@ -149,6 +153,14 @@ async def test_how_a_container_ends(open_host: Open, name: str) -> None:
         state = await host.ended()
         assert (state.exit_code, state.reason) == (case.exit_code, case.reason)
         await eventually(lambda: not host.commands())
+
+
+async def test_all_tasks_together_have_a_limit(open_host: Open) -> None:
+    async with open_host() as host:
+        host.groups.limit_all(32)
+        await host.runtime.start(host.local(f"exec {HOG}", None, None, None), "main")
+        state = await host.ended()
+        assert (state.exit_code, state.reason) == (137, OUT_OF_MEMORY)
 
 
 @pytest.mark.parametrize(
