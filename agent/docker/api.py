@@ -152,7 +152,7 @@ class DockerApi(trio.abc.AsyncResource):
     async def pull(self, name: str, tag: str, auth: Mapping[str, str] | None = None) -> None:
         """Pull one image, however long it takes, as long as it gets on.
 
-        Raises ``DockerRefused`` with the registry's words, ``DockerTimeout`` where nothing is heard of it.
+        Raises ``DockerRefused`` with the registry's words, ``DockerTimeout`` where it stalls.
         """
         headers = (
             {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(auth).encode()).decode()} if auth else {}
@@ -164,8 +164,8 @@ class DockerApi(trio.abc.AsyncResource):
         def hear(line: Mapping[str, Any]) -> None:
             if (error := _error_in(line)) is not None:
                 errors.append(error)
-            progress.hear(line)
-            scope.deadline = trio.current_time() + progress.idle_s_max
+            if progress.hear(line):
+                scope.deadline = trio.current_time() + progress.idle_s_max
 
         with trio.move_on_after(progress.idle_s_max) as scope:
             async with self._stream("POST", "/images/create", params=params, headers=headers) as response:
@@ -421,11 +421,19 @@ class Progress:
 
     def __init__(self) -> None:
         self._layers: dict[str, str] = {}
+        self._amounts: dict[tuple[str, str], object] = {}
+        """By layer and status."""
 
-    def hear(self, line: Mapping[str, Any]) -> None:
+    def hear(self, line: Mapping[str, Any]) -> bool:
+        """Take in a line; say whether it is news. The containerd store repeats itself during a stall."""
         layer, status = line.get("id"), str(line.get("status") or "")
         if layer and not status.startswith("Pulling from"):
             self._layers[str(layer)] = status
+        key, detail = (str(layer), status), line.get("progressDetail")
+        amount = detail.get("current") if isinstance(detail, Mapping) else None
+        is_news = key not in self._amounts or self._amounts[key] != amount
+        self._amounts[key] = amount
+        return is_news
 
     @property
     def idle_s_max(self) -> float:

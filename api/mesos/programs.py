@@ -163,8 +163,9 @@ def _argv(command: Message, container: Container) -> tuple[tuple[str, ...], tupl
         return (), tuple(arguments)
     if command.flag("shell", True):
         return SHELL, (value,)
-    # Only the Docker containerizer passes the first argument on. Elsewhere it is the program's name.
-    arguments = arguments if container.is_docker else arguments[1:]
+    if container.is_docker:  # that containerizer keeps the image's entry point, and passes all to it
+        return (), (value, *arguments)
+    arguments = arguments[1:]  # the first is the program's name
     return ((value,), tuple(arguments)) if has_image else ((), (value, *arguments))
 
 

@@ -421,7 +421,9 @@ async def test_when_an_image_is_pulled(
     is_up: bool,
     runs: bool,
     pulls: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr("agent.docker.pulls.PAUSES_S", ())
     async with host(docker, tmp_path) as here:
         image = images.image(f"{pull}-{is_there}-{is_up}".lower())
         if is_there:

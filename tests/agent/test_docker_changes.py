@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -118,4 +118,27 @@ async def test_a_pull_that_unpacks_is_waited_for(tmp_path: Path, monkeypatch: py
         await api.pull("web", "1")
         says[:] = ["Downloading"]
         with pytest.raises(DockerTimeout):
+            await api.pull("web", "1")
+
+
+@pytest.mark.parametrize("bytes_a_line", [0, 1])
+async def test_a_pull_that_only_repeats_itself_has_stalled(
+    tmp_path, monkeypatch, autojump_clock, bytes_a_line
+):
+    api = DockerApi(tmp_path / "none")
+
+    @asynccontextmanager
+    async def stream(*_words, **_request):
+        yield None
+
+    async def lines(_response, hear):
+        for number in range(100):
+            hear({"status": "Waiting", "id": "b"})
+            hear({"status": "Downloading", "id": "a", "progressDetail": {"current": number * bytes_a_line}})
+            await trio.sleep(1)
+
+    monkeypatch.setattr(api, "_stream", stream)
+    monkeypatch.setattr("agent.docker.api._json_lines", lines)
+    async with api:
+        with nullcontext() if bytes_a_line else pytest.raises(DockerTimeout):
             await api.pull("web", "1")

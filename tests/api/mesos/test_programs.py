@@ -72,7 +72,7 @@ def read(info, **defaults):
 
 def test_a_docker_task():
     program, main = read(FULL)
-    assert (main.image, main.entry_point, main.command) == ("nginx", ("run",), ("name", "x"))
+    assert (main.image, main.entry_point, main.command) == ("nginx", (), ("run", "name", "x"))
     assert (main.cpu, main.memory, main.stop_timeout, main.working_directory) == (102, 32, 8, "/w")
     assert {each.name: each.value for each in main.environment} == {"A": "1", "C": "d"}
     assert (main.health_check.command, main.health_check.interval) == (("HTTP", "80", "/up"), 1)
