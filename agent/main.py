@@ -23,6 +23,7 @@ from agent.features.disk import Disk
 from agent.features.dns import Dns
 from agent.features.endpoints import MesosSandboxes, Monitoring, TaskMetadata
 from agent.features.executors import Executors
+from agent.features.firewall import Firewall
 from agent.features.host import HostChanged
 from agent.features.images import BuiltImages
 from agent.features.logs import Logs
@@ -56,6 +57,7 @@ FEATURES: tuple[type[Feature], ...] = (
     TaskCredentials,
     TaskMetadata,
     Network,
+    Firewall,
     Dns,
     Logs,  # before Volumes: a task's streams are closed only when nothing else can put off its removal
     Volumes,  # before JobDirectories: a task that cannot have its volumes fetches no inputs

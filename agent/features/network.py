@@ -23,7 +23,6 @@ from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, way
 from agent.dns.listening import ROUTED
 from agent.dns.upstream import PORT as DNS_PORT
 from agent.features import Context, Feature
-from agent.features.firewall import Firewall
 from agent.host.folder import AgentFolder
 from agent.net.network import (
     ENDED_S_MAX,
@@ -53,8 +52,6 @@ class Network(Feature):
     async def run(self) -> None:
         context, network, log = self.context, self.context.network, self.context.log
         context.nursery.start_soon(context.surroundings.run, context.journal, log)
-        if firewall := await Firewall.open(context):
-            context.nursery.start_soon(firewall.run)
         if network is not None:
             keep = partial(keep_repaired, set_trouble=context.agent.presence.set_trouble, log=log)
             context.nursery.start_soon(partial(keep, network.repair, source="network"))
