@@ -27,7 +27,7 @@ from agent.decide.model import LocalTask
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.host import scope
 from agent.host.counters import Counters
-from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
+from agent.host.size import CPU_UNITS_A_CORE, MOUNTS, OWN_GROUPS, mounts, read_or_empty
 from cluster.containers.sandbox import memory_mib
 from cluster.records import ContainerDefinition
 
@@ -47,7 +47,6 @@ BWRAP_PROCESSES = 2
 """They are in a sandbox's group, and do not count toward its limit."""
 FILES_V1 = ("tasks", "notify_on_release")
 """The files of a group whose names a container could have."""
-MOUNTS, OWN_GROUPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
 _RETRY_S = 0.01
 
 
@@ -67,7 +66,16 @@ class Cgroups:
     """The groups of one agent's tasks."""
 
     def __init__(
-        self, version: int, roots: dict[str, Path], others: tuple[Path, ...], base: str, top: str = ""
+        self,
+        version: int,
+        roots: dict[str, Path],
+        others: tuple[Path, ...],
+        base: str,
+        top: str = "",
+        *,
+        home: scope.Scope | None = None,
+        bounds: Bounds = UNBOUNDED,
+        earlier: Cgroups | None = None,
     ) -> None:
         self.version = version
         self.base = base
@@ -78,9 +86,9 @@ class Cgroups:
         """Mount points by controller; version 2 has one, under both names."""
         self._others = others
         """Further mount points, where Docker makes groups of the same path."""
-        self.scope: scope.Scope | None = None
-        self._bounds = UNBOUNDED
-        self._earlier: Cgroups | None = None
+        self.scope = home
+        self._bounds = bounds
+        self._earlier = earlier
         """Where tasks are that an agent without a scope has started."""
         self._pids = next((each for each in others if each.name == "pids"), None)
         if version == 2 and "pids" in read_or_empty(roots["memory"] / top / "cgroup.controllers").split():
@@ -100,14 +108,14 @@ class Cgroups:
                 warn(str(error))
                 top = None if scope.can_restart_beside_tasks() else ""
         groups = cls.find(instance, parent, MOUNTS, OWN_GROUPS, top)
-        if isinstance(groups, Cgroups):
-            groups.scope, groups._bounds = home, bounds
-            earlier = cls._unmade(instance, parent, MOUNTS, OWN_GROUPS)
-            if isinstance(earlier, Cgroups) and earlier.base != groups.base:
-                groups._earlier = earlier
-        elif home is not None:
-            home.close()
-        return groups
+        if isinstance(groups, str):
+            if home is not None:
+                home.close()
+            return groups
+        before = cls._unmade(instance, parent, MOUNTS, OWN_GROUPS)
+        earlier = before if isinstance(before, Cgroups) and before.base != groups.base else None
+        place = groups.version, groups._roots, groups._others, groups.base, groups._top
+        return cls(*place, home=home, bounds=bounds, earlier=earlier)
 
     @classmethod
     def find(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+import select
 import subprocess
 import threading
 import time
@@ -30,6 +31,8 @@ DELEGATED = ("trusted.delegate", "user.delegate")
 SPAWNS_IN_UNIT = 258
 """The first systemd that cannot restart a unit whose group passes controllers on."""
 CALL_S_MAX = 60.0
+START_S_MAX = 120
+"""At a boot the scope waits for remote file systems, which systemd gives 90 s."""
 STOP_S = 30
 """What is left in the scope at a shutdown, once the agent has stopped, is killed after this long."""
 TRIES, RETRY_S = 3, 0.5
@@ -53,16 +56,22 @@ class Scope:
     systemd ends a scope that is empty, so a ``cat`` stays in it until this process closes its input, or dies.
     """
 
-    def __init__(self, root: Path, unit: str) -> None:
+    def __init__(self, root: Path, unit: str, *, is_unit_stopping: bool = False) -> None:
         """``root``: the mount of version 2. ``unit``: the agent's, if it has one. Raises ``OSError``."""
         if os.geteuid() != 0:
             raise OSError("only root can have a scope")
-        self._root, self._unit = root, unit
+        # A start waits for the stop of any unit that it is ordered with, and that stop may be waiting for us.
+        self._root, self._before = root, "" if is_unit_stopping else unit
         self._name = f"{(unit.removesuffix('.service') or 'synod').replace('@', '-')}-tasks.scope"
         self._lock = threading.Lock()
         if read_or_empty(UNITS / SLICE) != _SLICE_UNIT:
             (UNITS / SLICE).write_text(_SLICE_UNIT)
         self.group, self._holder = self._open()
+        if is_unit_stopping:
+            (drop_ins := UNITS / f"{self._name}.d").mkdir(exist_ok=True)
+            (drop_ins / "order.conf").write_text(f"[Unit]\nBefore={unit}\n")
+            with suppress(OSError):  # then the next reload does it
+                _systemctl("daemon-reload")
 
     def keep(self) -> None:
         """Create it again if it was stopped. Raises ``OSError``."""
@@ -81,9 +90,12 @@ class Scope:
 
     def _open(self) -> tuple[str, subprocess.Popen[bytes]]:
         for _ in range(TRIES - 1):
-            with suppress(OSError):  # an earlier scope may be ending just now
+            try:
                 return self._enter()
-            time.sleep(RETRY_S)
+            except TimeoutError:
+                raise
+            except OSError:  # an earlier scope may be ending just now
+                time.sleep(RETRY_S)
         return self._enter()
 
     def _enter(self) -> tuple[str, subprocess.Popen[bytes]]:
@@ -94,6 +106,11 @@ class Scope:
         try:
             with suppress(BrokenPipeError):
                 holder.stdin.write(b"\n")
+            poll = select.poll()
+            poll.register(holder.stdout, select.POLLIN)
+            if not poll.poll(START_S_MAX * 1000):
+                holder.kill()
+                raise TimeoutError(f"systemd did not start {self._name} within {START_S_MAX} s")
             if not holder.stdout.read(1):  # the echo says that systemd-run has made way for cat
                 raise OSError(f"systemd-run failed: {holder.communicate()[1].decode().strip()}")
             if group := self._active_group():
@@ -111,7 +128,7 @@ class Scope:
         # Units stop in the reverse order: first the agent, which stops its tasks, and last the network.
         properties += [
             "After=network.target remote-fs.target",
-            *([f"Before={self._unit}"] if self._unit else []),
+            *([f"Before={self._before}"] if self._before else []),
         ]
         return [
             *("systemd-run", "--scope", "--quiet", "--collect", f"--unit={self._name}", f"--slice={SLICE}"),

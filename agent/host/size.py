@@ -14,6 +14,7 @@ from typing import NamedTuple
 CPU_UNITS_A_CORE = 1024
 MEMORY_MIB_DEFAULT = 8192
 """Where the kernel does not say how much there is."""
+MOUNTS, OWN_GROUPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
 
 Read = Callable[[str], str]
 """Returns what a file holds; "" where it cannot be read."""

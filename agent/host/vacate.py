@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from agent.host import scope
-from agent.host.size import read_or_empty
+from agent.host.size import MOUNTS, OWN_GROUPS, read_or_empty
 from agent.supervision.state import put_text, read_json
 
 OWN = ("agent", ".control")
@@ -75,12 +75,12 @@ def _redirect(file: Path, old: str, new: str) -> None:
 
 
 def main(folder: Path) -> None:
-    root = scope.managed_root(read_or_empty("/proc/self/mountinfo"))
-    unit = root and scope.own_unit(root, read_or_empty("/proc/self/cgroup"))
+    root = scope.managed_root(read_or_empty(MOUNTS))
+    unit = root and scope.own_unit(root, read_or_empty(OWN_GROUPS))
     if root is None or unit is None or not read_or_empty(unit / "cgroup.subtree_control").split():
         return
-    if not scope.can_restart_beside_tasks():
-        with closing(scope.Scope(root, unit.name)) as home:
+    if scope.is_delegated(unit) and not scope.can_restart_beside_tasks():
+        with closing(scope.Scope(root, unit.name, is_unit_stopping=True)) as home:
             vacate(unit, root / home.group, folder)
 
 

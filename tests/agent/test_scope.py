@@ -12,9 +12,9 @@ import pytest
 
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.host import cgroups, scope
+from agent.host import vacate as vacating
 from agent.host.cgroups import Cgroups, remove_group
 from agent.host.size import mounts
-from agent.host.vacate import vacate
 from tests.support.agent.processes import local_task
 
 UNIT, SCOPE = "system.slice/synod-agent.service", "synod.slice/synod-agent-tasks.scope"
@@ -100,6 +100,23 @@ def test_without_a_scope_the_unit_can_still_restart(root, monkeypatch, version: 
     assert warnings == ["only root can have a scope"]
 
 
+@pytest.mark.parametrize(("version", "top"), [("257", UNIT), ("258", SCOPE)])
+def test_a_stopping_unit_is_vacated_only_if_it_must_be(root, monkeypatch, version: str, top: str) -> None:
+    (root.parent / "version").write_text(version)
+    (root / UNIT / "synod").mkdir()
+    (root / UNIT / "cgroup.subtree_control").write_text("cpu memory")
+    monkeypatch.setattr(vacating, "MOUNTS", cgroups.MOUNTS)
+    monkeypatch.setattr(vacating, "OWN_GROUPS", cgroups.OWN_GROUPS)
+    vacating.main(root.parent)
+    assert [each.parent for each in root.glob("*/*/synod")] == [root / top]
+    if top == SCOPE:
+        assert (root / UNIT / "cgroup.subtree_control").read_text() == "-cpu -memory"
+        assert "Before=" not in (root.parent / "calls").read_text(), "its start would wait for this stop"
+        assert (
+            "Before=synod-agent.service" in (root.parent / "synod-agent-tasks.scope.d/order.conf").read_text()
+        )
+
+
 @pytest.mark.system
 def test_running_tasks_move_out_of_the_unit(tmp_path: Path) -> None:
     """In the kernel's own hierarchy, whose controllers may belong to version 1."""
@@ -116,7 +133,7 @@ def test_running_tasks_move_out_of_the_unit(tmp_path: Path) -> None:
         try:
             (unit / container / "cgroup.procs").write_text(str(task.pid))
             for _ in range(2):
-                vacate(unit, home, tmp_path)
+                vacating.vacate(unit, home, tmp_path)
             [procs] = json.loads(spec.read_text())["cgroups"]
             assert procs == f"{home}/{container}/cgroup.procs"
             assert Path(procs).read_text().split() == [str(task.pid)]
