@@ -71,8 +71,10 @@ test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of n
 	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)
 
 .PHONY: test-hosts
-test-hosts: needs-root setup-tests ## Run the tests of whole machines, which are too slow for CI, as root
+test-hosts: needs-root ## Run the tests of whole machines, which are too slow for CI, as root; SYSTEMD=unstable
+	@sh scripts/setup-tests $(STAMP) hosts
 	@$(MAKE) -s --no-print-directory $(STAMP)
+	@$(BIN)/python -m tests.hosts.debian.images
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
 conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; writes the table in docs/clients.md

@@ -77,7 +77,7 @@ def _entry(kind: str, data: bytes) -> dict[str, object]:
 
 
 @contextmanager
-def registry() -> Iterator[Registry]:
+def registry(address: tuple[str, int] = ("127.0.0.1", 0)) -> Iterator[Registry]:
     state = Registry()
 
     class Handler(BaseHTTPRequestHandler):
@@ -123,7 +123,7 @@ def registry() -> Iterator[Registry]:
             if not is_head:
                 self.wfile.write(body)
 
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server = ThreadingHTTPServer(address, Handler)
     server.daemon_threads = True
     state.port = server.server_address[1]
     thread = threading.Thread(target=server.serve_forever, args=(0.05,))

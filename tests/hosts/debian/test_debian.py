@@ -1,0 +1,174 @@
+"""What happens to any rented machine, on Debian with systemd: its workloads must get through it."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from cluster.records.disk import DISK_PRESSURE
+from tests.hosts.debian.guest import ADDRESS, Guest, until
+from tests.hosts.debian.workloads import IMAGE, RECOVERY_S, WEB_COUNT, Site, get
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(7200)]
+
+ALLOCATE = "dd if=/dev/urandom of=/dev/null bs=100M count=1 iflag=fullblock"
+
+
+def complaints(guest: Guest) -> dict[str, str]:
+    """Return what `synod doctor` objects to. An emulated disk is slow, and the link has no NTP."""
+    findings = json.loads(guest.run("synod doctor --json").out)["findings"]
+    return {
+        finding["check"]: finding["text"]
+        for finding in findings
+        if finding["level"] != "ok" and finding["check"] not in ("disk", "clock")
+    }
+
+
+def starts_tasks(site: Site) -> None:
+    site.synod("service", "scale", "web", WEB_COUNT + 1, "--wait")
+    site.synod("run", "--wait", "--", "true")
+
+
+def test_a_new_machine_is_well(site: Site) -> None:
+    assert complaints(site.guest) == {}
+    assert not site.guest.ok("systemctl --failed --no-legend")
+
+
+@pytest.mark.parametrize("is_agent_up", [True, False], ids=["usual", "agent-stopped"])
+def test_a_reboot_is_orderly_and_uses_no_attempt(site: Site, is_agent_up: bool) -> None:
+    if not is_agent_up:
+        site.guest.ok("systemctl stop synod-agent")
+    site.guest.reboot()
+    site.is_well(lost=1)
+    assert "closed" in site.guest.ok(f"ls {site.volume()}"), "the database did not get its stop timeout"
+    shutdown = site.guest.ok("journalctl --boot -1 _PID=1") + site.guest.console.read_text(errors="replace")
+    assert not re.findall(r".*(?:timed out\. Killing|Stopping timed out|Waiting for process).*", shutdown)
+    assert "network.blocked" not in site.guest.ok("journalctl --boot --unit synod-agent")
+
+
+def test_a_power_cut_uses_no_attempt(site: Site) -> None:
+    site.guest.cut_power()
+    site.guest.power_on()
+    site.is_well(lost=1)
+
+
+def test_a_late_address_is_taken_up(site: Site) -> None:
+    guest = site.guest
+    guest.stop_dhcp()
+    guest.cut_power()
+    guest.power_on()
+    until(lambda: guest.ok("journalctl --boot --unit synod-agent | grep event="), "the agent runs")
+    assert ADDRESS not in guest.ok("ip address")
+    guest.start_dhcp()
+    site.is_well(lost=1)
+    site.synod("logs", "--service", "web")
+    site.synod("top")
+    assert {f"{ADDRESS}:7702", f"{ADDRESS}:8002"} <= set(guest.ok("ss -Hltn").split())
+    site.synod("service", "restart", "shop-app", "--wait")  # a later container finds an earlier one
+    site.serves()
+
+
+@pytest.mark.parametrize("verb", ["restart", "kill --signal KILL --kill-whom main"], ids=["restart", "crash"])
+def test_tasks_serve_and_resolve_while_the_agent_is_away(site: Site, verb: str) -> None:
+    def agent() -> str:
+        return site.guest.ok("systemctl show --value --property MainPID synod-agent").strip()
+
+    before = agent()
+    with site.undisturbed():
+        site.guest.ok(f"systemctl {verb} synod-agent")
+        until(lambda: agent() not in (before, "0"), "another agent runs", RECOVERY_S)
+        site.synod("run", "--wait", "--", "true")
+
+
+def test_tasks_serve_and_resolve_while_the_agent_is_stopped(site: Site) -> None:
+    with site.undisturbed():
+        site.guest.ok("systemctl stop synod-agent")
+        assert {place: get(place) for place in site.pages} == site.pages
+        site.guest.ok("systemctl start synod-agent")
+        site.synod("run", "--wait", "--", "true")
+
+
+def test_tasks_serve_while_docker_restarts(site: Site) -> None:
+    with site.undisturbed():
+        site.guest.ok("systemctl restart docker")
+        site.synod("run", "--wait", "--image", IMAGE, "--", "true")
+
+
+def test_the_network_comes_back_after_a_restart_of_the_firewall(site: Site) -> None:
+    before = site.tasks()
+    site.guest.ok("systemctl restart nftables")
+    site.serves()
+    starts_tasks(site)
+    site.is_well()
+    assert before <= site.tasks()
+    assert complaints(site.guest) == {}
+
+
+def test_ufw_blocks_strangers_and_not_tasks(site: Site) -> None:
+    def open_ports() -> set[str]:
+        published = re.findall(r":(\d+)->", site.guest.ok("docker ps --format '{{.Ports}}'"))
+        return {port for port in set(published) if get(f"{port}/", timeout_s=10) == "hello"}
+
+    assert open_ports()
+    site.guest.ok("ufw allow 22,7401,7702,8080,8081,8400/tcp; ufw --force enable")
+    site.serves()
+    starts_tasks(site)
+    site.is_well()
+    assert not open_ports(), "tasks answer past ufw and the balancer"
+
+
+@pytest.mark.parametrize("image", [(), ("--image", IMAGE)], ids=["process", "container"])
+def test_with_swap_the_memory_limit_still_kills(site: Site, image: tuple[str, ...]) -> None:
+    site.guest.ok("fallocate -l 512M /swap; chmod 600 /swap; mkswap /swap; swapon /swap")
+    done = site.run("run", "--wait", "--json", "--memory", 32, *image, "--", *ALLOCATE.split())
+    assert done.returncode != 0 and "OutOfMemory" in done.stdout, done
+    site.is_well()
+
+
+def test_a_child_that_is_killed_for_memory_means_the_same_in_both_runtimes(site: Site) -> None:
+    step = {"command": f"{ALLOCATE}; true", "memory": 32}
+    job = {"name": "greedy", "tasks": {"process": step, "container": step | {"image": IMAGE}}}
+    site.run("job", "run", site.file("greedy.yaml", job), "--wait")
+    process, container = site.json("job", "attempts", "greedy")["attempts"]
+    assert process["state"] in ("SUCCEEDED", "FAILED")
+    assert (process["state"], process["exit_code"]) == (container["state"], container["exit_code"])
+
+
+@pytest.mark.parametrize("image", [{}, {"image": IMAGE}], ids=["process", "container"])
+def test_a_task_that_fills_the_disk_is_stopped_and_no_other(site: Site, image: dict[str, str]) -> None:
+    before = site.tasks()
+    fill = "cd /tmp; i=0; while :; do i=$((i + 1)); fallocate -l 256M fill.$i; sleep 0.1; done"
+    job = {"name": "filler", "tasks": {"fill": {"command": fill, **image}}}
+    site.run("job", "run", site.file("filler.yaml", job), "--wait")
+    assert DISK_PRESSURE in site.json("job", "attempts", "filler")["attempts"][0]["reason"]
+    site.synod("put", "still", "writable")
+    site.is_well()
+    assert site.tasks() == before
+
+
+def test_busy_processes_cause_no_election_and_end_no_lease(site: Site) -> None:
+    def events() -> str:
+        return site.guest.ok("journalctl --unit 'synod-*' | grep -E 'leader.elected|agent.connected|is away'")
+
+    before = events()
+    busy = "for i in $(seq 200); do while :; do :; done & done; sleep 15"
+    with site.undisturbed():
+        site.synod("run", "--wait", "--memory", 128, "--", "sh", "-c", busy)
+    assert events() == before
+
+
+def test_an_upgrade_keeps_the_tasks_and_the_next_reboot_is_orderly(released_site: Site) -> None:
+    site, guest = released_site, released_site.guest
+    before = site.tasks()
+    site.install("current.run")
+    guest.ok("synod machine upgrade")
+    site.is_well()
+    assert site.tasks() == before
+    home = guest.ok("readlink /usr/local/bin/synod").strip()
+    for program in ("node", "scheduler", "api", "agent", "balancer"):
+        assert home in guest.ok(f"cat /proc/$(systemctl show --value -p MainPID synod-{program})/cmdline")
+    starts_tasks(site)
+    guest.reboot()
+    site.is_well(lost=1)
