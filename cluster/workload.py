@@ -14,8 +14,10 @@ _CHANGED: Final = re.compile(
 """Records that are changed in order to stop, scale in, drain, deregister or purge something."""
 _CREATED: Final = re.compile(
     rb"cluster/[^/]+/(status|alive|target)/|balancer/process/|sqs/size/|identity/revoked/"
+    rb"|attempt/|cluster/[^/]+/job/[^/]+/(status$|step/|data/)"
 )
-"""Records that such a change brings with it, and those of processes that carry it out."""
+"""Records that such a change brings with it, such as a job's outcomes, and those of processes that carry it
+out."""
 
 _PAGE_KEYS, _PAGE_BYTES = 1_000, 1024 * 1024
 

@@ -173,3 +173,13 @@ async def test_tasks_that_end_together_all_get_room_in_a_full_store(tmp_path):
             await trio.Path(output, "f").write_bytes(bytes(size - 5000))
         await eventually(lambda: all([keeper.finish(local, exited) for local in tasks]))  # noqa: C419
         assert [keeper.finish(local, exited).containers[0].reason for local in tasks] == [None] * 8
+
+
+async def test_a_checkpoint_is_not_saved_into_the_journals_reserve(tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=100 * MIB, total=10_000 * MIB))
+    (tmp_path / "checkpoint").mkdir()
+    (tmp_path / "checkpoint" / "f").write_bytes(bytes(2 * MIB))
+    async with keeping(tmp_path) as (_journal, keeper):
+        with pytest.raises(OSError, match="disk is nearly full"):
+            await replace(keeper, bytes_max=9 * MIB)._store(ARCHIVE, tmp_path / "checkpoint", "")
+        assert keeper.store.used == 0

@@ -124,3 +124,14 @@ def test_a_task_that_takes_the_last_byte_at_once_is_stopped_and_the_cluster_reco
     machine.submit("fallocate -l 1G big; cat /dev/zero >> big; sleep 600", **OWN)
     until(lambda: "DiskPressureError" in machine.attempts())
     until(lambda: is_taken(machine.journal, b"probe"))
+
+
+def test_a_job_is_cancelled_on_a_disk_that_somebody_else_has_filled(machine):
+    machine.submit("sleep 600", **OWN)
+    until(lambda: "RUNNING" in machine.attempts())
+    filler = machine.fill("filler", left_mib=30)
+    until(lambda: not is_taken(machine.journal, b"probe"))
+    machine.synod("job", "cancel", "job")
+    until(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
+    assert "DiskPressureError" not in machine.attempts()
+    filler.unlink()

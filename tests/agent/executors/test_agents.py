@@ -436,3 +436,13 @@ async def test_an_executor_that_ignores_kill_is_stopped(cluster: LocalCluster, d
 def test_an_agent_without_executors_does_not_load_their_code() -> None:
     script = "import sys, agent.main; print(*sorted(it for it in sys.modules if 'agent.executors.' in it))"
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "\n"
+
+
+async def test_an_executor_over_its_disk_ends_with_its_tasks(cluster: LocalCluster, docker: Dockerd) -> None:
+    async with running(cluster, docker, disk=1) as puppet, puppet.subscribed() as events:
+        await events.next("SUBSCRIBED")
+        task = await start_task(puppet, events, "a")
+        work = cluster.agent_folder(1) / "tasks" / puppet.name / "main" / "work"
+        (work / "big").write_bytes(os.urandom(3 << 20))
+        assert "its limit is 2 MiB" in await reason_of(puppet.console, puppet.name)
+        assert (await puppet.statuses(task))[-1]["reason"] == "REASON_CONTAINER_LIMITATION_DISK"
