@@ -4,6 +4,7 @@
 * ``features``: each one's attributes, hooks, routes and background work. Their machinery is further down.
 * ``runtimes`` sets up the runtimes that the ``options`` name.
 * ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
+* ``disk``: measures what tasks take of the disk.
 * ``images``: the images that `synod apply` builds.
 * ``executors``: the API for Mesos executors, and the tasks inside them.
 * ``client``: what calls an agent, for logs, commands in containers and volumes.
