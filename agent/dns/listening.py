@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_address, ip_interface
 
+import psutil
 import trio
 from structlog.typing import FilteringBoundLogger
 
@@ -46,6 +47,14 @@ def parse_server(text: str) -> Address:
     if address.is_unspecified:  # a reply has to come from the address that was asked
         raise ValueError(f"{text!r} is a wildcard address; expected a specific one")
     return str(address), int(port)
+
+
+def remove_routes() -> None:
+    """Remove the local routes that agents leave, unless a server still listens there. Raises ``OSError``."""
+    bound = (ip_address(each.laddr.ip) for each in psutil.net_connections("udp4") if each.laddr)
+    if not any(address in ROUTED for address in bound):
+        for network in filter(lambda it: _is_local(it[1]), (ROUTED, FOR_CONTAINERS)):
+            run("ip", "route", "del", "local", str(network), "dev", "lo")
 
 
 def _routing(network: IPv4Network) -> tuple[str, ...]:

@@ -46,7 +46,7 @@ class Replica:
         self.state = ClusterState()
         self._unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
 
-    def feed(self, data: bytes) -> None:
+    def feed(self, data: bytes | bytearray) -> None:
         self._unpacker.feed(data)
         for fields, changes, is_whole in self._unpacker:
             self.setting = _setting(*fields)

@@ -8,6 +8,7 @@ import trio
 
 from agent.docker import spec
 from agent.docker.api import DockerApi, DockerAway
+from agent.docker.bridges import CLUSTER
 
 
 def stop_all(socket: Path, instance: str, patience_s: float) -> int:
@@ -36,12 +37,20 @@ def stop_all(socket: Path, instance: str, patience_s: float) -> int:
         return 0
 
 
-def remove_all(socket: Path, instance: str) -> None:
-    """Remove every container of an agent that will never run again. Named volumes stay."""
+def remove_all(socket: Path, instance: str, cluster: str = "") -> None:
+    """Remove every container and network of an agent that will never run again. Named volumes stay.
+
+    So do the networks that it shares with other agents of its ``cluster``, if they are in use.
+    """
 
     async def remove() -> None:
         async with DockerApi(socket) as api:
             for each in await api.containers([f"{spec.INSTANCE}={instance}"]):
                 await api.remove(each["Id"], force=True)
+            own = await api.networks([f"{spec.INSTANCE}={instance}"])
+            shared = await api.networks([f"{CLUSTER}={cluster}"]) if cluster else []
+            for network in (*own, *(each for each in shared if spec.INSTANCE not in each["Labels"])):
+                if not await api.is_network_used(network["Name"]):
+                    await api.remove_network(network["Id"])
 
     trio.run(remove)

@@ -33,6 +33,7 @@ from synod.local.state import NoCluster
 from synod.machine import backups, enrol, host, leaving, roster, running
 from synod.machine.folder import HOW_TO_JOIN, MachineError, MachineFolder
 from synod.machine.foreground import Foreground
+from synod.machine.managers import Systemd
 from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine
 from synod.machine.tokens import MACHINES_MAX
 
@@ -228,8 +229,13 @@ def leave(force: bool) -> None:
                     " again. --force leaves without that."
                 )
                 raise MachineError(f"{it.name} is still part of cluster {it.cluster}", hint)
+        volumes = leaving.docker_volumes(folder)
         kept = leaving.uninstall(folder, manager)
-    click.echo(f"{it.name} has left cluster {it.cluster}. Its volumes, logs and backups are in {kept}")
+        for failure in manager.remove_users() if isinstance(manager, Systemd) else ():
+            warn(failure)
+    click.echo(f"{it.name} has left cluster {it.cluster}. Logs, backups and processes' volumes are in {kept}")
+    if volumes:
+        click.echo(f"These volumes stay in Docker, until `docker volume rm`: {', '.join(volumes)}")
 
 
 def _remove_self(folder: MachineFolder, it: Machine) -> None:

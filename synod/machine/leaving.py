@@ -208,7 +208,12 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     engine = str(DOCKER_SOCKET) if "docker" in machine.runtime else ""
     stop_tasks([(folder.path / "agent", engine)], Children())
     if engine and (instance := instance_of(folder.path / "agent")):
-        _remove_containers(instance)
+        _remove_containers(instance, _cluster_of(folder))
+    if WORKER in machine.roles:
+        from agent.dns.listening import remove_routes
+
+        with suppress(OSError):  # they do no harm, and end with the next boot
+            remove_routes()
     kept = folder.path / time.strftime("left-%Y%m%d-%H%M%S")
     kept.mkdir(mode=0o700, exist_ok=True)
     for name in ("agent", "backups"):
@@ -223,14 +228,44 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     return kept
 
 
-def _remove_containers(instance: str) -> None:
+def docker_volumes(folder: MachineFolder) -> list[str]:
+    """Return the volumes of this machine's tasks that Docker has; none if it cannot be asked."""
+    import trio
+
+    from agent.docker.api import DockerApi, DockerError
+    from agent.volumes.engine import EngineStore
+    from agent.volumes.store import VolumeError
+
+    async def claimed() -> list[str]:
+        async with DockerApi(DOCKER_SOCKET) as api:
+            _, volumes = await EngineStore(api, _cluster_of(folder), "").survey()
+        return sorted(name for name, volume in volumes.items() if volume.is_claimed)
+
+    with suppress(DockerError, VolumeError):
+        return trio.run(claimed) if "docker" in folder.read().runtime else []
+    return []
+
+
+def _cluster_of(folder: MachineFolder) -> str:
+    """Return the ECS cluster of this machine's agent; "" if it has never run."""
+    from agent.host.folder import FolderError, read_identity
+
+    with suppress(FolderError):
+        if identity := read_identity(folder.path / "agent"):
+            return identity.cluster
+    return ""
+
+
+def _remove_containers(instance: str, cluster: str) -> None:
     from agent.docker.api import DockerAway, DockerError
     from agent.docker.stopping import remove_all
 
     try:
-        remove_all(DOCKER_SOCKET, instance)
+        remove_all(DOCKER_SOCKET, instance, cluster)
     except DockerAway:  # it may have been uninstalled
         pass
     except DockerError as error:
         hint = "Run `synod machine leave --force` when that is put right."
-        raise MachineError(f"Docker did not remove the tasks' containers: {error}", hint) from None
+        raise MachineError(
+            f"Docker did not remove the tasks' containers and networks: {error}", hint
+        ) from None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pwd
 import subprocess
 from collections.abc import Callable, Sequence
@@ -67,6 +68,29 @@ class Systemd:
                     _run("systemctl", "reset-failed", file.name)
                 file.unlink()
         _run("systemctl", "daemon-reload")
+
+    def remove_users(self) -> list[str]:
+        """Delete the users that ``start`` has added, once their programs are removed; return what failed."""
+        units = "".join(file.read_text("utf-8", "replace") for file in UNITS.glob("synod*") if file.is_file())
+        failures = []
+        for user in sorted({USER, *USERS.values()} - {"root"}):
+            try:
+                account = pwd.getpwnam(user)
+                if account.pw_shell == _USERADD[-1] and f"User={user}" not in units.split():  # else not ours
+                    self._disown(account.pw_uid)
+                    _run("userdel", user)
+            except KeyError:
+                pass
+            except (MachineError, OSError) as error:
+                failures.append(f"user {user} was not deleted: {error}")
+        return failures
+
+    def _disown(self, uid: int) -> None:
+        """A mount point stays, and must not belong to whoever gets this number next."""
+        for directory in (self._folder.path / name for name in ("node", "balancer", "identity")):
+            for path in (directory.resolve(), *directory.rglob("*")) if directory.exists() else ():
+                if path.lstat().st_uid == uid:
+                    os.lchown(path, 0, 0)
 
     def failure(self, program: str) -> str:
         said = _run("systemctl", "show", "--property=ActiveState,NRestarts", f"synod-{program}.service")

@@ -13,7 +13,7 @@ import pytest
 import structlog
 import trio
 
-from agent.dns.listening import ROUTED, Listening
+from agent.dns.listening import ROUTED, Listening, remove_routes
 from agent.process.names import COVERED, NSCD, NSSWITCH, RESOLVER, resolver_files
 from agent.process.remounts import remount, versions_of
 from agent.supervision.state import identify
@@ -91,3 +91,9 @@ async def test_the_route_comes_back_and_a_port_that_was_taken_is_noticed():
         run("ip", "route", "add", "default", "dev", "lo", "src", "127.0.0.1")
         await listening.repair()
         assert str(ROUTED) in run("ip", "route", "show", "table", "local")
+        with socket.socket(type=socket.SOCK_DGRAM) as other_agent:
+            other_agent.bind((str(ROUTED[7]), 53))
+            remove_routes()
+            assert str(ROUTED) in run("ip", "route", "show", "table", "local")
+    remove_routes()
+    assert "240." not in run("ip", "route", "show", "table", "local")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,9 @@ from pathlib import Path
 import pytest
 
 from agent.docker.api import DockerApi
+from agent.docker.bridges import CLUSTER
 from agent.docker.spec import INSTANCE
+from agent.host.folder import AgentFolder
 from journal.status import NodeMember
 from synod.cli.common import LOCAL_FOLDER, machine_here
 from synod.cli.systemd import machine_units
@@ -85,13 +88,18 @@ def test_a_learner_that_is_down_is_not_counted_on(
     assert running._tolerance(folder, members).endswith("join 1 more")
 
 
-def test_leaving_removes_this_agents_containers_only(
+def test_leaving_removes_this_agents_containers_and_networks_only(
     folder: MachineFolder, docker: Dockerd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leaving, "DOCKER_SOCKET", docker.socket)
     folder.write(MACHINE._replace(runtime="docker").with_roles("worker"))
-    (folder.path / "agent").mkdir()
-    (folder.path / "agent/agent.json").write_text('{"containerInstance": "leaves"}')
+    AgentFolder.open(folder.path / "agent", "left", "leaves", "docker").close()
+    networks = {"own": {INSTANCE: "leaves"}, "others": {INSTANCE: "stays"}, "shared": {}}
+    for name, labels in networks.items():
+        config = {"Name": name, "Labels": {CLUSTER: "left", **labels}}
+        docker.call(partial(DockerApi.create_network, config=config))
+    docker.call(lambda api: api.create_volume({"Name": "left-data", "Labels": {CLUSTER: "left"}}))
+    assert leaving.docker_volumes(folder) == ["left-data"]
     for name in ("leaves", "stays"):
         config = {"Image": IMAGE, "Cmd": ["true"], "Labels": {INSTANCE: name}}
         docker.call(partial(DockerApi.create, name=name, config=config))
@@ -99,7 +107,10 @@ def test_leaving_removes_this_agents_containers_only(
         leaving.uninstall(folder, manager)
     assert docker.call(lambda api: api.inspect("leaves")) is None
     assert docker.call(lambda api: api.inspect("stays")) is not None
+    assert [it["Name"] for it in docker.call(lambda api: api.networks([f"{CLUSTER}=left"]))] == ["others"]
     docker.call(lambda api: api.remove("stays"))
+    docker.call(lambda api: api.remove_network("others"))
+    docker.call(lambda api: api.remove_volume("left-data"))
 
 
 def test_a_machine_is_found_from_a_directory_that_may_not_be_read(
@@ -186,3 +197,25 @@ def test_a_removed_unit_is_not_left_as_failed(folder: MachineFolder, monkeypatch
     manager.remove("agent")
     assert "reset-failed synod-agent.service\n" in (folder.path / "calls").read_text()
     assert not (folder.path / "synod-agent.service").exists()
+
+
+@pytest.mark.system
+def test_leaving_deletes_only_the_users_that_joining_added(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shells = {"synod": "/usr/sbin/nologin", "synod-api": "/usr/sbin/nologin", "synod-scheduler": "/bin/sh"}
+
+    def account(user: str) -> pwd.struct_passwd:
+        return pwd.struct_passwd((user, "x", 990 + len(user), 990, "", "/", shells[user]))
+
+    script, node = folder.path / "userdel", folder.path / "node"
+    script.write_text('#!/bin/sh\necho "$@" >> deleted')
+    script.chmod(0o755)
+    node.mkdir()
+    os.chown(node, account("synod").pw_uid, 990)
+    (folder.path / "synod-api.service").write_text("# by hand\nUser=synod-api\n")
+    monkeypatch.setenv("PATH", str(folder.path))
+    monkeypatch.setattr("synod.machine.managers.UNITS", folder.path)
+    monkeypatch.setattr(pwd, "getpwnam", account)
+    assert Systemd(folder, machine_units).remove_users() == []
+    assert (folder.path / "deleted").read_text() == "synod\n" and node.stat().st_uid == 0
