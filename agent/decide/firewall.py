@@ -53,7 +53,8 @@ class Block:
                 f"--zone={ZONE} --change-interface={bridge.replace('*', '+')}",
                 f"--new-policy=to-{ZONE}",
                 f"{policy} --set-target=ACCEPT",
-                f"{policy} --add-ingress-zone=ANY --add-egress-zone={ZONE}",
+                f"{policy} --add-ingress-zone=ANY",
+                f"{policy} --add-egress-zone={ZONE}",
             )
             return "".join(f"firewall-cmd --permanent {each}; " for each in changes) + "firewall-cmd --reload"
         ways = ("iifname", "oifname") if self.hook == "forward" else ("iifname",)

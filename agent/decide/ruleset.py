@@ -118,7 +118,7 @@ class _Walk:
         result = self._is(match["left"], match["right"])
         if result is None or match["op"] not in ("==", "in", "!="):
             return None
-        return result != (match["op"] == "!=")
+        return not result if match["op"] == "!=" else result
 
     def _elements(self, operand: Any) -> list[Any]:
         if isinstance(operand, str) and operand.startswith("@"):

@@ -19,6 +19,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.presence import AgentError
+from agent.decide.firewall import RESOLVERS
 from agent.decide.resolvers import Resolvers
 from agent.dns.upstream import PORT, Address
 from agent.net.network import run
@@ -28,7 +29,7 @@ from cluster.records.names import PORT_MAX, DnsMode
 from journal.endpoints import endpoint_of
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
-ON_LOOPBACK, ROUTED = IPv4Network("127.53.0.0/16"), IPv4Network("240.53.0.0/16")
+ON_LOOPBACK, ROUTED = IPv4Network("127.53.0.0/16"), RESOLVERS
 
 
 def parse_server(text: str) -> Address:

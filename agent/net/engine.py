@@ -69,9 +69,9 @@ class EngineRules:
 
     async def repair_dockers(self) -> None:
         """Remember Docker's rules, or restore them. While it is away it is left alone. Raises ``OSError``."""
-        with suppress(DockerError), trio.move_on_after(ASK_S_MAX) as asking:
-            networks = await self._api.networks([])
-            asking.deadline = float("inf")
+        with suppress(DockerError, trio.TooSlowError):
+            with trio.fail_after(ASK_S_MAX):
+                networks = await self._api.networks([])
             local = {
                 bridge: each for each in networks if (bridge := _bridge_of(each)) and _exists(bridge.name)
             }

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import errno
 import socket
+from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from agent import main
 from agent.features import host
 from agent.features.host import ADDRESS, HostChanged, HostFacts, changes
 from agent.net.repair import FAILURES_MAX, REPAIR_S, keep_repaired
 from balancer import address
 from journal.program.logs import get_logger
+from journal.program.skeleton import Program
 from tests.support.waiting import eventually
 
 LOCAL = ["127.0.0.1:1"]
@@ -66,6 +69,19 @@ async def test_an_agent_is_not_built_again_while_its_machine_shuts_down() -> Non
         with pytest.raises(HostChanged, match=r"address is none \(was 192.0.2.1\)"):
             await facts.watch(Troubles().set, False, lambda: False)
         await facts.watch(Troubles().set, False, lambda: True)
+
+
+async def test_a_signal_that_meets_a_change_of_the_host_ends_the_agent(tmp_path: Path, monkeypatch) -> None:
+    signalled = [False, True]
+
+    async def run(program: Program, *_: object) -> None:
+        if signalled.pop(0):
+            program.stop()
+        raise HostChanged("its address")
+
+    monkeypatch.setattr(main, "_run", run)
+    await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path))
+    assert not signalled
 
 
 async def test_a_balancer_opens_its_port_once_it_can(monkeypatch: pytest.MonkeyPatch) -> None:

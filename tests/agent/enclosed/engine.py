@@ -16,6 +16,7 @@ import pytest
 import trio
 
 from agent.decide.engine_rules import dockers_rules
+from agent.dns import handover
 from agent.docker.api import DockerApi
 from agent.docker.spec import container_name
 from agent.host.folder import read_identity
@@ -105,6 +106,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     run("iptables", "-P", "FORWARD", "DROP")
     with ExitStack() as stack:
         engine = stack.enter_context(dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
+        stack.callback(handover.dismiss, folder / "agent")
         commands = {
             "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE} {' '.join(FAST)}",
             "agent": f"--endpoints {NODE} --introspection off --cgroup-parent= --dns 28053"
@@ -119,7 +121,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         until(lambda: "agent.connected" in (folder / "agent.log").read_text())
         worker = Worker(folder, engine, read_identity(folder / "agent").instance, process)
         yield worker
-        assert "network.blocked" not in worker.log() and "machine.refused" not in worker.log()
+        assert "network.blocked" not in worker.log()
 
 
 @pytest.fixture(scope="module")

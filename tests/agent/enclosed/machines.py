@@ -330,6 +330,9 @@ async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Ma
                     f"http://{address}/cgi-bin/who", pid=machines.processes["agent-1"].pid
                 )
 
+            holds = (at.record for held in feed.state.holds.values() for at in held.values())
+            assert {hold.source for hold in holds} == {"10.77.0.1", "10.77.0.3"}
+
             # From another machine: the cluster's names, and no others.
             query = partial(dns.asyncquery.udp, where="10.77.0.1", port=8600)
             assert (await query(make_query("www.example", "A"))).rcode() == dns.rcode.REFUSED
@@ -400,3 +403,8 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
             await stop_task(journal, view, now=time.time())
         with trio.fail_after(DEADLINE_S):
             await feed.until(lambda state: not there.containers())
+
+        # The balancer needs the routes while an agent without tasks restarts.
+        machines.processes["agent-1"].terminate()
+        await eventually(lambda: machines.processes["agent-1"].poll() is not None)
+        assert machines.routes(1) == ["10.5.3.0/24 via 10.77.0.3"]
