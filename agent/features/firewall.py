@@ -14,8 +14,9 @@ from agent.decide.engine_rules import Wanted, ports_of
 from agent.decide.firewall import RESOLVERS
 from agent.decide.model import LEFT, ContainerState, Phase
 from agent.decide.network import OF_ENGINE, name_of
+from agent.docker.firewall import EngineRules
 from agent.features import Context, Feature
-from agent.net.engine import EngineRules, clear, read_rules
+from agent.net.engine import clear, read_rules
 from agent.net.firewall import Inspection, inspect
 from agent.net.repair import keep_repaired
 from agent.serve.introspection import OFF

@@ -18,9 +18,10 @@ import trio
 from agent.decide.engine_rules import dockers_rules
 from agent.dns import handover
 from agent.docker.api import DockerApi
+from agent.docker.firewall import EngineRules
 from agent.docker.spec import container_name
 from agent.host.folder import read_identity
-from agent.net.engine import EngineRules, read_rules
+from agent.net.engine import read_rules
 from cluster import keys, offers
 from cluster.feed import follow
 from cluster.records import SeenTargets, task_of
