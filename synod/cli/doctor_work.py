@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from synod.cli.failures import CommandFailed
 from synod.doctor.facts import Work
 from synod.doctor.trials import run_trials
 from synod.local import LocalCluster
-from synod.local.programs import ProgramView, view_programs
+from synod.local.programs import view_programs
 from synod.machine.plan import SERVER
 from synod.machine.probes import view_machine
 
@@ -33,7 +32,9 @@ def work_of(folder: Path, identity: Path | None) -> Work | None:
     """Ask the programs of this machine, or of the local cluster in ``folder``; None if that is stopped."""
     if here := machine_here(folder):
         if os.geteuid():
-            return Work(programs=(), is_machine=True, untried=("that needs root", "run this as root"))
+            return Work(programs=(), log="", untried=("that needs root", "run this as root"))
+        has_systemd = here.read().has_systemd
+        log = "journalctl -u synod-PROGRAM" if has_systemd else str(here.path / "logs/PROGRAM.log")
         views = view_machine(here, DEFAULT_TIMEOUT_S, with_node=True)
         agents, may_start = (
             {"agent": here.path / "agent"},
@@ -43,28 +44,24 @@ def work_of(folder: Path, identity: Path | None) -> Work | None:
         cluster = LocalCluster.load(folder)
         if not cluster.running():
             return None
-        views = view_programs(cluster, DEFAULT_TIMEOUT_S)
+        views, log = view_programs(cluster, DEFAULT_TIMEOUT_S), str(cluster.log("PROGRAM"))
         agents, may_start = {f"agent-{it}": cluster.agent_folder(it) for it in cluster.agents}, True
-    work = Work(programs=tuple((view.name, view.health) for view in views), is_machine=here is not None)
-    agent = _first_ready(views, agents)
-    if agent is None:
+    ready = (view.name for view in views if view.health == "ok" or view.health.startswith("degraded"))
+    agent = next((name for name in ready if name in agents), "")
+    work = Work(programs=tuple((view.name, view.health) for view in views), log=log, agent=agent)
+    if not agent:
         return work
     if not may_start:
         return replace(work, untried=NEEDS_OPERATOR)
     try:
-        if (known := read_identity(agent)) is None:
-            raise FolderError(f"{agent} is not an agent's directory")
+        if (known := read_identity(agents[agent])) is None:
+            raise FolderError(f"{agents[agent]} is not an agent's directory")
         target = find_target(None, folder, None, DEFAULT_TIMEOUT_S, False, identity)
         return with_journal(target, lambda journal: _tried(journal, work, known), forever=True)
     except PermissionDenied:
         return replace(work, untried=NEEDS_OPERATOR)
     except (JournalError, CommandFailed, FolderError) as error:
         return replace(work, untried=(str(error), "see `synod status`"))
-
-
-def _first_ready(views: Sequence[ProgramView], agents: dict[str, Path]) -> Path | None:
-    ready = (view.name for view in views if view.health == "ok" or view.health.startswith("degraded"))
-    return next((agents[name] for name in ready if name in agents), None)
 
 
 async def _tried(journal: Journal, work: Work, agent: Identity) -> Work:

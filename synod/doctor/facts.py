@@ -51,6 +51,8 @@ class Facts:
     docker: Program
     has_live_restore: bool
     haproxy: Program
+    missing_tools: tuple[tuple[str, str], ...] = ()
+    """Programs that tasks' networks need, each with its package."""
     cgroups_problem: str
     blocks: tuple[tuple[str, Block], ...] | None
     """Chains that drop tasks' packets, each with the bridge. None: the rules cannot be read."""
@@ -87,8 +89,10 @@ class Work:
 
     programs: tuple[tuple[str, str], ...]
     """Each with "ok", or what it says of itself, or why it says nothing."""
-    is_machine: bool
-    """False: they are those of `synod up`."""
+    log: str
+    """Where a program's log is, with ``PROGRAM`` for its name."""
+    agent: str = "agent"
+    """The program that was given the trial tasks."""
     untried: tuple[str, str] | None = None
     """Why no task was tried, and the fix."""
     trials: tuple[Trial, ...] = ()

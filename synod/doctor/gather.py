@@ -20,11 +20,11 @@ from agent.decide.network import OF_ENGINE, PREFIX
 from agent.decide.subnets import OF_AUTO, UNTOLD
 from agent.host.cgroups import Cgroups
 from agent.net.firewall import inspect
-from balancer.haproxy import HaproxyError, find_haproxy
+from balancer.haproxy import HaproxyError, HaproxyTooOld, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
 from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
 from synod.local.state import HOST
-from synod.machine.host import bind_error
+from synod.machine.host import bind_error, missing_network_tools
 
 SYNCS, SYNCS_S_MAX, SYNC_BYTES = 50, 2.0, 4096
 TIMEX_BYTES, TIME_ERROR = 512, 5
@@ -57,6 +57,7 @@ def gather(
         docker=Program(found, engine.problem, engine.fix),
         has_live_restore=engine.has_live_restore,
         haproxy=_haproxy(),
+        missing_tools=tuple(missing_network_tools().items()),
         cgroups_problem=Cgroups.problem(),
         blocks=_blocks(address),
         is_clock_synchronized=_is_synchronized(),
@@ -83,6 +84,8 @@ def _holder(port: int, folder: Path) -> Taken | None:
 def _haproxy() -> Program:
     try:
         return Program(find_haproxy())
+    except HaproxyTooOld as error:
+        return Program(problem=str(error), fix="install a later one, or use another machine as the edge")
     except HaproxyError:
         return Program(problem="not found", fix=INSTALL_HAPROXY)
 

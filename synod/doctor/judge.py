@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -43,6 +43,7 @@ def judge(facts: Facts) -> list[Finding]:
         *([_live_restore(facts)] if facts.docker.found else []),
         _program("haproxy", facts.haproxy, "services cannot be exposed"),
         *([] if facts.serves_dns is None else [_dns(facts.serves_dns)]),
+        _network_tools(facts.missing_tools),
         _cgroups(facts),
         *_firewall(facts),
         _clock(facts.is_clock_synchronized),
@@ -95,6 +96,14 @@ def _dns(is_served: bool) -> Finding:
         return Finding("dns", Level.OK, "the local cluster's agents have --dns")
     text = "off, so Service Connect and Cloud Map names do not resolve in tasks"
     return Finding("dns", Level.WARNING, text, "if you use them, run as root: synod up --dns 8600")
+
+
+def _network_tools(missing: Sequence[tuple[str, str]]) -> Finding:
+    if not missing:
+        return Finding("network-tools", Level.OK, "iptables and ip are installed")
+    names, packages = zip(*missing, strict=True)
+    text = f"{' and '.join(names)} not found, so this machine cannot be a worker, and tasks share its network"
+    return Finding("network-tools", Level.WARNING, text, f"sudo apt-get install {' '.join(packages)}")
 
 
 def _cgroups(facts: Facts) -> Finding:

@@ -12,7 +12,7 @@ from synod.doctor.judge import Finding, Level
 def judge_work(work: Work) -> Iterator[Finding]:
     """Yield "ok" only for what was tried."""
     yield from _programs(work)
-    log = _log_of("agent", work)
+    log = _log_of(work.agent, work)
     if work.untried:
         yield Finding("tasks", Level.UNKNOWN, f"not tried: {work.untried[0]}", work.untried[1])
     started = [trial for trial in work.trials if not (trial.not_placed or trial.not_started)]
@@ -79,6 +79,4 @@ def _count(trials: Sequence[Trial]) -> str:
 
 
 def _log_of(program: str, work: Work) -> str:
-    if work.is_machine:
-        return f"see its log: journalctl -u synod-{program}"
-    return "see its log in the cluster's directory; `synod up` starts what is down"
+    return f"see the log: {work.log.replace('PROGRAM', program)}"

@@ -30,12 +30,15 @@ def require_root() -> None:
         raise MachineError("this command needs root", "Run it with sudo.")
 
 
+def missing_network_tools() -> dict[str, str]:
+    """Return those of ``NETWORK_TOOLS`` that are not installed."""
+    path = os.pathsep.join([os.environ.get("PATH", ""), *SYSTEM_PATH])
+    return {name: package for name, package in NETWORK_TOOLS.items() if not shutil.which(name, path=path)}
+
+
 def require_network_tools() -> None:
     """Raise ``MachineError`` if a worker's agent could not create the network of its tasks."""
-    path = os.pathsep.join([os.environ.get("PATH", ""), *SYSTEM_PATH])
-    if missing := {
-        name: package for name, package in NETWORK_TOOLS.items() if not shutil.which(name, path=path)
-    }:
+    if missing := missing_network_tools():
         raise MachineError(
             f"the role worker needs {' and '.join(missing)}, which this machine does not have",
             f"On Debian and Ubuntu: apt-get install {' '.join(missing.values())}",

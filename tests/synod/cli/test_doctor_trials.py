@@ -9,7 +9,7 @@ from synod.doctor.facts import Trial, Work
 from synod.doctor.judge_work import judge_work
 
 TRIAL = Trial(kind="a process", resolvers=("240.53.0.1",), outside=Code.NXDOMAIN)
-WORK = Work(programs=(("agent", "ok"),), is_machine=True, trials=(TRIAL, TRIAL), serves_dns=True)
+WORK = Work(programs=(("agent", "ok"),), log="PROGRAM.log", trials=(TRIAL, TRIAL), serves_dns=True)
 SOUND = dict.fromkeys(("programs", "tasks", "names", "reach"), "ok")
 
 
