@@ -219,7 +219,8 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     shown = gauge.resource.shown
     claim = f"its claim of {shown(use.claim)}" if use.claim else "no claim"
     what = f"held {shown(use.held)} with {claim}" if use.held >= gauge.lines.much else "was filling it"
-    where = f"; it wrote to {elsewhere[:200]}, which stays" if elsewhere and use.kept > use.held else ""
+    elsewhere = "".join(filter(str.isprintable, elsewhere[:200]))  # a file's name need not be UTF-8
+    where = f"; it wrote to {elsewhere}, which stays" if elsewhere and use.kept > use.held else ""
     return (
         f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free, and the task {what}{where}"
     )

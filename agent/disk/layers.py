@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import Container
 from pathlib import Path
 from typing import Any
 
@@ -40,9 +40,8 @@ class Layers:
             self._nursery.start_soon(self._ask, local, states)
         return subject
 
-    def forget(self, task: str) -> None:
-        self._known.pop(task, None)
-        self._asked.discard(task)
+    def keep_only(self, tasks: Container[str]) -> None:
+        self._known = {task: known for task, known in self._known.items() if task in tasks}
 
     async def _ask(self, local: LocalTask, states: object) -> None:
         places: dict[str, Kind] = {}
@@ -74,9 +73,8 @@ class Layers:
                 known = states, 0.0, earlier[2] if earlier else Subject({}, is_process=False)
             else:
                 known = states, until, Subject(places, leaders, is_process=False, layer_bytes=layer_bytes)
-        with suppress(KeyError):  # it was forgotten meanwhile
-            self._asked.remove(local.id)
-            self._known[local.id] = known
+        self._asked.remove(local.id)
+        self._known[local.id] = known
 
 
 def _places(local: LocalTask, facts: dict[str, Any]) -> dict[str, Kind]:

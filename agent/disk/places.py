@@ -54,7 +54,7 @@ def _disposable(local: LocalTask, task_folder: Path) -> list[Path]:
 def clear(local: LocalTask, task_folder: Path) -> None:
     """Delete the scratch files of a task that has ended. Its records and logs stay. Blocks."""
     for directory in _disposable(local, task_folder):
-        if directory.is_symlink():
+        if os.path.islink(directory):  # noqa: PTH114
             continue
         with suppress(OSError), os.scandir(directory) as entries:
             for entry in entries:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,9 +18,10 @@ def layers_directory(info: Mapping[str, Any]) -> str:
     own = str(info.get("DockerRootDir", ""))
     address = (info.get("Containerd") or {}).get("Address", "")
     is_child = address.endswith("/docker/containerd/containerd.sock")  # the engine has started it
+    is_child |= not address and os.path.isdir(f"{own}/containerd/daemon")  # noqa: PTH112
     if is_child or _SNAPSHOTTER not in (info.get("DriverStatus") or ()):
         return own
     root = CONTAINERD_ROOT
     with suppress(OSError, ValueError):
         root = str(tomllib.loads(CONTAINERD_CONFIG.read_text("utf-8")).get("root") or root)
-    return root if Path(root).is_dir() else own
+    return root if os.path.isdir(root) else own  # noqa: PTH112

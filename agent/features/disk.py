@@ -117,7 +117,8 @@ class Disk(Feature):
         if subjects:
             meters = {self._meters.setdefault(task, Meter()): subject for task, subject in subjects.items()}
             devices = {watch.device for watch in self._watches}
-            await trio.to_thread.run_sync(advance_all, meters, devices, ROUND_S, abandon_on_cancel=True)
+            with suppress(OSError):  # no file can be opened at present: the next round tries again
+                await trio.to_thread.run_sync(advance_all, meters, devices, ROUND_S, abandon_on_cancel=True)
             self._look()
         self._final |= {task for task in ended if not self._meters[task].is_under_way}
         for task, claim in claims.items():
@@ -148,10 +149,8 @@ class Disk(Feature):
         self._final &= tasks
         self._evicted &= self._agent.local.keys()
         self._cleared &= self._agent.local.keys()
-
-    async def before_removal(self, local: LocalTask) -> None:
         if self._layers is not None:
-            self._layers.forget(local.id)
+            self._layers.keep_only(tasks)
 
     def _states(self, task: str) -> list[ContainerState]:
         local, states = self._agent.local.get(task), self._agent.machine.containers

@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use, claim_bytes, lines_of
+from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use, claim_bytes, lines_of, under_pressure
 from api.marathon import translate
 from api.marathon.spec import read_app
 from cluster.records import TaskOverride
@@ -126,6 +126,11 @@ def test_a_file_system_without_a_number_of_inodes_is_never_short_of_them():
     gauge = Gauge(INODES)
     gauge.observe(0, 0, 0)
     assert not gauge.is_short and not gauge.is_watched and gauge.pause_s == 1
+
+
+def test_a_reason_can_be_stored_whatever_a_file_is_called():
+    reason = under_pressure(Gauge(BYTES), "/d", Use(kept=1), "/tmp/a\udcff\n")
+    assert reason.encode().endswith(b"it wrote to /tmp/a, which stays")
 
 
 def test_claims():

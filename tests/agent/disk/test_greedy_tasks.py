@@ -120,8 +120,9 @@ def test_a_pinned_volume_stays(machine):
     big.unlink()
 
 
-def test_a_task_that_takes_the_last_byte_at_once_is_stopped_and_the_cluster_recovers(machine):
-    machine.submit("fallocate -l 1G big; cat /dev/zero >> big; sleep 600", **OWN)
+@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
+def test_a_task_that_takes_the_last_byte_at_once_is_stopped_and_the_cluster_recovers(machine, runtime):
+    machine.submit(f"fallocate -l 1073741824 big; {BLOCK.format(999)} >> big; sleep 600", **runtime)
     until(lambda: "DiskPressureError" in machine.attempts())
     until(lambda: is_taken(machine.journal, b"probe"))
 
