@@ -25,6 +25,7 @@ from journal.errors import JournalError
 from journal.types import Revision
 
 RETRY_S = 5.0
+Listener = Callable[[Commit | None], None]
 
 
 class Surroundings:
@@ -34,7 +35,7 @@ class Surroundings:
         self.machines_changed = trio.Event()
         """Set once ``machines`` would return something else than it did last."""
         self.was_heard = trio.Event()
-        self._on_names: list[Callable[[Commit | None], None]] = [lambda _: on_names()] if on_names else []
+        self._on_names: list[Listener] = [lambda _: on_names()] if on_names else []
         self._cluster = cluster
         self._registrations = keys.within(cluster, Kind.INSTANCE)
         self._prefixes = [keys.NAMES] * names + [self._registrations] * machines
@@ -45,7 +46,7 @@ class Surroundings:
     def _state(self) -> ClusterState | None:
         return self._feed.state if self._feed else None
 
-    def listen_to_names(self, listener: Callable[[Commit | None], None]) -> None:
+    def listen_to_names(self, listener: Listener) -> None:
         """Add a listener like ``ClusterFeed.listener``, for what changes names."""
         self._on_names.append(listener)
 

@@ -139,17 +139,18 @@ def test_every_feature_is_listed_and_has_no_misspelt_hook():
     }
     assert defined == {kind.__name__ for kind in main.FEATURES}
     public = {name for kind in main.FEATURES for name in vars(kind) if not name.startswith("_")}
-    assert public - set(dir(Feature)) == {"knows", "provide_for_image"}, "these are not hooks"
+    assert public - set(dir(Feature)) == {"knows", "provide_for_image", "drop_fetched"}, "these are not hooks"
 
 
 ASSIGNABLE = {
     # The interfaces of trio, tarfile, ssl, and of what all programs share.
     *("deadline", "relative_deadline", "check_hostname", "verify_mode", "extraction_filter"),
     *("mode", "mtime", "size", "uid", "gid", "feed.listener", "program.on_stop", "watched.replica"),
+    "watched.health",
     # State that changes while the agent runs.
     *("stream.*", "job.*", "watched.at", "watched.cpu_s", "watched.counters", "task.info", "task.is_to_kill"),
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
-    "self._retention.rules",
+    *("self._retention.rules", "queue.given_up_at", "self._absences[-1].until"),
 }
 
 
