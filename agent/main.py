@@ -29,6 +29,7 @@ from agent.features.images import BuiltImages
 from agent.features.logs import Logs
 from agent.features.network import Network, SecurityGroups
 from agent.features.reserve import Reserve
+from agent.features.routes import Routes
 from agent.features.upkeep import Upkeep
 from agent.features.usage import Usage
 from agent.features.volumes import Volumes
@@ -57,6 +58,7 @@ FEATURES: tuple[type[Feature], ...] = (
     TaskCredentials,
     TaskMetadata,
     Network,
+    Routes,
     Firewall,
     Dns,
     Logs,  # before Volumes: a task's streams are closed only when nothing else can put off its removal

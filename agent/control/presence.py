@@ -93,7 +93,6 @@ class Presence:
         """The revision of this agent's latest sign of life; None before the first."""
         self.is_leaving = False
         """Whether this is a pool's machine that is drained or deregistered."""
-        self.is_deregistered = False
         self._cluster, self._instance = self.folder.identity.cluster, self.folder.identity.instance
         self._alive = Alive(incarnation=self.incarnation)
         self._troubles: dict[str, tuple[str, bool]] = {}
@@ -189,9 +188,6 @@ class Presence:
                         await lease.lost.wait()
                         nursery.cancel_scope.cancel()
                 self.log.warning("lease.lost", lease=lease.id)
-            except Deregistered:
-                self.is_deregistered = True
-                raise
             except WrongCluster as error:
                 raise self.foreign(error) from error
             except OfferRejected as rejected:

@@ -1,8 +1,4 @@
-"""A network for an agent's tasks: its firewall, their security groups, and the routes to other machines.
-
-There is no overlay and no daemon: machines in one network send to each other's subnets directly. Who is there
-comes from the journal's tail. Without it the routes stay as they are.
-"""
+"""A network for an agent's tasks: its firewall, and their security groups."""
 
 from __future__ import annotations
 
@@ -19,11 +15,12 @@ from agent.control.loop import Agent
 from agent.control.presence import AgentError, Deregistered
 from agent.decide.groups import Site
 from agent.decide.model import LEFT
-from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
+from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of
 from agent.dns.listening import ROUTED
 from agent.dns.upstream import PORT as DNS_PORT
 from agent.features import Context, Feature
 from agent.host.folder import AgentFolder
+from agent.net import tunnel
 from agent.net.network import (
     ENDED_S_MAX,
     Reserved,
@@ -44,8 +41,6 @@ from journal.offers import prefix_range
 from journal.program.process import leaves
 
 RETRY_S = 5.0
-LOOK_AGAIN_S = 30.0
-"""So often routes are looked at even if nobody came or went."""
 
 
 class Network(Feature):
@@ -55,22 +50,6 @@ class Network(Feature):
         if network is not None:
             keep = partial(keep_repaired, set_trouble=context.agent.presence.set_trouble, log=log)
             context.nursery.start_soon(partial(keep, network.repair, source="network"))
-        if network is not None and network.subnet:
-            await self._keep_routes(network)
-
-    async def _keep_routes(self, network: TaskNetwork) -> None:
-        """Have a route to each other machine's tasks, until cancelled."""
-        surroundings, instance = self.context.surroundings, self.context.agent.instance
-        while True:
-            machines, pause_s = surroundings.machines(), LOOK_AGAIN_S
-            if instance in machines and machines[instance].task_subnet == network.subnet:
-                try:
-                    await network.reach(ways(machines, instance))
-                except OSError as error:
-                    self.context.log.error("machine.refused", action="routes", reason=str(error))
-                    pause_s = RETRY_S
-            with trio.move_on_after(pause_s):
-                await surroundings.machines_changed.wait()
 
 
 class SecurityGroups(Feature):
@@ -165,6 +144,10 @@ async def leaving_network(
         if not has_tasks and (is_removed or not network.others):
             with trio.CancelScope(shield=True):
                 try:
+                    if is_removed:
+                        await trio.to_thread.run_sync(
+                            tunnel.remove, agent.instance, agent.presence.folder.path
+                        )
                     await trio.to_thread.run_sync(clear, agent.instance, ENDED_S_MAX)
                 except OSError as error:
                     log.warning("network.left", reason=str(error))

@@ -47,6 +47,15 @@ def _attributes(_context: click.Context, _option: click.Parameter, given: Iterab
     return tuple(f"{name}={value}" for name, value in pairs.items()) or None
 
 
+def _wireguard(_context: click.Context, _option: click.Parameter, mode: str | None) -> str | None:
+    if mode == "always" and os.geteuid() == 0:  # others are told that the command needs root
+        from agent.net.tunnel import why_unavailable
+
+        if why_not := why_unavailable():
+            raise click.BadParameter(why_not)
+    return mode
+
+
 trait_options = options(
     option("--zone", type=_zone, metavar="ZONE", help="A worker's zone.  [default: the cloud's, else local]"),
     option(
@@ -60,6 +69,7 @@ trait_options = options(
     option(
         "--wireguard",
         type=click.Choice(["auto", "always", "off"]),
+        callback=_wireguard,
         help="When a worker's tasks use WireGuard.  [default: auto, where direct routes fail]",
     ),
 )

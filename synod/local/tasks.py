@@ -83,9 +83,11 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
     for folder, _socket in agents:
         instance = instance_of(folder)
         if instance and (folder / "network.json").exists():
+            from agent.net import tunnel
             from agent.net.network import ENDED_S_MAX, clear
 
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
+                tunnel.remove(instance, folder)
                 clear(instance, ENDED_S_MAX)
         if instance and (folder / "docker-rules.json").exists():
             from agent.net import engine

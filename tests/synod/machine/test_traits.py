@@ -57,6 +57,13 @@ def test_wireguard_always_reaches_the_agent_and_later_workers(folder: MachineFol
     assert passed_on(folder, [WORKER]) == " --wireguard always" and not passed_on(folder, [EDGE])
 
 
+def test_wireguard_always_is_refused_without_its_tools(synod: Synod, folder, monkeypatch) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("agent.net.tunnel._path_of", lambda _program: "")
+    done = synod("join", "t", "--wireguard", "always")
+    assert done.code == 64 and "install wireguard-tools" in done.err, done
+
+
 def test_only_a_worker_has_them() -> None:
     with pytest.raises(CommandFailed, match="--zone is for the role worker"):
         with_traits(MACHINE._replace(wanted=(EDGE,)), {"zone": "a", "gpus": None})

@@ -1,0 +1,26 @@
+"""Scenarios of ``tests/agent/enclosed`` and others, with all machines' tasks behind WireGuard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.agent.enclosed.conftest import machine as machine
+from tests.agent.enclosed.machines import Machines
+
+collect_ignore = ["conftest.py"]
+
+
+@pytest.fixture(scope="module")
+def always() -> Iterator[None]:
+    """Start every agent that has a subnet with ``--wireguard always``."""
+    start = Machines.start_agent
+
+    def start_agent(machines: Machines, number: int, subnet: str, *options: str, **where):
+        more = ("--wireguard", "always") if subnet != "off" else ()
+        return start(machines, number, subnet, *options, *more, **where)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Machines, "start_agent", start_agent)
+        yield
