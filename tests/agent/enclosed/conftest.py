@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
+import psutil
 import pytest
 
 from tests.support.waiting import until
@@ -47,11 +48,17 @@ def get(url: str) -> str:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def machine() -> None:
+def machine() -> Iterator[None]:
     links = run("ip", "-o", "link").splitlines()
     assert len(links) == 1, f"this is no enclosure: {links}"
     run("mount", "-t", "tmpfs", "none", "/run")
     run("ip", "link", "set", "lo", "up")
+    yield
+    # A tunnel outlives its agent, and any agent whose probe was lost may have tried one.
+    tunnels = [child for child in psutil.Process().children() if child.name() == "wireguard-go"]
+    for tunnel in tunnels:
+        tunnel.kill()
+    psutil.wait_procs(tunnels, DEADLINE_S)
 
 
 @pytest.fixture

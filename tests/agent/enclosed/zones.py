@@ -10,6 +10,7 @@ import json
 import socket
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -29,9 +30,6 @@ from cluster.kinds import Kind
 from cluster.records import Action, Balancer, Listener, Service, TargetGroup, TargetType
 from cluster.records.balancing import ForwardTo, RegisteredTarget
 from journal.client import connect
-from synod.local.balancers import stop_proxies
-from synod.local.processes import Children
-from synod.local.tasks import stop_tasks
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.groups import HTTP, OUT, Peer, Stage
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, NODE, SERVES, SYNOD, Machines, ask, defined
@@ -95,6 +93,16 @@ class Zones(Machines):
         self.processes[name].kill()
         self.processes[name].wait()
 
+    def power_off(self) -> None:
+        """End all that the test has started. In an enclosure, orphans are this process's children too."""
+        for name in self.processes:
+            self.kill(name)
+        while children := psutil.Process().children(recursive=True):
+            for child in children:
+                with suppress(psutil.NoSuchProcess):
+                    child.kill()
+            psutil.wait_procs(children, DEADLINE_S)
+
 
 @pytest.fixture(scope="module")
 def zones(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zones]:
@@ -119,11 +127,7 @@ def zones(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Zones]:
             zones.start_worker(number)
         yield zones
     finally:
-        for process in reversed(zones.processes.values()):
-            process.terminate()
-            process.wait()
-        stop_proxies(zones.folder, zones.processes)
-        stop_tasks([(zones.folder / f"worker-{number}", "") for number in ZONES], Children())
+        zones.power_off()
 
 
 async def test_a_cluster_spans_zones(zones: Zones) -> None:

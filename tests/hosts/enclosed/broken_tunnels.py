@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -11,7 +10,6 @@ import pytest
 from agent.net.namespaces import within
 from agent.net.tunnel import KEY
 from cluster.feed import share
-from cluster.ops import stop_task
 from journal.client import connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.groups import Stage
@@ -35,9 +33,7 @@ def zones(tmp_path) -> Iterator[Zones]:
             run(*zones.inside(number), "nft", f"add table netdev wire; {chain}; {counts}")
         yield zones
     finally:
-        for process in reversed(zones.processes.values()):
-            process.terminate()
-            process.wait()
+        zones.power_off()
 
 
 async def test_always_fails_closed_and_says_why(zones: Zones) -> None:
@@ -69,9 +65,6 @@ async def test_always_fails_closed_and_says_why(zones: Zones) -> None:
             (zones.folder / "worker-4" / KEY).unlink()
             await eventually(lambda: zones.shell(1, "wg show all peers") not in ("", before))
             await second.comes_to_reach(first)
-            for view in feed.state.tasks(CLUSTER):
-                await stop_task(journal, view, now=time.time())
-            await stage.until(lambda state: not state.counts(CLUSTER).live)
     for number in (1, 4):
         assert "counter packets 0 " in zones.shell(number, "nft list table netdev wire")
 
