@@ -77,10 +77,14 @@ def end_tasks(agents: Sequence[tuple[Path, str]], children: Children, term_s: fl
 
 
 def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
-    """As ``end_tasks``, and remove the tasks' networks."""
+    """As ``end_tasks``, and remove the tasks' networks and their resolver."""
+    from agent.dns import handover
+
     agents = list(agents)
     end_tasks(agents, children, TERM_PATIENCE_S)
     for folder, _socket in agents:
+        with contextlib.suppress(OSError):  # it exits by itself once the directory is gone
+            handover.dismiss(folder)
         instance = instance_of(folder)
         if instance and (folder / "network.json").exists():
             from agent.net import tunnel
