@@ -175,6 +175,8 @@ class LocalConnection:
             if self._closed or self._find() is not node:
                 raise Unavailable(f"the node at {self._endpoint} has stopped")
             chunk = node.tails.read(after, bytes_max)
+            if chunk.last == after:
+                node.check_following()
             found = wanted.of(chunk.commits)
             yield TailMessage(chunk.first, chunk.last, found, node.tails.revision)
             after = chunk.last

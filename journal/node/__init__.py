@@ -8,6 +8,7 @@
 * ``leases``, ``lease_clock``, ``floor``: what a leader offers by itself.
 * ``identities``, ``unreached``: whether the peers are who they were, and where everybody is.
 * ``recovery``, ``snapshots``, ``upkeep``, ``retention``: from the disk, and how it is looked after.
+* ``room``, ``full_disks``, ``resting``: the space left on the disk, and how a cluster goes on without any.
 * ``report``: what a node says of itself.
 """
 

@@ -7,6 +7,7 @@ whether a majority of the voters that it leaves is there (``pending_change``).
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from journal.entries import pack_membership
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Unavailable
@@ -20,6 +21,9 @@ from journal.types import NodeId, Revision
 
 DISK_TIMEOUTS = 3
 """A leader whose disk takes longer than so many election timeouts for one write hands over."""
+
+LEAVE_RETRY_TIMEOUTS = 3
+"""Between two tries of a leader with a full disk to hand over. Nothing is proposed during one."""
 
 Command = Callable[[bytes, CommandReply], None]
 """Proposes an entry that is not made of offers, and says what became of it."""
@@ -38,6 +42,7 @@ class Members:
         self._command = command
         self._logger = env.log
         self._changing_members = False
+        self._leaves_at = -inf
         self._change: PendingChange | None = None
         self._settling: tuple[CommandReply, Revision] | None = None
         """Who asked for a change that is made, until those who left with it are needed no more."""
@@ -106,6 +111,17 @@ class Members:
             self._logger.warning("leader.disk_hangs", since_s=round(under_way_s, 1), stays=str(error))
         else:
             self._logger.warning("leader.disk_hangs", since_s=round(under_way_s, 1))
+
+    def leave_full_disk(self, now: float) -> None:
+        """This leader's disk is full, and a quorum has room: one of those is to lead."""
+        if now < self._leaves_at or self._transfer_reply is not None or not self._standing.leads:
+            return
+        try:
+            self.transfer(None, lambda _result: None)
+        except Unavailable:
+            return  # nobody is far enough yet
+        self._leaves_at = now + LEAVE_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
+        self._logger.warning("leader.disk_full", action="the leadership is handed over")
 
     # -- the members ------------------------------------------------------------------
 

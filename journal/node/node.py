@@ -35,7 +35,7 @@ from journal.node.config import NodeConfig as NodeConfig
 from journal.node.identities import PeerReply
 from journal.node.on_trio import TrioClock as TrioClock
 from journal.node.parts import build
-from journal.node.report import Report, members_of
+from journal.node.report import RESTS, Report, members_of
 from journal.node.turns import Turns
 from journal.offers import RawBatch, Rejected, Verdict
 from journal.paxos.changes import MemberChange
@@ -289,12 +289,18 @@ class Node(Turns):
         if not linearizable and self.space.revision >= at_least:
             reply(self.space.revision)
             return
+        self.check_following()
         self._reads.add(reply, self._clock.now(), at_least=at_least, linearizable=linearizable)
         self._driver.wake()  # a read needs turns, and no ticks
 
     def check_readable(self) -> None:
         """Raise ``Unavailable`` where this node has no space to read from, not even an old one."""
         self._snapshots.check_readable()
+
+    def check_following(self) -> None:
+        """Raise ``Unavailable`` where it is no use waiting for this node to fold more."""
+        if self._core.rests and self._report.lag:
+            raise Unavailable(f"the disk of node {self.config.node} is full, so it has fallen behind")
 
     def damaged(self, error: RecordDamaged) -> None:
         """Tell the node that a reader of its space met a damaged record."""
@@ -363,7 +369,7 @@ class Node(Turns):
 
     def not_ready(self) -> str:
         """Return why this node should be sent no clients at present; empty where it is ready."""
-        return not_ready(self.alarms(), self._report.lag)
+        return not_ready(self.alarms(), self._report.lag) or (RESTS if self._core.rests else "")
 
     def status(self) -> NodeStatus:
         return self._report.status(stopping=self._stopping)

@@ -123,7 +123,7 @@ def build(
     )
     host = SnapshotHost(env, start, membership, tails, writes, folding, node)
     history = History(env, space, admission)
-    room = Room(env, care, core, space, standing, writes, history, disk_free)
+    room = Room(env, care, core, space, standing, writes, history, host.catch_up, disk_free)
     return Parts(
         env=env,
         log_store=log,

@@ -39,6 +39,8 @@ class PendingChange:
             learner = self.change.node
             if learner not in heard or not progress[learner].chosen:
                 return f"learner {learner} has not been heard from recently"
+            if progress[learner].rests:
+                return f"the disk of learner {learner} is full: promote it when it has room"
             lag = chosen - progress[learner].chosen
             if lag > window_slots_max:
                 return f"learner {learner} is {lag} slots behind: promote it when it has caught up"
@@ -46,6 +48,9 @@ class PendingChange:
             check_alive(self.after, heard)
         except ValueError as error:
             return str(error)
+        resting = sorted(node for node in heard & self.after.voter_ids - {leader} if progress[node].rests)
+        if not is_quorum(heard.difference(resting), self.after.voter_ids):
+            return f"the majority would be lost: the disk of node {resting[0]} is full"
         return ""
 
 

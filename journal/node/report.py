@@ -14,6 +14,8 @@ from journal.security.life import Life
 from journal.status import Alarm, LinkStatus, NodeMember, NodeStatus, PeerStatus, alarms_of, health_of
 from journal.types import NodeId, Slot
 
+RESTS = "disk full: no entries are stored here until there is room, so fault tolerance is reduced"
+
 
 class Report:
     """The parts of a node, looked at together."""
@@ -53,9 +55,9 @@ class Report:
             disowned=self._parts.identities.disowned,
             removed=node in core.newest_membership[1].retired,
             leaderless=leaderless,
-            lag=self.lag,
+            lag=0 if core.rests else self.lag,
             lag_max=self._config.limits.window_slots_max,
-            snapshot=self._parts.snapshots.catch_up.described,
+            snapshot="" if self._parts.catch_up.is_paused else self._parts.catch_up.described,
             disk_free_bytes=self._parts.room.free_bytes,
             disk_full=self._disk_full_text(),
             damaged=self._damage_text(),
@@ -72,9 +74,17 @@ class Report:
         return life.alarm(f"node/{self._config.node}", now) if life is not None else ""
 
     def _disk_full_text(self) -> str:
-        full = self._parts.room.full(self._parts.env.clock.now())
+        room, now = self._parts.room, self._parts.env.clock.now()
+        full = room.full(now)
+        if self._parts.core.rests:
+            return RESTS
         if full is None:
-            return ""
+            nodes = ", ".join(
+                map(str, sorted(self._parts.core.membership.voter_ids & {*room.plan(now).excused}))
+            )
+            return nodes and f"disk of node {nodes} full: the others go on, but fault tolerance is reduced"
+        if room.resting.is_excused(now):
+            return "disk full: fault tolerance is reduced"
         advice = "" if self._parts.history.retention.disk_percent else " (`synod compact` frees the history)"
         if full.node == self._config.node and not self._parts.standing.leads:
             return f"disk full: the leader refuses offers that add data{advice}"

@@ -5,7 +5,8 @@ With less and less left, a node
 1. asks the leader to compact when the history has outgrown its share;
 2. below ``low_bytes``: keeps next to no log for lagging peers, reclaims all garbage at once, and asks for as
    much of the history to go as the retention allows;
-3. below the reserve: is *full*, and the leader takes only what frees something (``intake.when_full``);
+3. below the reserve: is *full*. The others go on without it if they can (``full_disks``); else the leader
+   takes only what frees something (``intake.when_full``);
 4. holds back in memory what a deletion would add to the history, if that does not fit (``writer``).
 
 Measuring may block, so it is done beside the node's turns.
@@ -20,17 +21,23 @@ from typing import Final, NamedTuple
 from journal.errors import JournalError, Overloaded, RecordDamaged, SpaceFull
 from journal.intake.when_full import Allowance
 from journal.node.config import Environment
+from journal.node.full_disks import Plan, plan
 from journal.node.history import History
+from journal.node.resting import Resting
 from journal.node.retention import history_bytes_max
 from journal.node.standing import Standing
 from journal.node.writer import Writer
 from journal.offers import RawBatch
+from journal.paxos.config import PeerProgress
 from journal.paxos.core import Paxos
 from journal.repair.care import DiskCare
 from journal.retention import DISK_PERCENT, SET_IT, Retention
+from journal.snapshots.catchup import CatchUp
+from journal.snapshots.records import FAMILIES
 from journal.space import Space
 from journal.status import READY_LAG_SLOTS_MAX
 from journal.storage import Reader
+from journal.storage.records import HISTORY, family_end
 from journal.storage.sizing import low_bytes
 from journal.storage.state import read_state
 from journal.storage.usage import Disk, Range, Usage
@@ -41,8 +48,8 @@ is written about four times: to the log and the space, and again when LevelDB ma
 KEPT_PART: Final = 0.875
 """A history that has outgrown its share is cut to this part of it, so that the next cut is a while off."""
 PATIENCE_S: Final = 6.0
-"""So long after a disk became full, clients of a bounded journal are told to retry: it is making room. Less
-than a command's timeout, so that a command ends with the reason."""
+"""So long after a disk became full, clients are told to retry if the journal is bounded (it is making room)
+or a quorum has room. Less than a command's timeout, so that a command ends with the reason."""
 RETRY_AFTER_MS: Final = 200
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 """With more deleted values held back in a node's memory, deletes are refused too, until a compaction."""
@@ -61,6 +68,7 @@ class Survey(NamedTuple):
     """The compaction that would bring the history within its share; 0: none is needed."""
     log_from: int = 0
     """Slots before this one take too much to be kept for lagging peers."""
+    snapshot_bytes: int = 0
 
 
 class Room:
@@ -75,6 +83,7 @@ class Room:
         standing: Standing,
         writer: Writer,
         history: History,
+        catch_up: CatchUp,
         disk_free: Callable[[], int | None],
     ) -> None:
         """``disk_free``: the bytes left on the disk, where somebody knows better than the storage."""
@@ -90,6 +99,8 @@ class Room:
         self._writer = writer
         self._history = history
         self._disk_free = disk_free
+        self._counters = env.counters
+        self.resting = Resting(env, core, writer, catch_up)
         self._allowance = Allowance(space, env.config.workload, self._reserve)
         self._logged_at_look = 0
         self._full_since = inf
@@ -104,11 +115,16 @@ class Room:
     def is_look_due(self, now: float) -> bool:
         """Now and then, and when much was written since: a fast journal writes more in a second than the
         reserve holds."""
-        logged = self._writer.logged_bytes - self._logged_at_look
+        logged = self._taken_bytes - self._logged_at_look
         return self._care.is_space_due(now) or logged * LOGGED_PARTS > self._reserve
 
     def begin_look(self) -> None:
-        self._logged_at_look = self._writer.logged_bytes
+        self._logged_at_look = self._taken_bytes
+
+    @property
+    def _taken_bytes(self) -> int:
+        fetched = 0 if self.free_bytes is None else self._counters.snapshot_received_bytes
+        return self._writer.logged_bytes + fetched
 
     def look(self) -> tuple[int | None, int]:
         """Return the bytes that are free, if known, and those that the data takes."""
@@ -142,9 +158,12 @@ class Room:
             cut = 0 if most is None or history <= most else usage.revision_within(int(most * KEPT_PART))
             log_bytes = min(limits.log_bytes_retained, self._reserve // 16 if self.is_low else inf)
             log_from = usage.slot_within(limits.log_slots_retained, int(log_bytes))
+            present = sum(
+                disk.bytes_in(family, family_end(family)) for family in FAMILIES if family != HISTORY
+            )
         except RecordDamaged:
             return Survey(capacity)  # the scrub finds it too, and has it repaired
-        return Survey(capacity, history, removed, garbage, cut, log_from)
+        return Survey(capacity, history, removed, garbage, cut, log_from, max(1, present + history))
 
     @property
     def free_bytes(self) -> int | None:
@@ -167,6 +186,12 @@ class Room:
             core.compact_to = self.surveyed.compact_to
         else:
             core.compact_to = 0  # the retention that it knows may have been changed since
+        now = self._clock.now()
+        self.resting.tend(now, self.free_bytes, self.size_bytes)
+        planned = self.plan(now)
+        if planned.refuses_for is None or not self._standing.leads:
+            self._full_since = inf
+        core.excuse(planned.excused, self.surveyed.snapshot_bytes if self._disk else self.size_bytes)
 
     def compaction_asked(self, now: float) -> int:
         """As leader, return the furthest compaction that this node or a peer needs."""
@@ -176,20 +201,22 @@ class Room:
         alive = self._standing.alive(now)
         return max(self._core.compact_to, 0, *(progress[node].compact_to for node in alive & progress.keys()))
 
-    def full(self, now: float) -> SpaceFull | None:
-        """Why nothing that grows the space is taken in: this disk or that of a voter is full. None: it is.
+    def plan(self, now: float) -> Plan:
+        """Return what this node does about full disks. One that does not lead knows only of its own."""
+        core, node = self._core, self._config.node
+        progress = core.peers_progress
+        if not core.full and not any(peer.full for peer in progress.values()):
+            return Plan()
+        alive = {peer: progress[peer] for peer in self._standing.alive(now)}
+        alive[node] = PeerProgress(core.chosen, now, core.full, can_rest=True)
+        return plan(node, alive, core.membership.voter_ids, self._config.paxos.accept_ahead_slots_max)
 
-        A voter that runs out of space cannot vote, so its alarm counts like this node's own; that of a voter
-        which is not heard any more does not.
-        """
-        if self._core.full:
-            return SpaceFull(self._config.node, self._care.free_bytes, self._reserve)
-        progress = self._core.peers_progress
-        if any(peer.full for peer in progress.values()):
-            for node in sorted(self._standing.alive(now) & self._core.membership.voter_ids):
-                if progress[node].full:
-                    return SpaceFull(node, None, self._reserve)
-        return None
+    def full(self, now: float) -> SpaceFull | None:
+        """Why nothing that grows the space is taken in: a full node is needed. None: it is."""
+        node = self.plan(now).refuses_for
+        if node is None:
+            return None
+        return SpaceFull(node, self._care.free_bytes if node == self._config.node else None, self._reserve)
 
     def refusal(self, batch: RawBatch, now: float) -> JournalError | None:
         """As leader, return why there is no room for ``batch``; None if there is."""
@@ -202,13 +229,14 @@ class Room:
             self._allowance.renew()
         if self._allowance.admits(batch, deletes=not self._is_overfull(now)):
             return None
-        if now - self._full_since < PATIENCE_S and self._history.retention.disk_percent:
+        is_passing = self._history.retention.disk_percent or self.plan(now).is_passing
+        if is_passing and now - self._full_since < PATIENCE_S:
             return Overloaded("disk_reserve_bytes", self._reserve, RETRY_AFTER_MS)
         return full
 
     def _is_overfull(self, now: float) -> bool:
         progress = self._core.peers_progress
-        alive = self._standing.alive(now) & progress.keys()
+        alive = self._standing.alive(now).difference(self.plan(now).excused)
         return self._core.overfull or any(progress[node].overfull for node in alive)
 
     # -- for those who watch it -------------------------------------------------------

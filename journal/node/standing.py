@@ -51,7 +51,10 @@ class Standing:
         }
 
     def best_peer(self, now: float) -> NodeId | None:
-        """Return who would best lead in this leader's place: the living voter that knows most."""
+        """Return who would best lead in this leader's place: the living voter that knows most, and if
+        possible has room on its disk."""
         progress = self._core.peers_progress
         alive = self.alive(now) & self._core.membership.voter_ids
-        return max(sorted(alive), key=lambda node: progress[node].chosen, default=None)
+        return max(
+            sorted(alive), key=lambda node: (not progress[node].full, progress[node].chosen), default=None
+        )

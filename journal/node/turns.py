@@ -218,6 +218,8 @@ class Turns:
         self._writer.tick(now)
         if self._is_behind_its_disk:
             self._members.leave_disk(self._writer.under_way_s)
+        if self._room.plan(now).hands_over:
+            self._members.leave_full_disk(now)
         self._reads.expire(now, self.space.revision)
         self._members.tick(now)
         self._snapshots.tick(now)
@@ -336,7 +338,7 @@ class Turns:
     def compact(self, revision: Revision, reply: CommandReply, *, force: bool = False) -> None:
         """Forget history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
 
-        It stops at what the workload has not read yet, except with ``force`` or while a disk is full.
+        It stops at what the workload has not read yet, except with ``force`` or while full disks stop writes.
         """
         if not self._standing.leads or self._stopping:
             raise self._standing.leader_error()

@@ -29,6 +29,8 @@ class PeerProgress(NamedTuple):
     """Whether it says that its disk is full but for the reserve."""
     compact_to: int = 0
     overfull: bool = False
+    can_rest: bool = False
+    rests: bool = False
     """As in its last ``HeartbeatReply``."""
 
 

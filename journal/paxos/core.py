@@ -119,6 +119,13 @@ class Paxos:
         """Set by the shell while its disk is full but for the reserve: the leader is told."""
         self.compact_to, self.overfull = 0, False
         """Likewise: see ``HeartbeatReply``."""
+        self.rests = False
+        """Set by the shell of a follower that has no room for entries: it accepts none, learns none and does
+        not stand. That is as safe as the loss of those messages. It still promises."""
+        self.excused_at = now
+        """When a leader last said that it does without this node. Until one is heard, that may be so."""
+        self.leader_snapshot_bytes = 0
+        """What it said then of the size of a snapshot."""
         self.reached: Mapping[NodeId, Reached] = {}
         """Set by the shell: how far the storage of each member is known to have come, its own among them."""
         self._handlers: dict[type, Callable[[NodeId, Any], None]] = {
@@ -297,6 +304,11 @@ class Paxos:
             raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
 
+    def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
+        """As leader, say in the heartbeats from now on that ``nodes`` need not store entries."""
+        if self._lead is not None:
+            self._lead.excused, self._lead.snapshot_bytes = nodes, snapshot_bytes if nodes else 0
+
     def install(
         self, chosen: Slot, ballot: Ballot, memberships: Iterable[tuple[Slot, Membership]], now: float
     ) -> None:
@@ -354,7 +366,7 @@ class Paxos:
             deadlines.append(self._phase1.retry_at)
         if self._pre_vote is not None:
             deadlines.append(self._pre_vote.retry_at)
-        if self.leader is None or self._learner.is_lacking:
+        if (self.leader is None or self._learner.is_lacking) and not self.rests:
             deadlines.append(self._learner.retry_at)
         return min(deadlines)
 
@@ -425,7 +437,7 @@ class Paxos:
     def _end_silence(self) -> None:
         """No leader was heard for longer than this node bears, or its own candidacy failed."""
         self._step_down()
-        if self._is_voter and not self.abstains:
+        if self._is_voter and not (self.abstains or self.rests):
             self._start_pre_vote()
 
     def _start_pre_vote(self) -> None:
@@ -566,7 +578,7 @@ class Paxos:
             # Known chosen, at a ballot of at most this one (``Learner``'s invariant, and what it learns
             # it promises), so with this very value. The quorum that chose it already protects it.
             self._outbox.ack(ballot, slot)
-        elif slot <= learner.chosen + self.config.accept_ahead_slots_max:
+        elif slot <= learner.chosen + self.config.accept_ahead_slots_max and not self.rests:
             if held is None or held.ballot < ballot:
                 acceptor.accept(record)
             self._outbox.ack(ballot, slot)
@@ -585,11 +597,13 @@ class Paxos:
             self._promise(ballot)
         self._follow(sender)
         self._on_announced(sender, message.chosen)
+        if self._node in message.excused:
+            self.excused_at, self.leader_snapshot_bytes = self._now, message.snapshot_bytes
         if message.probe:
             # Says "I have promised nothing above this ballot", which is what a read's probe asks.
             reached = [self.reached[node] for node in (self._node, sender) if node in self.reached]
             told = tuple(reached) if message.reached else ()
-            disk = self.compact_to, self.overfull
+            disk = self.compact_to, self.overfull, self.full, self.rests
             reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, told, *disk)
             self._outbox.send(sender, reply)
 
@@ -627,7 +641,7 @@ class Paxos:
 
     def _ask(self) -> None:
         """Ask a peer for what is chosen and missing here, if it is time."""
-        if self.is_backlogged:
+        if self.is_backlogged or self.rests:
             return
         anybody = self.leader is None or (self._lead is not None and self._lead.must_learn)
         if anybody or self._learner.is_lacking:
@@ -646,6 +660,8 @@ class Paxos:
         for record in message.entries:
             self._acceptor.check_value(record.value)
         self._learner.heard(sender, message.chosen)
+        if self.rests:
+            return
         before = self.chosen
         for record in message.entries:
             if record.slot <= self.chosen:
@@ -685,5 +701,5 @@ class Paxos:
             return  # of an earlier leadership, or a late one
         if self.chosen < message.chosen:
             self._on_announced(sender, message.chosen)
-        if self.chosen >= message.chosen and not self.abstains:
+        if self.chosen >= message.chosen and not (self.abstains or self.rests):
             self._stand()

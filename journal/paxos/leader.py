@@ -70,6 +70,8 @@ class _Peer:
     full: bool = False
     compact_to: int = 0
     overfull: bool = False
+    can_rest: bool = False
+    rests: bool = False
 
 
 @dataclass(slots=True)
@@ -98,6 +100,9 @@ class Leadership:
         self.ballot: Ballot = phase1.ballot
         self.reads = LeaderReads(config.node, outbox)
         self.transfer: _Transfer | None = None
+        self.excused: tuple[NodeId, ...] = ()
+        self.snapshot_bytes = 0
+        """Both go with every heartbeat."""
         self._config = config
         self._phase1 = phase1
         self._acceptor = acceptor
@@ -291,6 +296,7 @@ class Leadership:
         peer.chosen = reply.chosen
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
+        peer.can_rest, peer.rests = reply.can_rest, reply.rests
         if self.reads.is_confirming:
             self._confirm_reads()
         if self.transfer is not None:
@@ -331,7 +337,15 @@ class Leadership:
     def progress(self) -> dict[NodeId, PeerProgress]:
         me = self._config.node
         return {
-            node: PeerProgress(peer.chosen, peer.last_heard, peer.full, peer.compact_to, peer.overfull)
+            node: PeerProgress(
+                peer.chosen,
+                peer.last_heard,
+                peer.full,
+                peer.compact_to,
+                peer.overfull,
+                peer.can_rest,
+                peer.rests,
+            )
             for node, peer in sorted(self._peers.items())
             if node != me
         }
@@ -355,9 +369,8 @@ class Leadership:
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
         """Tell all peers that the leader lives and what is chosen. Probe 0 asks for no answer."""
         self._told_chosen = chosen = self._learner.chosen
-        self._outbox.send_all(
-            self._memberships.nodes_since(chosen + 1), Heartbeat(self.ballot, chosen, probe, reached)
-        )
+        heartbeat = Heartbeat(self.ballot, chosen, probe, reached, self.excused, self.snapshot_bytes)
+        self._outbox.send_all(self._memberships.nodes_since(chosen + 1), heartbeat)
 
     def _retry_accepts(self) -> None:
         """Send again what lacks its quorum, to those who have not answered; a bounded amount at once."""
@@ -407,6 +420,8 @@ class Leadership:
             raise ValueError(f"a transfer to node {self.transfer.to} is under way")
         if peer is None or now - peer.last_heard >= self._config.election_timeout_s:
             raise ValueError(f"node {to} has not responded within {self._config.election_timeout_s:g} s")
+        if peer.rests:
+            raise ValueError(f"the disk of node {to} is full")
         lag = self._learner.chosen - peer.chosen
         if lag > self._config.accept_ahead_slots_max:
             raise ValueError(f"node {to} is {lag} slots behind")

@@ -129,6 +129,10 @@ class Heartbeat:
     probe: int
     reached: tuple[Reached, ...] = ()
     """Now and then: how far the storage of each member is known to have come."""
+    excused: tuple[NodeId, ...] = ()
+    """Members with full disks that the leader does without (``journal.node.full_disks``)."""
+    snapshot_bytes: int = 0
+    """For those: about how large a snapshot is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,13 +142,17 @@ class HeartbeatReply:
     chosen: Slot
     """How far the answerer knows: shows its lag, and makes a transfer safe to start."""
     full: bool = False
-    """The answerer's disk is full but for its reserve: the leader takes nothing that needs more."""
+    """The answerer's disk is full but for its reserve."""
     reached: tuple[Reached, ...] = ()
     """To a heartbeat that has some: how far the answerer's storage has come, and the asker's, as it knows."""
     compact_to: int = 0
     """The answerer's history takes too much of its disk: it asks for a compaction to this revision."""
     overfull: bool = False
     """The answerer has no room even for what deletes add to the history."""
+    can_rest: bool = False
+    """With ``full``: the answerer stops storing entries in time if it is excused. Older versions do not."""
+    rests: bool = False
+    """The answerer stores no entries at present."""
 
 
 @dataclass(frozen=True, slots=True)

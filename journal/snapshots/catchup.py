@@ -118,6 +118,9 @@ class CatchUp:
         self._asked = 0
         self.is_installing = needed > 0 or (found is not None and found.phase is Phase.INSTALLING)
         """From the marker to the loading, or without a space from the start: nothing is to be folded."""
+        self.is_paused = False
+        """Set by the host while it has no room: nothing is fetched, so the source soon gives up its view, and
+        the log that it keeps for it. An installation goes on."""
 
     @property
     def is_idle(self) -> bool:
@@ -167,6 +170,13 @@ class CatchUp:
         self._now = now
         if message.first <= self._host.chosen + 1:
             return  # late: it is learned meanwhile
+        self.fetch_from(sender, now)
+
+    def fetch_from(self, sender: NodeId, now: float) -> None:
+        """Fetch a snapshot from ``sender``, unless one is under way."""
+        self._now = now
+        if self.is_paused:
+            return
         if self._avoided is not None and self._avoided[0] == sender and now < self._avoided[1]:
             return
         if self.is_idle:
@@ -242,6 +252,8 @@ class CatchUp:
             ask = self._held.ask(now, self._limits.snapshot_idle_s * IN_USE_SHARE / 4)
             if ask is not None:
                 self._host.send(self._held.source, ask)
+        if self.is_paused:
+            return
         fetch = self._fetch
         if fetch is not None:
             ask = fetch.ask(now, self._retry_s)

@@ -25,6 +25,7 @@ from journal.client.members import is_made
 from journal.connection import Connection, Connector
 from journal.errors import InvalidRequest, JournalError
 from journal.files import sync_path
+from journal.offers import Offer, Put
 from journal.paxos.changes import AddLearner, Remove
 from journal.program.process import leaves
 from journal.rpc.client.connector import new_connector
@@ -37,7 +38,7 @@ from synod.chaos.fuse.disk import FuseDisk
 from synod.chaos.network import Cuts, Network, inside
 from synod.chaos.network import endpoint as place_of
 from synod.history import Recorder
-from synod.history.client import error_json, record_end
+from synod.history.client import RecordingClient, error_json, record_end
 from synod.local import LocalCluster, LocalClusterError
 from synod.local.processes import last_lines
 from synod.local.view import ballot_of
@@ -311,6 +312,13 @@ class Arena:
                 self.recorder.complete("chaos", number, ended=True)
             except JournalError as error:
                 self.recorder.complete("chaos", number, **error_json(error))
+
+    async def put(self, key: bytes) -> JournalError | None:
+        """Put a key, for the record too; return why that failed, if it did."""
+        async with self.journal() as journal:
+            client = RecordingClient(journal, self.recorder, f"chaos-{self.recorder.number()}")
+            outcome = await client.offer(Offer((Put(key, b"1"),)))
+        return outcome if isinstance(outcome, JournalError) else None
 
     async def transfer(self, to: int) -> str:
         async with self.journal() as journal:

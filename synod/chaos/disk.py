@@ -1,4 +1,4 @@
-"""A small disk for one node, that can be filled and emptied. Only inside an enclosure.
+"""A small disk for one node or machine, that can be filled and emptied. Only inside an enclosure.
 
 As root it is ext4 on a loop device; without (in a user namespace) a tmpfs of the same size. The mount
 is the enclosure's own and goes with it, and the loop device with the mount.
@@ -6,6 +6,7 @@ is the enclosure's own and goes with it, and the loop device with the mount.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import subprocess
@@ -16,8 +17,9 @@ COMMAND_TIMEOUT_S = 20.0
 
 
 class SmallDisk:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, size_bytes: int = DISK_BYTES) -> None:
         self.folder = folder
+        self.size_bytes = size_bytes
         self.kind = ""
         self._ballast = folder / "ballast"
 
@@ -25,32 +27,38 @@ class SmallDisk:
         self.folder.mkdir(parents=True)
         image = self.folder.with_suffix(".img")
         with image.open("wb") as file:
-            file.truncate(DISK_BYTES)
+            file.truncate(self.size_bytes)
         mkfs = ["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal", str(image)]
         loop = ["mount", "-o", "loop", str(image), str(self.folder)]
         if _works(mkfs) and _works(loop):
             self.kind = "ext4 on a loop device"
             return
         image.unlink()
-        size = f"size={DISK_BYTES}"
+        size = f"size={self.size_bytes}"
         if not _works(["mount", "-t", "tmpfs", "-o", size, "none", str(self.folder)]):
             raise OSError(f"no small disk could be mounted at {self.folder}")
         self.kind = "tmpfs"
 
+    def unmount(self) -> None:
+        """The image of a loop device stays, for whoever wants to look into it."""
+        _works(["umount", "--lazy", str(self.folder)])
+
     def fill(self, left_bytes: int = 0) -> int:
         """Take all that is free but for ``left_bytes``; return how many bytes that was."""
-        taken = 0
         with self._ballast.open("ab") as file:
+            had = file.tell()
+            with contextlib.suppress(OSError):  # most of it at once; the writes take the rest
+                os.posix_fallocate(file.fileno(), had, self.free_bytes() - left_bytes - (2 << 20))
             for block in (1 << 20, 1 << 12):
                 buffer = b"\0" * block
                 while self.free_bytes() > left_bytes or not left_bytes:
                     try:
-                        taken += os.write(file.fileno(), buffer)
+                        os.write(file.fileno(), buffer)
                     except OSError as error:
                         if error.errno != errno.ENOSPC:
                             raise
                         break
-        return taken
+            return os.fstat(file.fileno()).st_size - had
 
     def free_bytes(self) -> int:
         found = os.statvfs(self.folder)

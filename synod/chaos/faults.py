@@ -9,7 +9,7 @@ from itertools import product
 
 import trio
 
-from synod.chaos.arena import Arena, ChaosCluster, NoProgress
+from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena, ChaosCluster, NoProgress
 from synod.chaos.clients import ClientFailed
 from synod.chaos.network import CLIENTS, Cuts
 from synod.chaos.schedule import Fault, Round
@@ -168,8 +168,8 @@ async def _compact(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 
 async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    """The small disk fills up. As long as a little is left, its node must go on, refuse what grows the
-    space, and recover by itself; with nothing left at all it may end, but must not be wrong."""
+    """The small disk fills up. As long as a little is left, its node must stay up; with nothing left at all
+    it may end, but must not be wrong. Either way the others must go on, and it must catch up by itself."""
     left_bytes = fault.facts["left_bytes"]
     for node, disk in arena.disks.items():
         if node not in arena.nodes:  # it was removed
@@ -181,12 +181,34 @@ async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
                 arena.may_end.add(node)
             taken = await trio.to_thread.run_sync(disk.fill, left_bytes)
             await trio.sleep(fault.for_s)
+            await _must_go_on(arena, node)
             await trio.to_thread.run_sync(disk.empty)
             arena.recorder.note(f"{taken >> 20} MiB are free again")
             if f"node-{node}" not in arena.cluster.running():
                 arena.say(f"  node {node} had exited")
                 await arena.start(node)
             arena.may_end.discard(node)
+
+
+async def _must_go_on(arena: Arena, node: int) -> None:
+    """The disk of ``node`` is full. Once no other harm is done, puts must be taken and an alarm be raised."""
+    with trio.move_on_after(PROGRESS_TIMEOUT_S):
+        while len(arena.active) > 1 or not _is_done_without(arena, node):  # noqa: ASYNC110  # sampled
+            await trio.sleep(END_LOOK_S)
+        while (refusal := await arena.put(b"full-disk")) is not None:
+            arena.say(f"  {refusal}")
+            await trio.sleep(SAMPLE_INTERVAL_S)
+        arena.say(f"  the others go on without node {node}")
+        return
+    said = {number: f"{status.role} {status.health}" for number, status in sorted(arena.said.items())}
+    arena.problem(f"the others do not go on while the disk of node {node} is full; the nodes report {said}")
+
+
+def _is_done_without(arena: Arena, node: int) -> bool:
+    leader = arena.leader()
+    if leader is None or leader == node:
+        return False
+    return node not in arena.said or "fault tolerance is reduced" in arena.said[leader].health
 
 
 async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:

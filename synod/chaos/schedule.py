@@ -137,7 +137,7 @@ def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> F
     elif kind.name == "rolling-restart":
         facts["signal"] = rng.choice(["SIGTERM", "SIGKILL"])
     elif kind.name == "disk-full":
-        facts["left_bytes"] = rng.choice([0, 32 * 1024 * 1024])
+        facts["left_bytes"] = rng.choice([0, 16, 48]) * 1024 * 1024
     elif kind.name == "kill-client":
         facts["number"] = rng.randrange(10**6)
     elif kind.name == "power-loss":

@@ -26,6 +26,7 @@ from journal.paxos.messages import (
     Promise,
 )
 from tests.sim.damage import damage, put_back, wipe
+from tests.sim.full_disks import fill_disks
 from tests.sim.members import operate
 
 if TYPE_CHECKING:
@@ -305,6 +306,7 @@ KINDS: dict[str, Fault] = {
     "wipe_s": wipe,
     "put_back_s": put_back,
     "full_disk_s": full_disk,
+    "fill_disks_s": fill_disks,
 }
 
 

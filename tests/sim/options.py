@@ -34,6 +34,7 @@ FAULTS = (
         "wipe_s",
         "put_back_s",
         "full_disk_s",
+        "fill_disks_s",
         "clock_rates",
         "power_at_the_end",
     ),
@@ -152,6 +153,8 @@ class Options:
     put_back_s: float = 0.0
     """A disk is put back from a copy of some time ago."""
     full_disk_s: float = 0.0
+    fill_disks_s: float = 0.0
+    """Disks fill up while nothing else goes wrong (``only_full_disks``): then offers must go on."""
     client_death_s: float = 0.0
     down_s: float = 0.5
     """How long a node stays down, on average."""
@@ -311,6 +314,8 @@ def draw(seed: int, *, pressure: bool | None = None) -> Options:
         options = only_slow_disks(options)
     elif apart.random() < 0.03:
         options = only_stalls(options)
+    elif pressure is None and apart.random() < 0.03:
+        options = only_full_disks(options)
     if options.nodes == 7:  # keep a run's cost in bounds
         options = replace(options, storm_s=min(options.storm_s, 4.0), clients=min(options.clients, 2))
     if not any(options.weights):
@@ -366,6 +371,24 @@ def only_stalls(options: Options) -> Options:
     """With the usual election timeouts a stalled leader is replaced, and its lease clock never matters."""
     calm = _with_leases_and_no_faults(options)
     return replace(calm, election_timeout_s=2.0, stall_s=1.0, slow_disk_s=0.0, storm_s=6.0)
+
+
+def only_full_disks(options: Options) -> Options:
+    """The load is light beside the reserve: a node has time to notice, as on a real disk."""
+    return replace(
+        _with_leases_and_no_faults(options),
+        fill_disks_s=0.1,
+        slow_disk_s=0.0,
+        keeps_leases=False,
+        storm_s=10.0,
+        disk_reserve_bytes=120_000,
+        clients=min(options.clients, 2),
+        workers=1,
+        pause_s=max(options.pause_s, 0.08),
+        values_bytes=min(options.values_bytes, 64),
+        election_timeout_s=0.3,
+        disk_s=min(options.disk_s, 0.002),
+    )
 
 
 def _with_leases_and_no_faults(options: Options) -> Options:

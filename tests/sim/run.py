@@ -404,6 +404,7 @@ SEEN = {
     "nodes put back": "PUT BACK",
     "disowned nodes": "node.disowned",
     "full disks": "disk.full",
+    "rests": "disk.resting",
     "failed disks": "FAILED",
 }
 """What is counted in the log, for people: what the runs came upon."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.sim.cli import main, replay_command
-from tests.sim.options import KINDS, Options, draw
+from tests.sim.options import KINDS, Options, draw, only_full_disks
 from tests.sim.report import columns, failure
 from tests.sim.run import Result, simulate
 from tests.sim.world import Line, Violation
@@ -42,6 +42,13 @@ def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
 def test_a_seed_that_found_a_bug_holds(seed: int) -> None:
     result = simulate(draw(seed))
     assert result.ok, failure(result, replay=replay_command(result.options, []))
+
+
+@pytest.mark.slow
+def test_two_full_disks_of_five_stop_no_offer() -> None:
+    result = simulate(only_full_disks(draw(5)).with_settings(["nodes=5", "storm_s=6", "clients=1"]))
+    assert result.ok, result.violations[0]
+    assert result.counts["rests"]
 
 
 EVERYTHING = (

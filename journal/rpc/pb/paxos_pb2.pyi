@@ -175,19 +175,23 @@ class Accepted(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("ballot", "chosen", "probe", "reached")
+    __slots__ = ("ballot", "chosen", "probe", "reached", "excused", "snapshot_bytes")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
     REACHED_FIELD_NUMBER: _ClassVar[int]
+    EXCUSED_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_BYTES_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     chosen: int
     probe: int
     reached: _containers.RepeatedCompositeFieldContainer[Reached]
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ...) -> None: ...
+    excused: _containers.RepeatedScalarFieldContainer[int]
+    snapshot_bytes: int
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull")
+    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +199,8 @@ class HeartbeatReply(_message.Message):
     REACHED_FIELD_NUMBER: _ClassVar[int]
     COMPACT_TO_FIELD_NUMBER: _ClassVar[int]
     OVERFULL_FIELD_NUMBER: _ClassVar[int]
+    CAN_REST_FIELD_NUMBER: _ClassVar[int]
+    RESTS_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     probe: int
     chosen: int
@@ -202,7 +208,9 @@ class HeartbeatReply(_message.Message):
     reached: _containers.RepeatedCompositeFieldContainer[Reached]
     compact_to: int
     overfull: bool
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ...) -> None: ...
+    can_rest: bool
+    rests: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ...) -> None: ...
 
 class Learn(_message.Message):
     __slots__ = ("first", "last")

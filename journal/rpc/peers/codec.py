@@ -68,13 +68,20 @@ def pack_message(message: messages.Message) -> px.Envelope:
             )
         case messages.Accepted(ballot, slots):
             return px.Envelope(accepted=px.Accepted(ballot=_ballot(ballot), slots=slots))
-        case messages.Heartbeat(ballot, chosen, probe, reached):
+        case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes):
             return px.Envelope(
                 heartbeat=px.Heartbeat(
-                    ballot=_ballot(ballot), chosen=chosen, probe=probe, reached=_reached(reached)
+                    ballot=_ballot(ballot),
+                    chosen=chosen,
+                    probe=probe,
+                    reached=_reached(reached),
+                    excused=excused,
+                    snapshot_bytes=snapshot_bytes,
                 )
             )
-        case messages.HeartbeatReply(ballot, probe, chosen, full, reached, compact_to, overfull):
+        case messages.HeartbeatReply(
+            ballot, probe, chosen, full, reached, compact_to, overfull, can_rest, rests
+        ):
             return px.Envelope(
                 heartbeat_reply=px.HeartbeatReply(
                     ballot=_ballot(ballot),
@@ -84,6 +91,8 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     reached=_reached(reached),
                     compact_to=compact_to,
                     overfull=overfull,
+                    can_rest=can_rest,
+                    rests=rests,
                 )
             )
         case messages.PreVote(ballot, chosen):
@@ -140,7 +149,12 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
     "accept": lambda m: messages.Accept(_ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen)),
     "accepted": lambda m: messages.Accepted(_ballot_back(m.ballot), tuple(m.slots)),
     "heartbeat": lambda m: messages.Heartbeat(
-        _ballot_back(m.ballot), Slot(m.chosen), m.probe, _reached_back(m.reached)
+        _ballot_back(m.ballot),
+        Slot(m.chosen),
+        m.probe,
+        _reached_back(m.reached),
+        tuple(map(NodeId, m.excused)),
+        m.snapshot_bytes,
     ),
     "heartbeat_reply": lambda m: messages.HeartbeatReply(
         _ballot_back(m.ballot),
@@ -150,6 +164,8 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         _reached_back(m.reached),
         m.compact_to,
         m.overfull,
+        m.can_rest,
+        m.rests,
     ),
     "pre_vote": lambda m: messages.PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(

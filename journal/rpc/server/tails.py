@@ -126,6 +126,7 @@ class Tails:
                 watch.delivered()
                 continue
             # Up to the present revision there is nothing more for this tail.
+            edge.node.check_following()
             if bell.is_due or not await bell.rung(self._round.patience_s(progress_s)):
                 if watch.first is not None:
                     continue

@@ -357,12 +357,14 @@ def leave(storage: MemoryStorage, free: int) -> None:
     storage.capacity_bytes = storage.size_bytes() + free
 
 
-async def test_a_full_disk_refuses_what_grows_and_nothing_else(autojump_clock: object) -> None:
+async def test_a_majority_of_full_disks_refuses_what_grows_and_nothing_else(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
         storage = storage_of(cluster, int(leader.config.node))
-        leave(storage, RESERVE - 1)
+        leave(storage_of(cluster, leader.config.node % 3 + 1), RESERVE - 1)
         await cluster.until(lambda: "disk of node" in leader.status().health)
+        leave(storage, RESERVE - 1)
+        await cluster.until(lambda: "data are refused" in leader.status().health)
         with pytest.raises(SpaceFull) as refused:
             await submit(leader, put("more"))
         assert refused.value.node == leader.config.node
@@ -376,7 +378,7 @@ async def test_a_full_disk_refuses_what_grows_and_nothing_else(autojump_clock: o
         await compacted.wait()
         # It recovers by itself.
         leave(storage, 1 << 30)
-        await cluster.until(lambda: leader.status().health == "ok")
+        await cluster.until(lambda: "refused" not in leader.status().health)
         await submit(leader, put("more"))
 
 
@@ -407,17 +409,19 @@ async def test_what_was_accepted_before_the_disk_filled_up_is_still_answered(aut
             await submit(leader, put("a"), client=b"c", first=2)
 
 
-async def test_the_full_disk_of_a_voter_counts_while_it_is_heard(autojump_clock: object) -> None:
+async def test_the_full_disk_of_a_voter_counts_while_it_is_needed(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         leader = await fill(cluster)
-        other = next(number for number in cluster.storages if number != leader.config.node)
+        other, third = (number for number in cluster.storages if number != leader.config.node)
+        await cluster.kill(third)
+        await trio.sleep(2)
         leave(storage_of(cluster, other), RESERVE - 1)
         await cluster.until(lambda: f"disk of node {other} full" in leader.status().health)
         assert "disk full" in cluster.nodes[other].status().health
         with pytest.raises(SpaceFull):
             await submit(leader, put("more"))
-        await cluster.kill(other)
-        await cluster.until(lambda: "full" not in leader.status().health)
+        await cluster.start(third)
+        await cluster.until(lambda: "refused" not in leader.status().health)
         await submit(leader, put("more"))
 
 
@@ -526,12 +530,12 @@ async def test_a_follower_that_holds_back_still_learns_the_compaction_that_frees
         await cluster.until(lambda: follower.space.compacted and not follower.parts.writer.is_holding_back)
 
 
-async def test_deletes_are_refused_when_a_follower_holds_back_too_much(
+async def test_deletes_are_refused_when_a_needed_follower_holds_back_too_much(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(room, "HELD_BYTES_MAX", 500_000)
-    async with running(3, SMALL) as cluster:
-        leader = await hold_back(cluster, (await cluster.leader()).config.node % 3 + 1)
+    async with running(2, SMALL) as cluster:
+        leader = await hold_back(cluster, (await cluster.leader()).config.node % 2 + 1)
         await trio.sleep(1)
         with pytest.raises(SpaceFull):
             await submit(leader, Offer((Delete(b"small"),)))

@@ -16,6 +16,7 @@ import pytest
 import trio
 
 from journal.client import ClientConfig
+from journal.connection import LOCAL
 from journal.errors import SpaceFull
 from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.repair.scrub import Scrub
@@ -102,10 +103,48 @@ def fill(journal: SyncJournal, stop: Callable[[], bool], values: int = 400) -> i
     raise AssertionError("the disk did not fill up")
 
 
-def test_a_full_disk_of_one_node_refuses_offers_until_there_is_space(tmp: Path) -> None:
+def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> None:
+    with (
+        small_disk(tmp / "node-2", 72) as grow,
+        started(tmp, reserve_mib=44) as nodes,
+        connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
+    ):
+        journal.put(b"first", b"1")
+        journal.transfer_leadership(2)
+        fill(journal, lambda: "disk.resting" in nodes.log(2))
+        assert "leader.disk_full" in nodes.log(2)
+        journal.put(b"after", b"1")
+        assert any("node 2 full: the others go on" in health(journal, nodes.endpoints[n]) for n in (1, 3))
+        with connect([nodes.endpoints[2]], config=PATIENT) as through_it:
+            assert through_it.get(b"first", consistency=LOCAL) is not None
+            with through_it.tail(0, [b"after"]) as tail:
+                while tail.revision < journal.seen:
+                    assert tail.next(DEADLINE_S) is not None
+            assert through_it.get(b"after") is not None
+        grow(400)
+        until(lambda: len(chains(journal)) == 1, "node 2 has caught up")
+        assert "disk.no_space" not in nodes.log(2)
+
+
+def test_a_node_that_is_full_of_compacted_history_frees_itself(tmp: Path) -> None:
+    with (
+        small_disk(tmp / "node-2", 96),
+        started(tmp, reserve_mib=24) as nodes,
+        connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
+    ):
+        while "disk.resting" not in nodes.log(2):
+            churn(journal, 8)
+        churn(journal, 8)
+        journal.compact(journal.revision())
+        until(lambda: free_mib(tmp / "node-2") > 36, "the space is back")
+        until(lambda: len(chains(journal)) == 1, "node 2 has caught up")
+        assert "snapshot.installed" in nodes.log(2)
+
+
+def test_a_full_disk_of_a_needed_node_refuses_offers_until_there_is_space(tmp: Path) -> None:
     with ExitStack() as stack:
         grow = stack.enter_context(small_disk(tmp / "node-2", 72))
-        nodes = stack.enter_context(started(tmp, reserve_mib=44))
+        nodes = stack.enter_context(started(tmp, reserve_mib=44, count=2))
         with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
             journal.put(b"first", b"1", label="first")
             with pytest.raises(SpaceFull) as refused:

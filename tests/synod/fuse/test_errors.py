@@ -158,19 +158,23 @@ def test_a_disk_that_cannot_be_read_any_more_stops_its_node(
     assert journal.get(b"wide/0") is not None
 
 
-def test_a_full_disk_refuses_what_grows_and_recovers_by_itself(
+def test_a_majority_of_full_disks_refuses_what_grows_and_recovers_by_itself(
     cluster: FuseCluster, journal: SyncJournal
 ) -> None:
     node = follower(cluster)
     disk = cluster.disks[node]
     disk.leave(20 * MIB)  # the reserve is 32
+    until(lambda: "disk full" in cluster.health(node), "the alarm")
+    journal.put(b"grows", b"1")
+    second = next(other for other in cluster.nodes if other not in (node, cluster.leader()))
+    cluster.disks[second].leave(20 * MIB)
     here = ("--dir", str(cluster.folder))
 
     def refused() -> bool:
         try:
             journal.put(b"grows", b"1")
         except SpaceFull as full:
-            assert full.node == node
+            assert full.node in (node, second)
             return True
         return False
 

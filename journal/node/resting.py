@@ -1,0 +1,77 @@
+"""Whether a node with a full disk rests, and its way back. ``full_disks`` has the rules."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from journal.node.config import Environment
+from journal.node.full_disks import EXCUSE_TIMEOUTS, LAST_PART, is_spent, snapshot_makes_room
+from journal.node.writer import Writer
+from journal.paxos.config import Role
+from journal.paxos.core import Paxos
+from journal.paxos.quorum import is_blocking
+from journal.snapshots.catchup import CatchUp
+
+UNSTORED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""While a node holds a deletion back (``writer``), all that it folds stays in memory. It rests when so much
+has come on top of the deletion."""
+SNAPSHOT_RETRY_TIMEOUTS: Final = 10
+"""Election timeouts between two tries to make room by a snapshot."""
+
+
+class Resting:
+    """Owned by ``Room``. Sets ``rests`` of the core, and pauses the fetching of a snapshot."""
+
+    def __init__(self, env: Environment, core: Paxos, writer: Writer, catch_up: CatchUp) -> None:
+        self._config = env.config
+        self._reserve = env.config.limits.disk_reserve_bytes
+        self._log = env.log
+        self._core = core
+        self._writer = writer
+        self._catch_up = catch_up
+        self._is_spent = False
+        self._unstored_from = inf
+        self._is_making_room = False
+        self._snapshot_at = -inf
+
+    def is_excused(self, now: float) -> bool:
+        """Whether the leader has said lately that it does without this node."""
+        core = self._core
+        if core.role is not Role.FOLLOWER or is_blocking({self._config.node}, core.membership.voter_ids):
+            return False
+        return now - core.excused_at < EXCUSE_TIMEOUTS * self._config.paxos.election_timeout_s
+
+    def tend(self, now: float, free_bytes: int | None, size_bytes: int) -> None:
+        core = self._core
+        self._is_spent = is_spent(free_bytes, self._reserve, was_spent=self._is_spent)
+        is_at_end = free_bytes is not None and free_bytes < self._reserve * LAST_PART
+        is_far_behind = core.known_chosen - core.chosen > self._config.paxos.accept_ahead_slots_max
+        rests = (self._holds_too_much() or self._is_spent) and self.is_excused(now)
+        rests = rests or (is_at_end and is_far_behind and core.role is Role.FOLLOWER)
+        if rests and not core.rests:
+            self._log.error("disk.resting", slot=core.chosen, action="no entry is stored until there is room")
+        elif core.rests and not rests:
+            self._log.info("disk.following", slot=core.chosen, behind=core.known_chosen - core.chosen)
+        core.rests = rests
+        if self._catch_up.is_idle or not rests or is_at_end:
+            self._is_making_room = False
+        if rests and free_bytes is not None and not self._is_making_room:
+            self._make_room(now, free_bytes, size_bytes)
+        self._catch_up.is_paused = rests and not self._is_making_room
+
+    def _holds_too_much(self) -> bool:
+        writer = self._writer
+        taken = writer.logged_bytes + writer.held_bytes
+        self._unstored_from = min(self._unstored_from, taken) if writer.is_holding_back else inf
+        return taken - self._unstored_from > UNSTORED_BYTES_MAX
+
+    def _make_room(self, now: float, free_bytes: int, size_bytes: int) -> None:
+        core = self._core
+        if core.leader is None or core.known_chosen == core.chosen or now < self._snapshot_at:
+            return
+        sizes = {"free_bytes": free_bytes, "size_bytes": size_bytes, "reserve_bytes": self._reserve}
+        if snapshot_makes_room(core.leader_snapshot_bytes, **sizes):
+            self._snapshot_at = now + SNAPSHOT_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
+            self._is_making_room, self._catch_up.is_paused = True, False
+            self._catch_up.fetch_from(core.leader, now)

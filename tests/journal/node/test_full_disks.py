@@ -1,0 +1,268 @@
+"""A minority of full disks is like a minority of dead nodes: the rules, and whole nodes on virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from journal.connection_local import LocalConnection
+from journal.errors import ChangeRefused, JournalError, Overloaded, SpaceFull, Unavailable
+from journal.limits import Limits
+from journal.node import Node, resting
+from journal.node.full_disks import Plan, plan, snapshot_makes_room
+from journal.offers import Delete, DeleteRange, Offer
+from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove
+from journal.paxos.config import PeerProgress
+from journal.paxos.messages import Heartbeat, HeartbeatReply
+from journal.rpc.peers.codec import pack_message, unpack_message
+from journal.types import Ballot, NodeId, Revision, Slot
+from tests.journal.node.cluster import Cluster, barrier, endpoint_of, put, running, submit
+from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
+
+SMALL = Limits(disk_reserve_bytes=RESERVE, window_slots_max=4)
+TRIMMING = replace(SMALL, log_slots_retained=1, snapshot_idle_s=2.0)
+PLENTY = 1 << 30
+
+ROOM = PeerProgress(Slot(1_000), 0.0)
+FULL = ROOM._replace(full=True, can_rest=True)
+OLDER = ROOM._replace(full=True)
+BEHIND = ROOM._replace(chosen=Slot(500))
+UNHEARD = ROOM._replace(chosen=Slot(0))
+RESTS = FULL._replace(chosen=Slot(500), rests=True)
+RESTS_LONGER = RESTS._replace(chosen=Slot(100))
+
+
+@pytest.mark.parametrize(
+    ("voters", "members", "expected"),
+    [
+        (1, [FULL], Plan(1)),
+        (2, [ROOM, FULL], Plan(2)),
+        (3, [ROOM, ROOM, FULL], Plan(None, (3,))),
+        (3, [ROOM, UNHEARD, RESTS], Plan(None, (3,))),
+        (3, [FULL, ROOM, ROOM], Plan(1, hands_over=True, is_passing=True)),
+        (3, [FULL, FULL, ROOM], Plan(1)),
+        (3, [ROOM, None, FULL], Plan(3)),
+        (3, [ROOM, None, RESTS], Plan(3)),
+        (3, [ROOM, FULL, RESTS], Plan(2, (3,))),
+        (3, [ROOM, BEHIND, FULL], Plan(3, is_passing=True)),
+        (3, [ROOM, BEHIND, RESTS], Plan(None, (3,))),
+        (3, [ROOM, RESTS, RESTS_LONGER], Plan(2, (3,))),
+        (3, [ROOM, ROOM, OLDER], Plan(3, (3,))),
+        (3, [ROOM, ROOM, ROOM, FULL], Plan(None, (4,))),
+        (3, [ROOM, FULL, FULL, ROOM], Plan(2)),
+        (5, [ROOM, ROOM, ROOM, FULL, RESTS], Plan(None, (4, 5))),
+        (5, [ROOM, ROOM, None, RESTS_LONGER, RESTS], Plan(4, (4,))),
+    ],
+)
+def test_the_plan_of_node_1(voters: int, members: list[PeerProgress | None], expected: Plan) -> None:
+    alive = {NodeId(number): peer for number, peer in enumerate(members, 1) if peer is not None}
+    assert plan(NodeId(1), alive, frozenset(map(NodeId, range(1, voters + 1))), 128) == expected
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "size", "expected"), [(20, 500, True), (35, 500, False), (20, 100, False), (0, 500, False)]
+)
+def test_a_snapshot_is_fetched_only_if_it_fits_and_helps(snapshot: int, size: int, expected: bool) -> None:
+    assert snapshot_makes_room(snapshot, free_bytes=45, size_bytes=size, reserve_bytes=100) == expected
+
+
+def test_excuses_survive_the_wire() -> None:
+    ballot = Ballot(1, NodeId(1))
+    for message in (
+        Heartbeat(ballot, Slot(1), 1, (), (NodeId(2),), 5_000),
+        HeartbeatReply(ballot, 1, Slot(1), True, can_rest=True),
+        HeartbeatReply(ballot, 1, Slot(1), True, rests=True),
+    ):
+        assert unpack_message(pack_message(message), NodeId(1), NodeId(2)).message == message
+
+
+def followers(cluster: Cluster, leader: Node) -> list[int]:
+    return [number for number in cluster.nodes if number != leader.config.node]
+
+
+async def rest(cluster: Cluster, number: int, *, free: int = RESERVE // 3) -> Node:
+    node = cluster.nodes[number]
+    leave(storage_of(cluster, number), free)
+    await cluster.until(lambda: node.parts.core.rests)
+    await trio.sleep(0.5)
+    return node
+
+
+async def write(leader: Node, count: int, size: int = 10) -> None:
+    for index in range(count):
+        await submit(leader, put(f"bulk {index}", "v" * size))
+        await trio.sleep(0.05)
+
+
+async def change(cluster: Cluster, leader: Node, wanted: MemberChange) -> Revision | JournalError:
+    results: list[Revision | JournalError] = []
+    leader.change_members(wanted, results.append)
+    await cluster.until(lambda: results)
+    return results[0]
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+async def test_the_others_go_on_and_the_full_node_catches_up(
+    autojump_clock: object, by_snapshot: bool
+) -> None:
+    async with running(3, TRIMMING) as cluster:
+        leader = await fill(cluster)
+        number = followers(cluster, leader)[0]
+        node, storage = cluster.nodes[number], storage_of(cluster, number)
+        leave(storage, RESERVE - 1)
+        await cluster.until(lambda: f"node {number} full: the others go on" in leader.status().health)
+        await trio.sleep(5)
+        assert dict(node.alarms())["disk_full"] == "disk full: fault tolerance is reduced"
+        await write(leader, 30, 8_000)
+        assert node.parts.core.rests and (storage.free_bytes() or 0) > RESERVE / 4
+        assert "disk full" in node.not_ready() and "catching_up" not in dict(node.alarms())
+        if by_snapshot:
+            leader.compact(leader.space.revision, lambda _result: None)
+            await cluster.until(lambda: leader.space.slots.first > node.space.applied + 1)
+        leave(storage, PLENTY)
+        await cluster.converge()
+        await cluster.until(lambda: {leader.status().health, node.status().health} == {"ok"})
+        assert node.counters.snapshots_installed == by_snapshot and not cluster.failures
+
+
+async def test_a_node_that_rests_sends_readers_elsewhere_at_once(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        node = await rest(cluster, followers(cluster, leader)[0])
+        await write(leader, 3)
+        with pytest.raises(Unavailable, match="is full"):
+            await barrier(node)
+        assert await barrier(node, linearizable=False) < leader.space.revision
+        with pytest.raises(Unavailable, match="is full"), trio.fail_after(5):
+            async with LocalConnection("here", lambda: node).tail(Revision(0), ()) as messages:
+                async for _message in messages:
+                    pass
+
+
+async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        first = await fill(cluster)
+        cluster.network.cut |= {(first.config.node, number) for number in followers(cluster, first)}
+        leave(storage_of(cluster, first.config.node), RESERVE - 1)
+        first.parts.room.looked(*first.parts.room.look())
+        with pytest.raises(Overloaded):
+            await submit(first, put("more"))
+        cluster.network.cut.clear()
+        second = await cluster.leader(other_than=first.config.node)
+        await trio.sleep(20)
+        await submit(second, put("more"))
+
+
+async def test_a_node_that_rests_is_called_back_when_another_dies(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        number, other = followers(cluster, leader)
+        await rest(cluster, number)
+        await write(leader, 30)
+        await cluster.kill(leader.config.node)
+        leader = await cluster.leader()
+        assert leader.config.node == other
+        await trio.sleep(2)
+        with pytest.raises(SpaceFull):
+            await submit(leader, put("more"))
+        with trio.fail_after(10):
+            await submit(leader, Offer((Delete(b"key 1"),)))
+
+
+async def test_a_node_that_cannot_catch_up_keeps_the_leader_and_its_reads_alive(
+    autojump_clock: object,
+) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        number, other = followers(cluster, leader)
+        await rest(cluster, number, free=RESERVE // 10)
+        await write(leader, 30, 5_000)
+        await cluster.kill(other)
+        await trio.sleep(10)
+        assert await barrier(leader) == leader.space.revision and not cluster.failures
+        with pytest.raises(SpaceFull):
+            await submit(leader, put("more"))
+
+
+async def test_nodes_that_all_rest_still_elect_a_leader(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        await fill(cluster)
+        for number in (1, 2, 3):
+            await cluster.kill(number)
+            leave(storage_of(cluster, number), RESERVE // 3)
+        await cluster.start()
+        assert all(node.parts.core.rests for node in cluster.nodes.values())
+        with trio.fail_after(20):
+            await submit(await cluster.leader(), Offer((Delete(b"key 1"),)))
+
+
+async def test_a_node_full_of_what_the_others_deleted_frees_itself(autojump_clock: object) -> None:
+    async with running(3, TRIMMING) as cluster:
+        leader = await fill(cluster)
+        await write(leader, 20, 20_000)
+        await trio.sleep(1)
+        node = await rest(cluster, followers(cluster, leader)[0])
+        await write(leader, 10, 20_000)
+        await trio.sleep(5)
+        assert not node.counters.snapshot_received_bytes, "it would not fit"
+        await submit(leader, Offer((DeleteRange(b"bulk ", b"bulk!"),)))
+        leader.compact(leader.space.revision, lambda _result: None)
+        await cluster.until(lambda: "disk_full" not in dict(node.alarms()))
+        await cluster.converge()
+        assert not cluster.failures
+
+
+async def test_a_snapshot_that_does_not_fit_is_paused_and_keeps_no_log(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(3, replace(TRIMMING, snapshot_chunk_bytes_max=5_000)) as cluster:
+        leader = await fill(cluster)
+        number = followers(cluster, leader)[0]
+        node = await rest(cluster, number)
+        await write(leader, 30, 12_000)
+        leader.compact(leader.space.revision, lambda _result: None)
+        await trio.sleep(5)
+        monkeypatch.setattr("tests.journal.node.cluster.LATENCY_S", 0.02)
+        leave(storage_of(cluster, number), RESERVE - 1)
+        await cluster.until(lambda: node.is_fetching_snapshot and node.parts.core.rests)
+        revision = leader.space.applied
+        await write(leader, 10)
+        leader.compact(leader.space.revision, lambda _result: None)
+        others = [cluster.nodes[other] for other in cluster.nodes if other != number]
+        await cluster.until(lambda: all(other.space.slots.first > revision + 5 for other in others))
+        leave(storage_of(cluster, number), PLENTY)
+        await cluster.converge()
+        assert not cluster.failures
+
+
+async def test_a_node_that_holds_back_rests_before_its_memory_is_gone(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resting, "UNSTORED_BYTES_MAX", 20_000)
+    async with running(3, SMALL) as cluster:
+        node = cluster.nodes[followers(cluster, await cluster.leader())[0]]
+        leader = await hold_back(cluster, node.config.node)
+        await trio.sleep(1)
+        assert not node.parts.core.rests
+        await write(leader, 10, 5_000)
+        assert node.parts.core.rests and not node.parts.care.is_full
+
+
+async def test_no_change_counts_on_a_node_that_rests(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        number, other = followers(cluster, leader)
+        await cluster.join(4)
+        assert isinstance(await change(cluster, leader, AddLearner(NodeId(4), endpoint_of(4))), int)
+        await cluster.converge()
+        await rest(cluster, 4)
+        assert leader.status().health == "ok", "a learner adds no fault tolerance"
+        await rest(cluster, number)
+        for wanted in (Promote(NodeId(4)), Remove(NodeId(other))):
+            refusal = await change(cluster, leader, wanted)
+            assert isinstance(refusal, ChangeRefused) and "is full" in str(refusal)
+        with pytest.raises(Unavailable, match="is full"):
+            leader.transfer_leadership(NodeId(number), lambda _result: None)
+        assert isinstance(await change(cluster, leader, Remove(NodeId(number))), int)

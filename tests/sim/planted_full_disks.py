@@ -1,0 +1,76 @@
+"""Planted bugs in how a cluster goes on with full disks. See ``hunt``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from journal.node import full_disks
+from journal.node.full_disks import Plan
+from journal.node.members import Members
+from journal.paxos.core import Paxos
+from journal.paxos.messages import Accept
+from journal.types import NodeId
+from tests.sim.hunt import mutant
+from tests.sim.options import Options, only_full_disks
+
+
+def short(options: Options) -> Options:
+    return replace(only_full_disks(options), nodes=3, storm_s=6.0, clients=1, pause_s=0.3, tails=0)
+
+
+def change_plan(patch: pytest.MonkeyPatch, change: Callable[[Plan, list[NodeId]], Plan]) -> None:
+    """``change`` gets the right plan, and the nodes that are full."""
+
+    def plan(leader: NodeId, alive: Any, *more: Any) -> Plan:
+        return change(full_disks.plan(leader, alive, *more), [node for node in alive if alive[node].full])
+
+    patch.setattr("journal.node.room.plan", plan)
+
+
+@mutant(20, shape=short)
+def acknowledges_what_it_has_no_room_for(patch: pytest.MonkeyPatch) -> None:
+    def on_accept(self: Paxos, sender: NodeId, message: Accept) -> None:
+        original(self, sender, message)
+        if self.rests and message.ballot == self.ballot:
+            self._outbox.ack(message.ballot, message.slot)
+
+    original = Paxos.on_accept
+    patch.setattr(Paxos, "on_accept", on_accept)
+
+
+@mutant(20, shape=short)
+def one_full_disk_stops_all_offers(patch: pytest.MonkeyPatch) -> None:
+    """What was fixed, planted again."""
+    change_plan(patch, lambda plan, full: plan._replace(refuses_for=min(full, default=None)))
+
+
+@mutant(20, shape=short)
+def a_full_leader_stays(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Members, "leave_full_disk", lambda self, now: None)
+
+
+@mutant(20, shape=short)
+def a_full_node_never_rests(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("journal.node.resting.is_spent", lambda *_sizes, was_spent: False)
+
+
+@mutant(20, shape=short)
+def a_node_rests_for_ever(patch: pytest.MonkeyPatch) -> None:
+    def rests(self: Paxos, value: bool) -> None:
+        self.__dict__["rests"] = value or self.__dict__.get("rests", False)
+
+    patch.setattr(Paxos, "rests", property(lambda self: self.__dict__["rests"], rests), raising=False)
+
+
+@mutant(40, shape=short)
+def a_node_that_is_needed_is_excused(patch: pytest.MonkeyPatch) -> None:
+    change_plan(patch, lambda plan, full: plan._replace(excused=tuple(full)))
+
+
+@mutant(40, shape=short)
+def a_majority_of_full_disks_takes_puts(patch: pytest.MonkeyPatch) -> None:
+    change_plan(patch, lambda plan, _full: plan if plan.hands_over else plan._replace(refuses_for=None))
