@@ -26,6 +26,7 @@ from agent.net.repair import keep_repaired
 from agent.net.uplinks import link_mtu, neighbourhood
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.instances import Tunnel
+from cluster.records.names import is_ipv4
 from journal.endpoints import address_of
 from journal.errors import JournalError
 
@@ -103,6 +104,8 @@ class Routes(Feature):
         key = ""
         if self.context.options.wireguard == OFF:
             why_not = "it is turned off (--wireguard off)"
+        elif not is_ipv4(self.context.registration.address):
+            why_not = "the machine does not reach the journal from an IPv4 address of its own"
         elif not self._network.has_nat_table:
             why_not = "`nft` does not work: install nftables, and restart the agent"
         elif not (why_not := await trio.to_thread.run_sync(tunnel.why_unavailable)):
@@ -170,7 +173,13 @@ class Routes(Feature):
         due = {name: self._paths[name] for name in paths.due(self._paths, counters, trio.current_time())}
         if not due:
             return False
-        arrivals = await echo.ping(self._network.gateway, {path.peer.gateway for path in due.values()})
+        try:
+            arrivals = await echo.ping(self._network.gateway, {path.peer.gateway for path in due.values()})
+        except OSError as error:  # that says nothing about the paths, and tasks do not depend on it
+            self.context.log.warning("network.not_probed", reason=str(error))
+            later = trio.current_time() + paths.SETTLED_S
+            self._paths |= {name: replace(path, due=later) for name, path in due.items()}
+            return False
         answered = {
             name
             for name, path in due.items()

@@ -33,8 +33,8 @@ async def ping(source: str, targets: Collection[IPv4Address]) -> dict[IPv4Addres
                         with suppress(OSError):  # there is no route
                             await raw.sendto(request, (str(target), 0))
                 while len(answers) < len(targets):
-                    packet, [(_, _, arrival)], _, (sender, _) = await raw.recvmsg(128, socket.CMSG_SPACE(12))
-                    reply = packet[(packet[0] & 15) * 4 :]
+                    packet, [(_, _, arrival)], _, _ = await raw.recvmsg(128, socket.CMSG_SPACE(12))
+                    sender, reply = packet[12:16], packet[(packet[0] & 15) * 4 :]  # by the IP header
                     if reply[4:] == nonce and reply[0] == _REPLY and IPv4Address(sender) in targets:
                         answers[IPv4Address(sender)] = socket.if_indextoname(
                             *struct.unpack_from("i", arrival)

@@ -138,6 +138,7 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
 @click.pass_context
 def join_cluster(
     context: click.Context,
+    /,
     join_token: str,
     roles: tuple[str, ...],
     address: str,
