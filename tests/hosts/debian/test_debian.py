@@ -31,6 +31,14 @@ def starts_tasks(site: Site) -> None:
     site.synod("run", "--wait", "--", "true")
 
 
+def was_rebooted_in_order(site: Site) -> None:
+    site.is_well(lost=1)
+    assert "closed" in site.guest.ok(f"ls {site.volume()}"), "the database did not get its stop timeout"
+    shutdown = site.guest.ok("journalctl --boot -1 _PID=1") + site.guest.console.read_text(errors="replace")
+    assert not re.findall(r".*(?:timed out\. Killing|Stopping timed out|Waiting for process).*", shutdown)
+    assert "network.blocked" not in site.guest.ok("journalctl --boot --unit synod-agent")
+
+
 def test_a_new_machine_is_well(site: Site) -> None:
     assert complaints(site.guest) == {}
     assert not site.guest.ok("systemctl --failed --no-legend")
@@ -41,11 +49,7 @@ def test_a_reboot_is_orderly_and_uses_no_attempt(site: Site, is_agent_up: bool) 
     if not is_agent_up:
         site.guest.ok("systemctl stop synod-agent")
     site.guest.reboot()
-    site.is_well(lost=1)
-    assert "closed" in site.guest.ok(f"ls {site.volume()}"), "the database did not get its stop timeout"
-    shutdown = site.guest.ok("journalctl --boot -1 _PID=1") + site.guest.console.read_text(errors="replace")
-    assert not re.findall(r".*(?:timed out\. Killing|Stopping timed out|Waiting for process).*", shutdown)
-    assert "network.blocked" not in site.guest.ok("journalctl --boot --unit synod-agent")
+    was_rebooted_in_order(site)
 
 
 def test_a_power_cut_uses_no_attempt(site: Site) -> None:
@@ -171,4 +175,4 @@ def test_an_upgrade_keeps_the_tasks_and_the_next_reboot_is_orderly(released_site
         assert home in guest.ok(f"cat /proc/$(systemctl show --value -p MainPID synod-{program})/cmdline")
     starts_tasks(site)
     guest.reboot()
-    site.is_well(lost=1)
+    was_rebooted_in_order(site)

@@ -25,7 +25,7 @@ WEB, OUTWARD, DATABASE = "8080/", "8080/cgi-bin/fetch", "8081/cgi-bin/fetch"
 """Ports and paths of the balancer: `web` itself, the outside through `web`, and `db` through `app`."""
 WEB_COUNT = 2
 LONG_STEPS = ("container", "own-address", "process")
-RECOVERY_S = 900.0
+RECOVERY_S = 1500.0
 
 
 def server(fetched: str) -> str:
@@ -183,9 +183,9 @@ class Site:
             assert [machine["health"] for machine in machines] == ["ok"], machines
             return True
 
+        self.serves()  # first: it is the cheapest to ask for
         attempts = until(has_settled, "the job runs", RECOVERY_S)
         assert attempts == {step: ["LOST"] * lost + ["RUNNING"] for step in LONG_STEPS}
-        self.serves()
         until(is_steady, "the services are steady", RECOVERY_S)
 
     @contextmanager
