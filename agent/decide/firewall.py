@@ -79,7 +79,8 @@ def blocks(
 
     ``uplink``: the link to the other machines, if it is known.
     """
-    rules, found = Ruleset(ruleset), set()
+    # What an agent's own chains drop is meant: they keep projects apart.
+    rules, found = Ruleset(ruleset, without=(PREFIX,)), set()
     for hook, packet in _packets(bridge, subnet, uplink):
         for chain, is_certain in rules.drops(hook, packet) if hook in hooks else ():
             if chain not in REPAIRED:

@@ -50,12 +50,14 @@ class Outcome(NamedTuple):
 
 
 class Ruleset:
-    def __init__(self, listing: Any) -> None:
+    def __init__(self, listing: Any, without: tuple[str, ...] = ()) -> None:
+        """Chains whose names begin with one of ``without`` count as empty."""
         self._base = [chain for chain in _objects(listing, "chain") if "hook" in chain]
         self._rules: dict[Chain, list[Statements]] = {}
         for rule in _objects(listing, "rule"):
             chain = Chain(rule["family"], rule["table"], rule["chain"])
-            self._rules.setdefault(chain, []).append(rule.get("expr", []))
+            if not chain.name.startswith(without):
+                self._rules.setdefault(chain, []).append(rule.get("expr", []))
         self._sets = {
             (each["family"], each["table"], "@" + each["name"]): each.get("elem", [])
             for each in (*_objects(listing, "set"), *_objects(listing, "map"))
