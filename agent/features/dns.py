@@ -10,7 +10,8 @@ from typing import Self
 
 import trio
 
-from agent.decide.model import ContainerState, LocalTask
+from agent.decide.lifecycle import states_of
+from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.resolvers import Resolvers
 from agent.dns import handover
 from agent.dns.listening import Listening, parse_server
@@ -146,8 +147,14 @@ class Dns(Feature):
             upstreams=self._upstreams,
             local=(*self.listening.local, *(runtimes.docker.bridges.gateways() if runtimes.docker else ())),
             blocks=tuple(runtimes.routed_bridges.blocks() if runtimes.routed_bridges else ()),
-            has_tasks=not all(map(agent.has_stopped, agent.local)),
+            has_tasks=any(map(self._may_run, agent.local.values())),
         )
+
+    def _may_run(self, local: LocalTask) -> bool:
+        """Containers that were not looked at yet may run. Their end counts before it is reported."""
+        agent = self.context.agent
+        states = states_of(local, agent.machine.containers).values()
+        return not (agent.has_stopped(local.id) or all(state.phase is Phase.STOPPED for state in states))
 
     def attributes(self) -> Mapping[str, str]:
         return {DNS_ATTRIBUTE: str(self.listening.mode)}

@@ -5,12 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
 
+from agent.dns import handover
 from tests.support.waiting import until
 
 collect_ignore = ["conftest.py"]
@@ -37,6 +39,12 @@ def run(*command: str) -> str:
     return done.stdout
 
 
+def _with_stand_ins() -> list[Path]:
+    """Return the directories of the agents whose stand-in runs, among the processes of this enclosure."""
+    commands = (process.info["cmdline"] or () for process in psutil.process_iter(["cmdline"]))
+    return [Path(words[-2]) for words in commands if "agent.dns.stand_in" in words]
+
+
 def get(url: str) -> str:
     """Return what a server answers, once it does."""
 
@@ -54,6 +62,10 @@ def machine() -> Iterator[None]:
     run("mount", "-t", "tmpfs", "none", "/run")
     run("ip", "link", "set", "lo", "up")
     yield
+    # Where an agent ended before its tasks, so that its resolver's stand-in took over.
+    for folder in _with_stand_ins():
+        handover.dismiss(folder)
+    until(lambda: not _with_stand_ins(), "no stand-in runs")
     # A tunnel outlives its agent, and any agent whose probe was lost may have tried one.
     tunnels = [child for child in psutil.Process().children() if child.name() == "wireguard-go"]
     for tunnel in tunnels:

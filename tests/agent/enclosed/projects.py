@@ -253,10 +253,12 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
             told = await it.says("db", f"wget -qO- {uri}")
             assert json.loads("".join(told))["Networks"][0]["IPv4Addresses"] == [it.address("db")]
 
-            # Connections need no agent; one that comes back has its subnet, and its names follow.
+            # Connections and names need no agent; one that comes back has its subnet, and its names follow.
             machines.processes["agent-1"].kill()
             machines.processes["agent-1"].wait()
             assert await it.reaches("app1", "db")
+            assert await it.finds("app1", "db") == [it.address("db")] and not await it.finds("proxy", "db")
+            assert await it.finds("proxy", "www.example") == [BEYOND]
             machines.start_worker(1)
             old = feed.state.task(CLUSTER, it.tasks["db"])
             assert old is not None
