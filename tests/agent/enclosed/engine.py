@@ -160,6 +160,8 @@ def test_dockers_rules_come_back_after_a_flush(worker: Worker, web: Web, outside
     assert {table: set(lines) for table, lines in after.items()} == {
         t: set(lines) for t, lines in before.items()
     }
+    worker.engine.call(lambda api: api.create_network({"Name": "later"}))
+    worker.engine.call(lambda api: api.remove_network("later"))
     second = trio.run(worker.place, "second")
     until(lambda: second.sees(OUTSIDE))
 
