@@ -20,7 +20,7 @@ from agent.decide.machine_end import EXIT_UNKNOWN
 from agent.decide.model import ContainerState, Phase
 from agent.docker import spec
 from agent.docker.answers import parse_time
-from agent.docker.api import DockerApi, DockerError, DockerRefused
+from agent.docker.api import SECOND_NS, DockerApi, DockerError, DockerRefused
 from agent.docker.notes import Notes
 
 MISSED = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
@@ -129,7 +129,7 @@ class Restarts:
         with suppress(DockerRefused):  # it has ended meanwhile
             if not before["State"]["Paused"]:  # else an agent ended between the two calls below
                 check = before["Config"]["Healthcheck"]
-                times = (check.get(name, 0) / spec.SECOND_NS for name in ("Interval", "Timeout"))
+                times = (check.get(name, 0) / SECOND_NS for name in ("Interval", "Timeout"))
                 await trio.sleep(RETRY_S + sum(seconds or CHECK_S_DEFAULT for seconds in times))
                 after = await self.api.inspect(container)
                 if after is None or _last_check(after) != _last_check(before):
