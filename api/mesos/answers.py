@@ -229,7 +229,8 @@ class _Launcher:
         )
         for refusal in judge.refusals(view):
             if not refusal.code.startswith("RESOURCE:"):
-                is_final = view.connected and refusal.code != view.status and refusal.is_certain
+                is_ready = view.connected and not judge.trouble(view)
+                is_final = is_ready and refusal.code != view.status and refusal.is_certain
                 raise _Refused(f"Agent {view.id} {refusal.reason}", is_final=is_final)
         return judge
 

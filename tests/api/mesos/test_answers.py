@@ -26,7 +26,7 @@ from cluster.records import (
 )
 from cluster.records.frameworks import EXECUTORS
 from cluster.records.shares import Share
-from journal.offers import Delete, Offer
+from journal.offers import Delete, Offer, Put
 from tests.api.mesos.world import CPUS, MEM, C, F, World
 from tests.support.api.mesos import accept, executor_info, resources, states, statuses, task_info, value
 
@@ -170,6 +170,13 @@ def test_what_changed_on_the_agent_since_the_offer_loses_the_task():
         offers.set_instance_status(C, "b", view.record, view.registration.revision, InstanceStatus.DRAINING)
     )
     assert states(world.answer(accept([second], [task_info("drained")]))) == [("drained", "TASK_LOST")]
+
+
+def test_an_agent_that_is_not_ready_loses_the_task_so_that_it_is_tried_again():
+    world = World()
+    offer, alive = world.hold(), world.state.instance(C, "a").alive.record
+    world.must(Offer((Put(keys.alive(C, "a"), replace(alive, trouble="its disk is full").pack()),)))
+    assert states(world.answer(accept([offer], [task_info("late")]))) == [("late", "TASK_LOST")]
 
 
 def test_offers_of_one_agent_are_added_up():
