@@ -575,7 +575,7 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             is_running = here.states[container.name].phase is Phase.RUNNING
             where = (here.local.id, container.name)
             must_drain = DRAIN_LABEL in container.docker_labels and where not in view.drained
-            if must_drain and where in view.unseen:
+            if where in view.unseen and (must_drain or view.boots.is_past(here.local)):
                 continue
             if must_drain and is_running and view.now < view.kill_at:
                 plan.actions.append(Drain(here.local.id, container.name))

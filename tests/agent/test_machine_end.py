@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+from functools import partial
+from unittest.mock import patch
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from agent.control.shutdown import Exit
 from agent.decide.machine_end import DRAIN_S_MAX
@@ -37,6 +40,11 @@ async def running_task(here, seed=0):
     task = await here.run_one(await here.define(), seed)
     await here.until_status(task, "RUNNING")
     return task
+
+
+async def slowly(call, *arguments):
+    await trio.sleep(1)
+    return await call(*arguments)
 
 
 async def sigterm(running):
@@ -113,16 +121,25 @@ async def test_a_shutdown_drains_and_stops_tasks_and_a_restart_does_not(tmp_path
         assert outcome((await here.now()).task(CLUSTER, task)) is Outcome.LOST
 
 
-async def test_a_shutdown_ends_without_a_journal(tmp_path, autojump_clock):
+async def test_a_shutdown_ends_without_a_journal_and_the_next_boot_reports_it(tmp_path, autojump_clock):
     runtime = memory_runtime()
     async with world(tmp_path) as here:
         agent = await here.start_agent(runtime, boot="one")
         await here.until_connected()
         task = await running_task(here)
         runtime.ignores_term.add((task, "main"))
-        for node in list(here.nodes.nodes):
+        nodes = list(here.nodes.nodes)
+        for node in nodes:
             await here.nodes.kill(node)
         note(tmp_path / "a" / "shutdown.one")
         with trio.fail_after(60):  # virtual seconds
             await sigterm(agent)
         assert runtime.signals == [(task, "main", False), (task, "main", True)]
+        await agent.kill()
+        await here.nodes.start(*nodes)
+        slow_inspect = partial(slowly, runtime.inspect)
+        with capture_logs() as logs, patch.object(type(runtime), "inspect", slow_inspect):
+            await here.start_agent(runtime, boot="two")
+            view = await here.until_status(task, "STOPPED")
+        assert "container.signalled" not in [each["event"] for each in logs], "it ended with the last boot"
+        assert (outcome(view), view.status.stopped_reason) == (Outcome.LOST, "The machine was shut down")
