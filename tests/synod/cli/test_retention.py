@@ -125,7 +125,8 @@ def test_what_frees_things_works_on_a_full_disk(tmp_path):
                 churn(journal, 60)
                 until(lambda: is_filled(journal, disk, 50))
                 with pytest.raises(ClientError, match="disk of node 1 is full"):
-                    ecs.run_task(taskDefinition="f")
+                    ecs.register_task_definition(family="g", containerDefinitions=[container])
+                until(lambda: "nearly full" in str(ecs.run_task(taskDefinition="f")), ignoring=(ClientError,))
                 ecs.stop_task(task=task)
                 ecs.update_service(service="s", desiredCount=0)
                 until(lambda: running() == 0)
