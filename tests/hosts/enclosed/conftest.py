@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import psutil
 import pytest
 
 from tests.agent.enclosed.conftest import machine as machine
-from tests.agent.enclosed.machines import Machines
+from tests.agent.enclosed.machines import DEADLINE_S, Machines
 
 collect_ignore = ["conftest.py"]
 
@@ -24,3 +25,12 @@ def always() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Machines, "start_agent", start_agent)
         yield
+    # A scenario may leave tasks to the next one of its file, and their names outlive the agents.
+    stand_ins = [
+        child
+        for child in psutil.Process().children()
+        if child.status() != psutil.STATUS_ZOMBIE and "agent.dns.stand_in" in child.cmdline()
+    ]
+    for stand_in in stand_ins:
+        stand_in.kill()
+    psutil.wait_procs(stand_ins, DEADLINE_S)
