@@ -137,6 +137,8 @@ def test_what_frees_things_works_on_a_full_disk(tmp_path):
                 assert not is_taken(journal, b"probe")
                 run("retention", "set", "--revisions", "1")
                 until(lambda: is_taken(journal, b"probe"))
-            assert ecs.run_task(taskDefinition="f")["tasks"]
+            ecs.register_task_definition(family="g", containerDefinitions=[container])
+            (disk / "rubbish").unlink()  # the agent needs more room than the journal
+            until(lambda: ecs.run_task(taskDefinition="f")["tasks"])
         finally:
             synod_alone("down", *here)
