@@ -143,7 +143,8 @@ def test_a_child_that_is_killed_for_memory_means_the_same_in_both_runtimes(site:
 @pytest.mark.parametrize("image", [{}, {"image": IMAGE}], ids=["process", "container"])
 def test_a_task_that_fills_the_disk_is_stopped_and_no_other(site: Site, image: dict[str, str]) -> None:
     before = site.tasks()
-    fill = "cd /tmp; i=0; while :; do i=$((i + 1)); fallocate -l 256M fill.$i; sleep 0.1; done"
+    place = "/tmp" if image else "/var/tmp"  # Debian keeps its own /tmp in memory
+    fill = f"cd {place}; i=0; while :; do i=$((i + 1)); fallocate -l 256M fill.$i; sleep 0.1; done"
     job = {"name": "filler", "tasks": {"fill": {"command": fill, **image}}}
     site.run("job", "run", site.file("filler.yaml", job), "--wait")
     assert DISK_PRESSURE in site.json("job", "attempts", "filler")["attempts"][0]["reason"]
