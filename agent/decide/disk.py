@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import NamedTuple
 
 from agent.decide.model import LocalTask
@@ -31,6 +32,8 @@ STOP_S = 0.5
 """What it takes to find a task and to kill it."""
 MARKS = 3
 """The recent loss is that since the oldest of this many marks, each ``Lines.much`` below the one before."""
+BRISK_S = 60.0
+"""If ``Lines.much`` takes longer to go, writes alone are no evidence until ``Lines.needed`` is reached."""
 SMALL_PART = 64
 """A stopped task that holds less than this part of ``Lines.much`` is not worth its logs."""
 
@@ -88,6 +91,7 @@ class Use(NamedTuple):
 class _Mark(NamedTuple):
     free: int
     uses: dict[str, Use]
+    at: float = 0.0
 
 
 @dataclass
@@ -160,7 +164,7 @@ class Gauge:
         if tasks or (self._marks and self.free - self._marks[-1].free >= self.lines.much):
             self._marks.clear()
         if self.has_moved:
-            self._marks.append(_Mark(self.free, _complete(uses)))
+            self._marks.append(_Mark(self.free, _complete(uses), self._at or 0.0))
         return tasks
 
     def _choose(self, uses: Mapping[str, Use], is_freeing: bool) -> list[str]:
@@ -173,16 +177,19 @@ class Gauge:
         pairs = {task: (mark.uses[task], use) for task, use in running.items() if task in mark.uses}
         kept = {task: new.kept - old.kept for task, (old, new) in pairs.items()}
         grown = {task: new.held - old.held + kept[task] for task, (old, new) in pairs.items()}
-        # Who writes much more than was lost is overwriting, as a database does.
-        written = {task: new.written - old.written for task, (old, new) in pairs.items()}
-        written = {task: amount for task, amount in written.items() if amount <= 2 * loss}
         suspects = _explaining(grown, loss)
         # Deleting other tasks' files would only give more room to one that fills what outlives it.
-        if elsewhere := _explaining(kept, loss) if suspects else _explaining(written, loss):
+        if elsewhere := _explaining(kept, loss) if suspects else self._writing_in_step(running):
             return elsewhere
 
         deficit = self._deficit - sum(use.held for use in uses.values() if self._is_to_be_freed(use))
-        tasks = [*suspects] if self.free < lines.needed else []
+        # Placement does not count claims, so one can be larger than all that stopping others would free.
+        excess = sum(max(use.held - use.claim, 0) for use in running.values())
+        tasks = [
+            task
+            for task in suspects
+            if self.free < lines.needed or running[task].claim - running[task].held > excess
+        ]
         deficit -= sum(running[task].held for task in tasks)
         for task, use in sorted(running.items(), key=lambda item: item[1].claim - item[1].held):
             is_large = use.held - use.claim >= lines.much and not is_freeing
@@ -190,6 +197,23 @@ class Gauge:
                 tasks.append(task)
                 deficit -= use.held
         return tasks
+
+    def _writing_in_step(self, running: dict[str, Use]) -> list[str]:
+        """Return the tasks whose writes have matched each recent loss, though their files are unknown.
+
+        One match means nothing: given time, any task that overwrites will have written as much as was lost.
+        """
+        marks = [*self._marks, _Mark(self.free, running, self._at or 0.0)]
+        steps = [(old, new) for old, new in pairwise(marks) if old.free - new.free >= self.lines.much]
+        tasks = {*running} if len(steps) > 1 else set()
+        for old, new in steps:
+            if new.at - old.at > BRISK_S and self.free >= self.lines.needed:
+                return []
+            loss, known = old.free - new.free, running.keys() & old.uses.keys() & new.uses.keys()
+            written = {task: new.uses[task].written - old.uses[task].written for task in known}
+            # Who writes much more than was lost is overwriting, as a database does.
+            tasks &= {*_explaining({task: size for task, size in written.items() if size <= 2 * loss}, loss)}
+        return sorted(tasks)
 
 
 def _complete(uses: Mapping[str, Use]) -> dict[str, Use]:

@@ -80,7 +80,11 @@ class Layers:
 def _places(local: LocalTask, facts: dict[str, Any]) -> dict[str, Kind]:
     """Return a container's volumes on this machine, and the directory with its log."""
     pinned, own = written_volumes(local), spec.own_volumes(local)
-    named = {bind.partition(":")[0] for bind in facts["HostConfig"].get("Binds") or ()}
+    # By ``volumesFrom`` it also has those that the task's other containers name.
+    binds = [*(facts["HostConfig"].get("Binds") or ())]
+    if facts["HostConfig"].get("VolumesFrom"):
+        binds += (bind for container in local.containers for bind in spec.binds(local, container))
+    named = {bind.partition(":")[0] for bind in binds}
     named |= {mount.get("Source") for mount in facts["HostConfig"].get("Mounts") or ()}
     places = {str(Path(facts["HostnamePath"]).parent): Kind.OVERHEAD} if facts.get("HostnamePath") else {}
     for mount in facts.get("Mounts") or ():

@@ -4,14 +4,16 @@ import errno
 import os
 import subprocess
 from contextlib import contextmanager
+from dataclasses import replace
 from unittest.mock import Mock
 
 from agent.decide.disk import BYTES, INODES, MIB
-from agent.disk import places
+from agent.disk import layers, places
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.docker import storage
 from agent.docker.images import Pulled, removable
 from agent.docker.notes import Notes
+from cluster.records import DockerVolume, MountPoint, Volume
 from tests.support.agent.processes import local_task
 
 LOCAL = local_task("true")
@@ -102,3 +104,14 @@ def test_a_vanished_container_is_noted_with_no_byte_free(tmp_path, monkeypatch):
 def test_a_digest_among_the_tags_keeps_no_image():
     images = [{"Id": "a", "RepoTags": ["x@sha256:1"]}, {"Id": "b", "RepoTags": ["x@sha256:2", "keep:1"]}]
     assert removable(dict.fromkeys("ab", Pulled((), 0.0)), images, set()) == ["a"]
+
+
+def test_a_shared_volume_of_another_container_is_no_scratch_space():
+    local = local_task("true", mount_points=(MountPoint(source_volume="shared", container_path="/data"),))
+    volume = Volume(name="shared", docker_volume_configuration=DockerVolume(scope="shared"))
+    local = replace(local, definition=replace(local.definition, volumes=(volume,)))
+    mounts = [
+        {"Name": name, "Source": f"/v/{name}", "Driver": "local", "RW": True} for name in ("shared", "a1")
+    ]
+    sidecar = {"HostConfig": {"VolumesFrom": ["main"]}, "Mounts": mounts}
+    assert layers._places(local, sidecar) == {"/v/a1": places.Kind.SCRATCH}

@@ -41,11 +41,13 @@ class Writer:
         return self.use(now).held + (self.volume + self.unseen) * min(now, self.ends_at) - self.held
 
 
-def play(free, tasks, *, foreign=0, seconds=60):
+def play(free, tasks, *, foreign=0, foreign_max=CAPACITY, seconds=60):
     """Return the tasks that were stopped, and the least that was free."""
     gauge, now, stopped, least = Gauge(BYTES), 0.0, set(), free
     while now < seconds:
-        left = max(int(free - foreign * now - sum(task.taken(now) for task in tasks.values())), 0)
+        left = max(
+            int(free - min(foreign * now, foreign_max) - sum(task.taken(now) for task in tasks.values())), 0
+        )
         least = min(least, left)
         gauge.observe(now, left, CAPACITY)
         if gauge.is_watched:
@@ -83,6 +85,22 @@ def test_so_are_fifty_writers(where):
 def test_a_disk_that_somebody_else_fills_costs_only_tasks_that_hold_much_beyond_their_claims():
     assert play(2 * GIB, bystanders(), foreign=100 * MIB) == (set(), 0)
     assert play(2 * GIB, {"large": Writer(held=GIB), **bystanders()}, foreign=100 * MIB)[0] == {"large"}
+
+
+@pytest.mark.parametrize(("rate", "seconds"), [(100 * MIB, 120), (MIB // 3, 1_200)])
+def test_tasks_that_overwrite_a_little_are_not_blamed_for_what_somebody_else_took(rate, seconds):
+    services = {str(number): Writer(overwrites=MIB // 30 if rate < MIB else MIB // 4) for number in range(10)}
+    assert not play(LINES.short, services, foreign=rate, foreign_max=300 * MIB, seconds=seconds)[0]
+
+
+def test_a_slow_writer_of_unknown_files_is_stopped_before_the_reserve():
+    stopped, least = play(LINES.short, {"hog": Writer(unseen=MIB // 2), **bystanders()}, seconds=1_200)
+    assert stopped == {"hog"} and least > RESERVE
+
+
+def test_a_claim_that_the_disk_cannot_hold_costs_no_neighbour():
+    tasks = {"hog": Writer(claim=1_000 * GIB, scratch=10 * MIB), "a": Writer(held=2 * GIB)}
+    assert play(GIB, tasks)[0] == {"hog"}
 
 
 def test_the_task_that_is_furthest_over_its_claim_goes_and_only_that():
