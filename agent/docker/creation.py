@@ -120,11 +120,12 @@ class Creator:
             image_variables=(of_image or {}).get("Env") or (),
         )
         config = with_options(config, local, container)
-        config = bounded(config, local, container, self.bounds, self.in_slice)
+        is_confined = self.is_confined or local.task.confined
+        config = bounded(config, local, container, self.bounds, self.in_slice, is_confined=is_confined)
         config = with_directories(config, local, self._task_folder(local.id))
         config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.link.address())
         config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)
-        if self.is_confined or local.task.confined:
+        if is_confined:
             config = await confined(config, self.api)
         if local.task.security_groups:  # a packet socket would send past the rules
             config["HostConfig"]["CapDrop"] = [*config["HostConfig"].get("CapDrop", ()), "NET_RAW"]

@@ -72,6 +72,14 @@ def test_a_container_keeps_the_bounds_that_it_sets_itself():
     assert host(Bounds(2000, 1000), "synod.slice", PidsLimit=-1) == {**added, "PidsLimit": -1}
 
 
+@pytest.mark.parametrize(("own", "given"), [((4_000_000, 1), (150, 750)), ((10, 900), (10, 900))])
+def test_a_confined_container_can_only_tighten_its_bounds(own, given):
+    local, names = local_task("x", memory=500), ("PidsLimit", "OomScoreAdj")
+    config = {"HostConfig": dict(zip(names, own, strict=True))}
+    config = bounded(config, local, local.containers[0], Bounds(2000, 1000), "", is_confined=True)
+    assert config["HostConfig"] == dict(zip(names, given, strict=True))
+
+
 def test_a_machine_has_as_many_processes_as_its_lowest_limit_allows():
     files = {"/proc/sys/kernel/pid_max": "4194304\n", "/proc/sys/kernel/threads-max": "30000\n"}
     files["/proc/self/mountinfo"] = "1 0 0:1 / /cg rw - cgroup2 cgroup2 rw\n"
