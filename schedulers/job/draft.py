@@ -134,9 +134,11 @@ class JobDraft(Source):
     def _replacements(self, draft: StepDraft) -> Iterator[PendingRequest]:
         """Yield a request for each set of instances that its unreachable tasks avoid.
 
-        A gang asks for its unreachable tasks only: the others will give their own room back.
+        A gang asks for its unreachable tasks only: the others will give their own room back. Leases end at
+        different moments, so that includes those whose grace still runs.
         """
         step, unreachable = draft.step, [it for it in draft.unreachable if draft.ready >> it.index & 1]
+        unreachable += draft.in_grace if unreachable else ()
         needs = {
             own: self._avoiding(self._need(step), step, [own]) for own in {it.avoid for it in unreachable}
         }
@@ -144,7 +146,7 @@ class JobDraft(Source):
             self._unreachable.setdefault((step.name, needs[attempt.avoid].avoid), deque()).append(attempt)
         for need in {needs[own].avoid: needs[own] for own in sorted(needs)}.values():
             attempts = self._unreachable[step.name, need.avoid]
-            since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or 0.0 for it in attempts))
+            since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or self._now for it in attempts))
             yield self._request(draft, need, len(attempts), since, replaces=True)
 
     def _request(

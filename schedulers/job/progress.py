@@ -250,6 +250,8 @@ class Progress:
             if away_s is not None and self._is_due(self._grace_s(step) - away_s):
                 self._into.add(self.opening(replace(attempt, unreachable_at=self._now)))
                 self.did["unreachable"] += 1
+            if step.step.gang and not self._is_connected(attempt.instance):
+                step.in_grace.append(attempt)
         elif self._is_connected(attempt.instance):
             self._into.add(self.opening(replace(attempt, unreachable_at=None)))
             self.did["back"] += 1

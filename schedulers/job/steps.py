@@ -31,6 +31,8 @@ class StepDraft:
         """Its open attempts, by index."""
         self.unreachable: list[Attempt] = []
         """Those of ``running`` that wait to be replaced."""
+        self.in_grace: list[Attempt] = []
+        """Those of a gang whose machines have been unreachable for less long."""
         self.ready, self.ready_since = 0, 0.0
         """The tasks whose dependencies let them run."""
 

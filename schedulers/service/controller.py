@@ -9,12 +9,13 @@ What concerns a service also concerns those that wait to start after it.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from math import inf
 
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
-from cluster.records import InstanceStatus
+from cluster.records import InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 from schedulers.placement.offered import with_rescinds
@@ -103,11 +104,20 @@ class ServiceController(Controller):
             del self._uneven_until[key]
         view = state.service(cluster, name)
         grace_s = view.service.lost_after_s if view else None
+        is_active = grace_s is not None and view is not None and view.service.status is ServiceStatus.ACTIVE
+        tasks = state.service_tasks(cluster, name) if is_active else ()
+        wanted_on = {task.instance for task in tasks if not (task.stopped or task.is_to_stop)}
+
+        def is_lost(instance: str) -> bool:
+            """A longer grace than the scheduler's is only for tasks that are still wanted."""
+            is_over = partial(self._losses.lost, state, cluster, instance, monotonic)
+            return is_over(grace_s) or (instance not in wanted_on and is_over())
+
         step = reconcile(
             state,
             cluster,
             name,
-            lost=lambda instance: self._losses.lost(state, cluster, instance, monotonic, grace_s),
+            lost=is_lost,
             now=context.now,
             rng=context.rng,
             batch=context.batch(STARTS_MAX),
@@ -122,7 +132,9 @@ class ServiceController(Controller):
             self._waiting.add(key)
         for dependency in step.service.starts_after if step.awaits else ():
             self._dependents.setdefault((cluster, dependency.service), set()).add(key)
-        next_loss_at = self._next_loss_at if grace_s is None else self._losses.wake_at(monotonic, grace_s)
+        next_loss_at = min(
+            self._next_loss_at, inf if grace_s is None else self._losses.wake_at(monotonic, grace_s)
+        )
         wake_at = min(step.wake_at or inf, context.now + next_loss_at - monotonic)
         return Result([] if step.empty else with_rescinds(step.rescinds, offer_of(step)), wake_at)
 

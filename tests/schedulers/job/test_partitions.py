@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from cluster import keys, offers
-from cluster.records import Deployment, InstanceStatus, Service
+from cluster.records import Deployment, InstanceStatus, Service, ServiceStatus
 from journal.offers import Offer, Put
 from schedulers.job.outcomes import LOSSES_MAX
 from schedulers.job.progress import UNREACHABLE_S_MAX
@@ -99,6 +99,16 @@ def test_a_gang_is_given_up_when_there_is_room_for_all_that_it_has_lost():
     ]
 
 
+def test_room_for_the_first_that_is_cut_off_does_not_break_a_gang():
+    world = started(1, 1, 1, 1, count=4, gang=True)
+    world.machine(1)
+    for name in ("m0", "m1", "m2"):
+        world.disconnect(name)
+        world.run(2)
+    world.run(2 * GRACE_S)
+    assert not world.stopped and not world.outcomes("j")
+
+
 def test_without_a_replacement_it_is_given_up_after_the_long_limit_though_schedulers_restart():
     world = started(1, team="a", share={"maximum": {"tasks": 1}})
     world.disconnect("m0")
@@ -174,6 +184,16 @@ def test_a_guarantee_does_not_count_tasks_that_are_unreachable(maximum):
     assert machines(world) == ["m2", "m2"] and world.outcomes("other") == ["PREEMPTED"] * 2
 
 
+def test_one_victim_costs_one_unreachable_attempt():
+    world = started(2, count=2, team="a", share={"maximum": {"tasks": 2}})
+    world.share("b"), world.machine(2)
+    world.submit("other", world.step(count=2), team="b")
+    world.run(1)
+    world.disconnect("m0")
+    world.run(GRACE_S + 60)
+    assert world.outcomes("other") == ["PREEMPTED"] and world.outcomes("j") == ["LOST"]
+
+
 def test_a_pool_grows_for_a_replacement():
     world = PoolWorld(maximum=2)
     world.share("a", maximum={"tasks": 1})
@@ -210,6 +230,15 @@ def test_a_service_has_a_grace_of_its_own(grace_s):
     assert len(world.started) == 1
     world.run(2)
     assert [task.instance for task in world.started] == ["m0", "m1"]
+
+
+def test_a_long_grace_does_not_delay_the_deletion_of_a_service():
+    world = serving(lost_after_s=86_400.0)
+    world.machine(1)
+    service = replace(world.state.service(C, "web").service, status=ServiceStatus.DRAINING, desired_count=0)
+    world.must(Offer((Put(keys.service(C, "web"), service.pack()),)))
+    world.run(GRACE_S + 1)
+    assert world.state.service(C, "web").service.status is ServiceStatus.INACTIVE
 
 
 def test_a_service_of_a_team_at_its_maximum_is_replaced_if_there_is_room():
