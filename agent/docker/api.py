@@ -67,6 +67,7 @@ class DockerTimeout(DockerError):
 
     def __init__(self, limit_s: float) -> None:
         super().__init__(f"timed out after waiting {_go_duration(limit_s)}")
+        self.limit_s = limit_s
 
 
 class DockerAway(DockerError, OSError):

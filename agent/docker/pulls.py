@@ -18,7 +18,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.model import LocalTask
 from agent.docker import pause, spec
 from agent.docker.answers import digest_of
-from agent.docker.api import DockerApi, DockerError, DockerRefused, DockerTimeout
+from agent.docker.api import UNPACK_S_MAX, DockerApi, DockerError, DockerRefused, DockerTimeout
 from agent.docker.credentials import Credentials
 from agent.docker.failures import FROM_DAEMON, Failed
 from agent.docker.images import Images
@@ -45,7 +45,7 @@ def may_pass(error: DockerError) -> bool:
     """Say whether a pull failed for the registry's or the network's state, not for the image. PURE."""
     if isinstance(error, DockerRefused):
         return error.status != HTTPStatus.NOT_FOUND and bool(_MAY_PASS.search(str(error)))
-    return isinstance(error, DockerTimeout)
+    return isinstance(error, DockerTimeout) and error.limit_s < UNPACK_S_MAX  # that is the disk
 
 
 class Pull(StrEnum):

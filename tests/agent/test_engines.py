@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from agent.docker import Pull, engines, pulls
-from agent.docker.api import DockerRefused, DockerTimeout
+from agent.docker.api import UNPACK_S_MAX, DockerRefused, DockerTimeout
 from agent.docker.engines import Traits, adapted, cdi_gpus, traits_of
 from agent.docker.gpus import giving
 from cluster.records import Ulimit
@@ -109,6 +109,7 @@ def test_gpus_are_asked_for_by_cdi_where_the_engine_knows_all_of_them(tmp_path):
 )
 def test_which_failures_of_a_pull_may_pass(said, may_pass):
     assert pulls.may_pass(DockerRefused(500, said)) is may_pass
+    assert not pulls.may_pass(DockerTimeout(UNPACK_S_MAX))
     assert pulls.may_pass(DockerTimeout(60)) and not pulls.may_pass(DockerRefused(404, "timeout:1 not found"))
 
 
