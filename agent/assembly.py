@@ -108,6 +108,8 @@ async def assemble(
     store = _volume_store(options, folder, engine)
     known = opened.attributes | prepare(folder, options.confinement, log) | tenants.resume()
     port_sockets, logs = await listen_for_logs(options.logs_listen, options.endpoints, log)
+    for listener in (*metadata_sockets, *port_sockets):  # the agent may be built again before they are served
+        stack.enter_context(listener.socket)
     registration = build.registration(opened.size, known, logs, facts.address, network)
     agent = build.agent(opened, store, registration, link.hooks, known.get(CONFINES, ""))
 

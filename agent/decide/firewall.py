@@ -37,6 +37,8 @@ class Block:
     hook: str
     stops_names: bool = field(default=False, compare=False)
     """No query can reach the agent's DNS server. Other packets may have a rule that allows some."""
+    is_certain: bool = field(default=False, compare=False)
+    """False: a rule that is not understood may let the packets pass."""
 
     def describe(self, bridge: str) -> str:
         chain = f"{self.family} {self.table} {self.chain}"
@@ -84,8 +86,21 @@ def blocks(
     for hook, packet in _packets(bridge, subnet, uplink):
         for chain, is_certain in rules.drops(hook, packet) if hook in hooks else ():
             if chain not in REPAIRED:
-                found.add(Block(*chain, hook, stops_names=is_certain and packet.port == DNS_PORT))
+                found.add(Block(*chain, hook, is_certain and packet.port == DNS_PORT, is_certain))
     return found
+
+
+def complaints(found: Collection[tuple[str, Block]], bridges: Collection[str]) -> tuple[str, str]:
+    """Return why an agent with a DNS server is not ready, and its warning. ``bridges``: all its patterns.
+
+    A bridge that is blocked may well be unused, so the agent takes tasks while any other can resolve names.
+    """
+    certain = [(bridge, block) for bridge, block in found if block.is_certain]
+    if not certain:
+        return "", ""
+    bridge, block = max(certain, key=lambda each: each[1].stops_names)
+    why = f"{block.describe(bridge)}; `synod doctor` there shows how to open it"
+    return why if {bridge for bridge, block in certain if block.stops_names} >= {*bridges} else "", why
 
 
 def drops_outsiders(ruleset: Any, uplink: str | None) -> bool:

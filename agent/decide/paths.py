@@ -149,7 +149,8 @@ def after(path: Path, probe: Probe, now: float) -> Path:
     is_heard = stage is Stage.TUNNEL and counters.received not in (0, path.counters.received)
     if probe.is_answered or is_heard:
         stage = Stage.TUNNEL if stage is Stage.TUNNEL else Stage.DIRECT
-        return Path(peer, stage, now + SETTLED_S, counters=counters)
+        # On a common grid, so that one round probes many machines: each round runs programs.
+        return Path(peer, stage, (now // SETTLED_S + 1) * SETTLED_S, counters=counters)
     failing_since = None
     if probe.is_running:
         failing_since = now if path.failing_since is None else path.failing_since

@@ -15,13 +15,15 @@ from typing import Any, NamedTuple
 
 JUMPS_MAX = 16
 """The kernel's limit too."""
+ELEMENTS_MAX = 256
+"""A larger set, such as a blocklist, "may" match: reading it for each packet would take seconds."""
 _VERDICTS = ("accept", "queue", "drop", "reject", "return", "jump", "goto")
 _PROTOCOLS = {6: "tcp", 17: "udp"}
 _ABSENT = object()
 """The value of a field of a header that the packet does not have."""
 
 Maybe = bool | None
-Statements = list[Mapping[str, Any]]
+Statements = list[Mapping[str, Any] | str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,7 +102,9 @@ class _Walk:
     def _verdicts(self, statements: Statements) -> Iterator[tuple[Maybe, str, Any]]:
         """Yield the verdicts of a rule that may apply: a map has several."""
         matches: Maybe = True
-        for kind, argument in (item for statement in statements for item in statement.items()):
+        # nft prints a statement that has no JSON form as text.
+        known = (each if isinstance(each, Mapping) else {"xt": None} for each in statements)
+        for kind, argument in (item for statement in known for item in statement.items()):
             if kind == "match":
                 matches = _all((matches, self._match(argument)))
             elif kind in ("limit", "quota", "meter", "ct count", "xt"):
@@ -133,7 +137,9 @@ class _Walk:
         value = self._value(field)
         if value is _ABSENT:
             return False
-        results = {None if value is None else _equals(value, each) for each in self._elements(operand)}
+        if len(elements := self._elements(operand)) > ELEMENTS_MAX:
+            return None
+        results = {None if value is None else _equals(value, each) for each in elements}
         return True if True in results else None if None in results else False
 
     def _value(self, field: Any) -> object:

@@ -11,7 +11,7 @@ from typing import Self
 import trio
 
 from agent.decide.engine_rules import Wanted, ports_of
-from agent.decide.firewall import RESOLVERS
+from agent.decide.firewall import RESOLVERS, complaints
 from agent.decide.model import LEFT, ContainerState, Phase
 from agent.decide.network import OF_ENGINE, name_of
 from agent.docker.firewall import EngineRules
@@ -67,18 +67,17 @@ class Firewall(Feature):
             return is_own or (bool(of_docker) and (link == of_docker or link.startswith(OF_ENGINE)))
 
         inspection = await trio.to_thread.run_sync(inspect, is_bridge, context.registration.address)
-        self._inspection, reasons = inspection or Inspection(), []
+        self._inspection = inspection or self._inspection  # one failed read must not open the dynamic ports
         for bridge, block in self._inspection.blocks:
             if (bridge, block) not in before:
                 chain, why = f"{block.family} {block.table} {block.chain}", block.describe(bridge)
                 context.log.warning("network.blocked", chain=chain, why=why, action=block.remedy(bridge))
-            if block.stops_names and context.options.dns != OFF:
-                reasons.append(f"{block.describe(bridge)}; `synod doctor` there shows how to open it")
         if before and not self._inspection.blocks:
             context.log.info("network.unblocked")
-        context.agent.presence.set_trouble(
-            next(iter(reasons), ""), source="blocked", takes_processes=bool(context.runtimes.processes)
-        )
+        trouble, warning = complaints(self._inspection.blocks, self._inspection.bridges)
+        presence, trouble = context.agent.presence, trouble if context.options.dns != OFF else ""
+        presence.set_trouble(trouble, source="blocked", takes_processes=bool(context.runtimes.processes))
+        presence.set_warning("" if trouble else warning, source="blocked")
 
     async def _keep_rules(self, rules: EngineRules) -> None:
         context = self.context

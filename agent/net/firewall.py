@@ -16,6 +16,8 @@ class Inspection:
     blocks: tuple[tuple[str, Block], ...] = ()
     """Each with the bridge that it blocks, as ``pattern_of`` names it."""
     drops_outsiders: bool = False
+    bridges: frozenset[str] = frozenset()
+    """The patterns of all that were judged."""
 
 
 def inspect(
@@ -39,6 +41,7 @@ def inspect(
             for bridge, subnet in bridges.items()
             for block in blocks(ruleset, bridge, subnet, uplink=uplink)
         }
-        return Inspection(tuple(sorted(found)), drops_outsiders(ruleset, uplink))
-    except (OSError, ValueError, KeyError, TypeError):
+        judged = frozenset(map(pattern_of, bridges))
+        return Inspection(tuple(sorted(found)), drops_outsiders(ruleset, uplink), judged)
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None
