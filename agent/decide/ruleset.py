@@ -103,7 +103,9 @@ class _Walk:
         """Yield the verdicts of a rule that may apply: a map has several."""
         matches: Maybe = True
         # nft prints a statement that has no JSON form as text.
-        known = (each if isinstance(each, Mapping) else {"xt": None} for each in statements)
+        known: Iterable[Mapping[str, Any]] = (
+            each if isinstance(each, Mapping) else {"xt": each} for each in statements
+        )
         for kind, argument in (item for statement in known for item in statement.items()):
             if kind == "match":
                 matches = _all((matches, self._match(argument)))
