@@ -8,6 +8,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -480,7 +481,8 @@ def test_nothing_that_is_kept_or_shown_holds_a_secret(
     files = [path for root in (folder, tmp_path) for path in root.rglob("*") if path.is_file()]
     assert any("node" in str(path) for path in files) and snapshot in files
     for path in files:
-        assert MARKER.encode() not in path.read_bytes(), path
+        with suppress(FileNotFoundError):  # the cluster runs on, and deletes its old logs
+            assert MARKER.encode() not in path.read_bytes(), path
 
 
 async def test_each_service_names_a_missing_sealing_key(tmp_path, autojump_clock):
