@@ -188,7 +188,8 @@ def test_a_majority_of_full_disks_refuses_what_grows_and_recovers_by_itself(
     assert cluster.pid(node) is not None
     disk.leave(1 << 30)
     until(lambda: not refused(), "offers are taken again, and nobody had to do anything")
-    until(lambda: "disk full" not in cluster.health(node), "the alarm goes")
+    cluster.disks[second].leave(1 << 30)
+    until(lambda: all(cluster.health(each) == "ok" for each in cluster.nodes), "the alarms go")
 
 
 def test_a_disk_without_any_space_loses_nothing_and_its_node_comes_back(
