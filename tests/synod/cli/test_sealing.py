@@ -183,7 +183,12 @@ def test_a_caller_without_a_certificate_cannot_choose_the_key(nodes: LocalCluste
 
 
 def test_nothing_changes_while_a_node_is_down_or_of_the_last_release(synod: Synod, nodes: Mixed) -> None:
-    before = vault(nodes, 1).pack()
+    def held() -> tuple[set[bytes], bytes]:
+        """Return the keys, and the one that seals. An exchange with another node may reorder the rest."""
+        *others, in_use = vault(nodes, 1).pack().splitlines()
+        return set(others), in_use
+
+    before = held()
     nodes.kill_node(3)
     try:
         down = synod(*ROTATE)
@@ -195,7 +200,7 @@ def test_nothing_changes_while_a_node_is_down_or_of_the_last_release(synod: Syno
         nodes.wait_ready(READY_S)
         old = synod(*ROTATE)
         assert old.code == 3 and "node 3: its release cannot rotate" in old.err, old
-        assert vault(nodes, 1).pack() == before
+        assert held() == before
     finally:
         nodes.old.clear()
         restart(nodes, 3)
