@@ -26,12 +26,15 @@ from agent.docker.log_driver import LogDefaults
 from agent.docker.notes import Notes
 from agent.docker.options import with_options
 from agent.docker.ports import pick_bindings, pick_ports, pick_ranges, ports_note
+from agent.docker.resolver import with_resolver
 from agent.docker.sandbox import Sandboxes
 from agent.host.cgroups import Cgroups
+from agent.host.folder import container_folder
 from agent.mesos import fetching
 from agent.net.network import TaskNetwork
 from agent.task_hooks import Link
 from cluster.records import ContainerDefinition, NetworkBinding
+from cluster.syntax.networks import ROUTED, names_in
 
 
 @dataclass(kw_only=True)
@@ -132,7 +135,10 @@ class Creator:
         config["Image"] = image
         if local.definition.sandbox is not None:
             config = await self.sandboxes.configured(config, local)
-        return await self.bridges.configured(config, tenant_of(local))
+        config = await self.bridges.configured(config, tenant_of(local))
+        if self.bridges.reach == ROUTED and names_in(config["Labels"]):
+            return with_resolver(config, container_folder(self.folder, local.id, container.name))
+        return config
 
     async def _held_gpus(self) -> set[str]:
         """Return the GPUs that are of tasks: also while one of their containers is to start again."""

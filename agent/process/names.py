@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from agent.decide.nsswitch import with_dns_first
-from agent.host.resolv_conf import RESOLVER, nameservers
+from agent.host.resolv_conf import RESOLVER, nameservers, text_of
 from cluster.records import ContainerDefinition
 from cluster.records.memberships import ipv4_or_empty
 
@@ -20,8 +20,8 @@ COVERED = (RESOLVER, NSSWITCH, NSCD)
 
 def resolver_files(container: ContainerDefinition, folder: Path) -> dict[str, str]:
     """Return what a container has in place of the machine's files, by path; nothing if those will do."""
-    told, nsswitch = _text_of(RESOLVER), _text_of(NSSWITCH)
-    wanted = resolver(container, told, _text_of(UPSTREAM))
+    told, nsswitch = text_of(RESOLVER), text_of(NSSWITCH)
+    wanted = resolver(container, told, text_of(UPSTREAM))
     if wanted == told:
         return {}
     texts = {RESOLVER: wanted}
@@ -33,13 +33,6 @@ def resolver_files(container: ContainerDefinition, folder: Path) -> dict[str, st
         (folder / path.name).write_text(text, "utf-8")
         (folder / path.name).chmod(0o644)  # whichever user the container is
     return {str(path): str(folder / path.name) for path in texts}
-
-
-def _text_of(file: Path) -> str:
-    try:
-        return file.read_text("utf-8", "replace")
-    except OSError:
-        return ""
 
 
 def resolver(container: ContainerDefinition, told: str, beyond: str) -> str:
@@ -59,7 +52,7 @@ def machine_resolvers() -> list[str]:
     """Return the IPv4 servers that tasks ask if the agent has no DNS server for them."""
     servers: list[str] = []
     for file in (RESOLVER, UPSTREAM):
-        servers += filter(ipv4_or_empty, nameservers(_text_of(file)))
+        servers += filter(ipv4_or_empty, nameservers(text_of(file)))
     return servers
 
 

@@ -33,7 +33,7 @@ from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTE
 from journal.client import Journal, connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place
-from tests.dockerd import IMAGE, dockerd
+from tests.dockerd import IMAGE, Dockerd, dockerd
 from tests.names.world import BEYOND, Beyond
 from tests.support.waiting import eventually
 
@@ -57,6 +57,7 @@ networks: {{front: , back: {{internal: true}}}}
 class Engines(Machines):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
+        self.engines: dict[int, Dockerd] = {}
         self.sockets: dict[int, Path] = {}
 
     def start_worker(self, number: int) -> None:
@@ -77,7 +78,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
                 run(*machines.inside(number), "iptables", "-P", "FORWARD", "DROP")
                 usual = ("--iptables=true", "--ip-masq=true")
                 engine = stack.enter_context(dockerd(machines.inside(number), "engine", usual))
-                machines.sockets[number] = engine.socket
+                machines.engines[number], machines.sockets[number] = engine, engine.socket
                 if number == 1:
                     machines.start_worker(number)
             own = ("--identity", str(machines.folder / "scheduler"))
@@ -271,8 +272,15 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
                 pass  # its agent may not have heard the journal yet
             assert await it.reaches("app2", "db2") and await it.reaches("app2", "proxy")
             assert subnets == {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
-    assert machines.said("agent-2").count("agent.started") == 2
-    assert "network.repaired" not in machines.said("agent-1") + machines.said("agent-2")
+            assert machines.said("agent-2").count("agent.started") == 2
+            assert "network.repaired" not in machines.said("agent-1") + machines.said("agent-2")
+
+            # Nor do they need Docker.
+            await trio.to_thread.run_sync(machines.engines[2].stop)
+            try:
+                assert await it.says("app2", "wget -qO- db:8080") == [it.tasks["db2"]]
+            finally:
+                await trio.to_thread.run_sync(machines.engines[2].start)
 
 
 async def test_two_projects_of_one_file_span_the_machines_and_follow_a_move(machines: Engines) -> None:
