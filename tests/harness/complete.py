@@ -8,15 +8,15 @@ import re
 import sys
 from pathlib import Path
 
-CONFORMANCE = ("tests/conformance/", "tests/synod/machine/providers.py")
-"""``make conformance`` runs these."""
+OUTSIDE_CI = ("tests/conformance/", "tests/synod/machine/providers.py", "tests/hosts/")
+"""``make conformance`` and ``make test-hosts`` run these."""
 
 
 def defined(root):
     """Yield the test functions in the source, including those in files that pytest does not collect."""
     for file in sorted(root.glob("tests/**/*.py")):
         path = file.relative_to(root).as_posix()
-        if not path.startswith(CONFORMANCE) and "node_modules" not in file.parts:
+        if not path.startswith(OUTSIDE_CI) and "node_modules" not in file.parts:
             for name in re.findall(r"^(?:async )?def (test_\w+)", file.read_text(), re.MULTILINE):
                 yield f"{path}::{name}"
 
