@@ -25,8 +25,7 @@ import pytest
 from tests.support.waiting import until
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
-pytestmark = pytest.mark.system
-
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # the first also builds and installs Synod
 
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
