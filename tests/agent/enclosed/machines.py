@@ -273,13 +273,13 @@ def defined(family: str, script: str, mode: str = "awsvpc") -> TaskDefinition:
         name="main",
         image=IMAGE,
         command=("sh", "-c", script),
+        cpu=1,  # the task's would be a limit
         linux_parameters=LinuxParameters(init_process_enabled=True),
         port_mappings=(PortMapping(container_port=8080, name="http"),) if script == SERVES else (),
     )
     return TaskDefinition(
         family=family,
         revision=1,
-        cpu=1,
         memory=32,
         network_mode=NetworkMode(mode),
         container_definitions=(main,),

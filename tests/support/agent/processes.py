@@ -23,7 +23,8 @@ DEADLINE_S = 20.0
 
 def local_task(*command: str, task: str = "t1", **fields: object) -> LocalTask:
     container = ContainerDefinition(name="main", command=command, **fields)  # type: ignore[arg-type]
-    definition = TaskDefinition(family="f", revision=1, cpu=1, memory=1, container_definitions=(container,))
+    # No ``cpu``: a task's is a limit, under which a container would take seconds to start.
+    definition = TaskDefinition(family="f", revision=1, memory=1, container_definitions=(container,))
     record = Task(task_definition="f:1", cpu=1, memory=1)
     return LocalTask(id=task, task=record, revision=Revision(1), definition=definition)
 
