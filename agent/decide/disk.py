@@ -2,10 +2,14 @@
 
 The journal may share it, so the lines follow from the journal's reserve. From more room to less, an agent
 
-1. measures its tasks, once ``Lines.short`` is seconds away;
-2. below ``Lines.short``: takes no tasks, and deletes what stopped ones have left;
-3. below ``Lines.critical``, or about to be: stops tasks, the furthest over its claim first;
-4. below ``Lines.needed``: stops every task that explains the loss, without waiting for deletions.
+1. measures its tasks, once ``Lines.low`` is seconds away;
+2. below ``Lines.low``: deletes what stopped tasks have left;
+3. below ``Lines.kept``, or about to be: stops the writers of files that stay. Their room does not come back,
+   so they must end while the machine is still ready, and their retries are refused (``workload_of``);
+4. below ``Lines.short``: takes no tasks;
+5. below ``Lines.critical``, or about to be: stops pulls and fetches, or else tasks, the furthest over its
+   claim first;
+6. below ``Lines.needed``: stops every task that explains the loss, without waiting for deletions.
 
 A task is stopped only if that helps: it holds much, or it explains the recent loss. So a disk that somebody
 else has filled costs few tasks, or none.
@@ -27,13 +31,15 @@ MIB = 1 << 20
 INODES_NEEDED = 15_000
 LOOK_S_MIN, LOOK_S_MAX = 0.05, 1.0
 NOTICE_S = 5.0
-"""Tasks are measured from this long before the file system is short, and for this long afterwards."""
+"""Tasks are measured from this long before the file system is low, and for this long afterwards."""
 STOP_S = 0.5
 """What it takes to find a task and to kill it."""
 MARKS = 3
 """The recent loss is that since the oldest of this many marks, each ``Lines.much`` below the one before."""
 BRISK_S = 60.0
 """If ``Lines.much`` takes longer to go, writes alone are no evidence until ``Lines.needed`` is reached."""
+CLEANUP_S = 10.0
+"""What it takes until the room of a cancelled pull or fetch is back."""
 SMALL_PART = 64
 """A stopped task that holds less than this part of ``Lines.much`` is not worth its logs."""
 
@@ -59,17 +65,29 @@ class Lines(NamedTuple):
     critical: int
     short: int
     recovered: int
+    kept: int
+    low: int
     much: int
     """Not a line: the least that counts as a loss, or as worth stopping a task for."""
 
 
-_NO_LINES = Lines(0, 0, 0, 0, 1)
+_NO_LINES = Lines(0, 0, 0, 0, 0, 0, 1)
 
 
 def lines_of(resource: Resource, capacity: int) -> Lines:
     """On a file system that is too small for a journal, half of it is for tasks."""
     needed = min(free_bytes_needed(capacity) if resource.is_bytes else INODES_NEEDED, capacity // 4)
-    return Lines(needed, needed * 3 // 2, 2 * needed, needed * 9 // 4, max(needed // 12, 1))
+    recovered, step = needed * 9 // 4, min(needed, capacity // 16)
+    kept, low = recovered + step, recovered + 2 * step
+    return Lines(needed, needed * 3 // 2, 2 * needed, recovered, kept, low, max(needed // 12, 1))
+
+
+Workload = tuple[str, str, str]
+
+
+def workload_of(local: LocalTask) -> Workload:
+    """Return what a task has in common with its retries and its replacements."""
+    return local.task.team, local.task.group, local.task.task_definition
 
 
 class Use(NamedTuple):
@@ -86,6 +104,9 @@ class Use(NamedTuple):
     """False: it has stopped or is being killed, so what it holds is about to be free."""
     is_complete: bool = True
     """False: its first measurement is under way, and ``held`` is what that has found so far."""
+    is_loading: bool = False
+    """Its image or its inputs are being fetched, to where no task is measured."""
+    workload: Workload = ("", "", "")
 
 
 class _Mark(NamedTuple):
@@ -103,7 +124,12 @@ class Gauge:
     free: int = 0
     is_short: bool = False
     is_watched: bool = False
+    refused: set[Workload] = field(default_factory=set)
+    """Those of which a task was stopped for files that stay. None of them starts while room is low."""
     _at: float | None = None
+    _had_deficit: bool = False
+    _spares_until: float = float("-inf")
+    """The cause of the shortage has been stopped, so tasks that merely hold much are not."""
     _rates: tuple[float, float] = (0.0, 0.0)
     _watched_until: float = float("-inf")
     _marks: deque[_Mark] = field(default_factory=lambda: deque(maxlen=MARKS))
@@ -115,23 +141,42 @@ class Gauge:
         self._at, self.free, self.lines = now, free, lines_of(self.resource, capacity)
         line = self.lines.recovered if self.is_short else self.lines.short
         self.is_short = capacity > 0 and (free < line or self._deficit > 0)
-        if self.is_short or free - self._rates[1] * NOTICE_S < self.lines.short:
+        if self.is_short or free - self._rates[1] * NOTICE_S < self.lines.low:
             self._watched_until = now + NOTICE_S
         self.is_watched = now < self._watched_until
+        if not self.is_short:
+            self._spares_until = float("-inf")
         if not self.is_watched:
-            self._marks.clear()
+            self.refused.clear()
+            # One mark stays, to tell whose volume has grown if all the room goes at once.
+            self._mark_only(self._marks[-1].uses if self._marks else {})
+
+    def _mark_only(self, uses: dict[str, Use]) -> None:
+        self._marks.clear()
+        self._marks.append(_Mark(self.free, uses, self._at or 0.0))
+
+    @property
+    def is_low(self) -> bool:
+        return self.is_short or self._free_soon < self.lines.low
+
+    def refuses(self, workload: Workload) -> bool:
+        return self.is_low and workload in self.refused
 
     @property
     def _deficit(self) -> float:
+        return self.lines.critical - self._free_soon
+
+    @property
+    def _free_soon(self) -> float:
         """A rate counts if it has lasted for two looks: one large file, once written, is no emergency."""
-        return self.lines.critical - (self.free - min(self._rates) * STOP_S)
+        return self.free - min(self._rates) * STOP_S
 
     @property
     def pause_s(self) -> float:
         """Return how long the next look can wait."""
         if not self.lines.needed:
             return LOOK_S_MAX
-        return min(max((self.free - self.lines.critical) / self.resource.rate_max, LOOK_S_MIN), LOOK_S_MAX)
+        return min(max((self.free - self.lines.low) / self.resource.rate_max, LOOK_S_MIN), LOOK_S_MAX)
 
     @property
     def has_moved(self) -> bool:
@@ -142,9 +187,9 @@ class Gauge:
 
     def to_clear(self, uses: Mapping[str, Use]) -> list[str]:
         """Return the stopped tasks whose files have to go: the largest, until there is room."""
-        lacking, tasks = self.lines.recovered - self.free + max(self._deficit, 0), []
+        lacking, tasks = self.lines.low - self._free_soon, []
         for task, use in sorted(uses.items(), key=lambda item: -item[1].held):
-            if self.is_short and lacking > 0 and self._is_to_be_freed(use):
+            if lacking > 0 and self._is_to_be_freed(use):
                 tasks.append(task)
                 lacking -= use.held
         return tasks
@@ -157,9 +202,13 @@ class Gauge:
 
         ``is_freeing``: room may be on its way that ``uses`` does not show.
         """
+        if not self.is_watched:
+            self._mark_only(_complete(uses))
         for mark in self._marks:
-            mark.uses.update({task: use for task, use in _complete(uses).items() if task not in mark.uses})
-        tasks = self._choose(uses, is_freeing) if self._deficit > 0 else []
+            for task, use in _complete(uses).items():
+                mark.uses.setdefault(task, use._replace(kept=0))
+        tasks = self._choose(uses, is_freeing) if self._free_soon < self.lines.kept else []
+        self._had_deficit = self._deficit > 0
         # After a stop, the next task has to explain a further loss.
         if tasks or (self._marks and self.free - self._marks[-1].free >= self.lines.much):
             self._marks.clear()
@@ -178,11 +227,37 @@ class Gauge:
         kept = {task: new.kept - old.kept for task, (old, new) in pairs.items()}
         grown = {task: new.held - old.held + kept[task] for task, (old, new) in pairs.items()}
         suspects = _explaining(grown, loss)
-        # Deleting other tasks' files would only give more room to one that fills what outlives it.
-        if elsewhere := _explaining(kept, loss) if suspects else self._writing_in_step(running):
-            return elsewhere
+        loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
+        coming = sum(use.held for use in uses.values() if self._is_to_be_freed(use))
+        writers = {task: running[task].kept for task in _explaining(kept, loss) if suspects}
+        if not (suspects or loading):
+            writers = {task: running[task].written for task in self._writing_in_step(running)}
+        # Stopping other tasks would only give more room to one that fills what outlives it.
+        if writers and self._is_too_much_to_keep(sum(writers.values()), coming):
+            self.refused.update(running[task].workload for task in writers)
+            self._spares_until = float("inf")
+            return [*writers]
+        if self._deficit <= 0:
+            return []
+        now = self._at or 0.0
+        if loading:
+            self._spares_until = max(self._spares_until, now + CLEANUP_S)
+            return loading
+        if not (suspects or self._had_deficit):
+            return []  # the room may have gone after the tasks were measured
+        spares_idle = is_freeing or now < self._spares_until
+        return self._over_claims(running, suspects, self._deficit - coming, spares_idle)
 
-        deficit = self._deficit - sum(use.held for use in uses.values() if self._is_to_be_freed(use))
+    def _is_too_much_to_keep(self, amount: int, coming: int) -> bool:
+        """A modest writer goes on below ``Lines.kept``, until it has taken more than it leaves to others."""
+        line = min(self.lines.kept, self.lines.recovered + amount)
+        return self._deficit > 0 or self._free_soon + coming < line
+
+    def _over_claims(
+        self, running: dict[str, Use], suspects: list[str], deficit: float, spares_idle: bool
+    ) -> list[str]:
+        """Return the tasks whose files make up for ``deficit``."""
+        lines = self.lines
         # Placement does not count claims, so one can be larger than all that stopping others would free.
         excess = sum(max(use.held - use.claim, 0) for use in running.values())
         tasks = [
@@ -192,7 +267,7 @@ class Gauge:
         ]
         deficit -= sum(running[task].held for task in tasks)
         for task, use in sorted(running.items(), key=lambda item: item[1].claim - item[1].held):
-            is_large = use.held - use.claim >= lines.much and not is_freeing
+            is_large = use.held - use.claim >= lines.much and not spares_idle
             if deficit > 0 and task not in tasks and (is_large or task in suspects):
                 tasks.append(task)
                 deficit -= use.held
@@ -243,10 +318,18 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     shown = gauge.resource.shown
     claim = f"its claim of {shown(use.claim)}" if use.claim else "no claim"
     what = f"held {shown(use.held)} with {claim}" if use.held >= gauge.lines.much else "was filling it"
+    what = "was fetching its image or inputs" if use.is_loading else what
     elsewhere = "".join(filter(str.isprintable, elsewhere[:200]))  # a file's name need not be UTF-8
-    where = f"; it wrote to {elsewhere}, which stays" if elsewhere and use.kept > use.held else ""
+    where = f"; it wrote to {elsewhere}" if elsewhere and use.kept > use.held else ""
     return (
         f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free, and the task {what}{where}"
+    )
+
+
+def refusal(gauge: Gauge, path: str) -> str:
+    return (
+        f"{DISK_PRESSURE}: an earlier task of this kind filled the disk of {path} with files that stay:"
+        f" delete files or enlarge it until {gauge.resource.shown(gauge.lines.low)} are free"
     )
 
 

@@ -17,6 +17,7 @@ from agent.client.reach import AgentAway
 from agent.directories.archives import Invalid, Use, unpack
 from agent.directories.client import Take, download
 from agent.directories.model import Source, batches
+from agent.directories.room import check_room
 from agent.directories.store import Store
 from agent.host.trees import remove
 from cluster import keys
@@ -43,7 +44,10 @@ MOUNT = ""
 
 @dataclass(eq=False)
 class Fetcher:
-    """Of one agent. ``scratch`` is an empty directory. Methods raise ``JournalError`` and ``OSError``."""
+    """Of one agent. ``scratch`` is an empty directory.
+
+    Methods raise ``JournalError``, ``OSError`` and ``NoRoom``.
+    """
 
     journal: Journal
     cluster: str
@@ -140,6 +144,7 @@ class Fetcher:
         pending, lost, instance = dict.fromkeys(batch), Lost(), batch[0].instance
 
         def take(source: Source, file: Path) -> None:
+            check_room(self.scratch, source.size)
             try:
                 use(source, file)
             except Invalid as error:

@@ -21,11 +21,11 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
-from agent.decide.disk import BYTES, lines_of
 from agent.decide.model import LocalTask
 from agent.directories.archives import MIB, Invalid, TooLarge, pack
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.model import Archive, Content, Source
+from agent.directories.room import NEARLY_FULL, NoRoom, check_room, room_in
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
@@ -104,11 +104,14 @@ class DirectoryKeeper:
                     await self._provide_checkpoint(local, task, home)
                 return ""
             return STOPPED
-        except (OSError, JobGone, RecordInvalid) as error:
+        except (OSError, NoRoom, JobGone, RecordInvalid) as error:
             return f"{FAILED}cannot provide the task's directories: {_text(error)}"
         finally:
             del self._fetches[local.id]
             fetch.done.set()
+
+    def is_fetching_for(self, task: str) -> bool:
+        return task in self._fetches
 
     async def _cancel(self, local: LocalTask) -> None:
         """End a task's fetch, and wait for that."""
@@ -157,6 +160,7 @@ class DirectoryKeeper:
                 with suppress(OSError):  # too many links, or another file system
                     os.link(same, target)
                     return
+            check_room(home, facts.st_size)
             shutil.copy2(source, target)
             if facts.st_nlink > 1:
                 copies[facts.st_ino] = target
@@ -267,13 +271,12 @@ class DirectoryKeeper:
 
     def _pack_if_room(self, directory: Path, file: IO[bytes]) -> int:
         """An archive is a second copy, and must not take the journal's reserve."""
-        usage = shutil.disk_usage(directory.parent)
-        room = max(usage.free - lines_of(BYTES, usage.total).needed, MIB)
+        room = room_in(directory.parent)
         try:
             return pack(directory, file, min(self.bytes_max, room), trio.from_thread.check_cancelled)
         except TooLarge:
             if room < self.bytes_max:
-                raise OSError(errno.ENOSPC, "the machine's disk is nearly full") from None
+                raise OSError(errno.ENOSPC, NEARLY_FULL) from None
             raise
 
     async def _in_thread(self, work: Callable[[], T]) -> T:

@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from agent.decide.disk import BYTES, INODES, Resource, Use
+from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
+from agent.disk.created import file_id, is_born_after
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
@@ -41,6 +42,10 @@ class Subject(NamedTuple):
     layer_device: int = 0
     layer_bytes: int = 0
     """Of writable layers that only the engine can measure."""
+    started_at: float = float("inf")
+    """By the machine's wall clock. Younger files in its volumes are growth even when they are first seen."""
+    skips_kept: bool = False
+    """Whether its volumes count as they were last measured."""
 
 
 @dataclass(slots=True)
@@ -48,6 +53,8 @@ class _Tally:
     held: Amounts = field(default_factory=Counter)
     scratch_bytes: int = 0
     kept: dict[str, Amounts] = field(default_factory=dict)
+    young: defaultdict[str, Amounts] = field(default_factory=lambda: defaultdict(Counter))
+    """The part of ``kept`` that is younger than the task, in places that are measured for the first time."""
 
     def add(self, kind: Kind, place: str, device: int, size: int) -> None:
         amounts = self.kept.setdefault(place, Counter()) if kind is Kind.KEPT else self.held
@@ -67,8 +74,8 @@ class Meter:
         self._last, self._next = _Tally(), _Tally()
         self._first: dict[str, Amounts] = {}
         """What outlives the task, as it was when it was first seen."""
-        self._followed: dict[str, int] = {}
-        """The inodes of a process's files outside its directories and volumes, by path."""
+        self._followed: dict[str, OpenFile] = {}
+        """A process's files outside its directories and volumes, by path."""
         self._written = 0
 
     @property
@@ -81,6 +88,18 @@ class Meter:
         elsewhere = (self._growth(path) for path in self._followed)
         grown = sum(size for each in elsewhere for (_, resource), size in each.items() if resource is BYTES)
         return max(self._last.scratch_bytes, self._next.scratch_bytes) + grown
+
+    @property
+    def followed(self) -> Collection[str]:
+        return self._followed.keys()
+
+    def filled(self) -> dict[str, OpenFile]:
+        """Return its user's files that it was seen to fill, outside its directories and volumes."""
+        return {
+            path: file
+            for path, file in self._followed.items()
+            if file.is_owned and self._growth(path)[file.facts.st_dev, BYTES] >= MIB
+        }
 
     def use(self, device: int, resource: Resource) -> Use:
         key = device, resource
@@ -111,7 +130,10 @@ class Meter:
             if time.monotonic() >= until:
                 return
         self._walk, self._last, self._next, self.is_complete = None, self._next, _Tally(), True
-        self._first = {place: self._first.get(place, amounts) for place, amounts in self._last.kept.items()}
+        self._first = {
+            place: self._first.get(place, amounts - self._last.young[place])
+            for place, amounts in self._last.kept.items()
+        }
 
     def _measure(self, subject: Subject, pids: Collection[int], watched: Collection[int]) -> Generator[None]:
         tally, opened = self._next, dict[tuple[int, int], OpenFile]()
@@ -123,10 +145,17 @@ class Meter:
             yield
         linked = set[tuple[int, int]]()
         for place, kind in subject.places.items():
-            for facts in _entries(place, subject.places):
+            if kind is Kind.KEPT and subject.skips_kept and place in self._last.kept:
+                tally.kept[place] = self._last.kept[place]
+                continue
+            is_new = kind is Kind.KEPT and place not in self._first
+            since = subject.started_at if is_new else float("inf")
+            for path, facts in _entries(place, subject.places):
                 opened.pop(key := (facts.st_dev, facts.st_ino), None)
                 if key not in linked:
                     tally.add(kind, place, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+                    if facts.st_ctime > since and is_born_after(since, path):
+                        tally.young[place][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
                     if facts.st_nlink > 1 and not stat.S_ISDIR(facts.st_mode):
                         linked.add(key)
                 yield
@@ -135,14 +164,14 @@ class Meter:
     def _add_others(self, subject: Subject, opened: Collection[OpenFile]) -> None:
         """Add the open files that no directory of the task has, and those that were open earlier."""
         elsewhere = {}
-        for path, inode in list(self._followed.items()):
+        for path, file in list(self._followed.items()):
             del self._followed[path]
             with suppress(OSError):
-                if (facts := os.lstat(path)).st_ino == inode:
-                    elsewhere[path], self._followed[path] = facts, inode
+                if file_id(facts := os.lstat(path)) == file_id(file.facts):
+                    elsewhere[path], self._followed[path] = facts, file
         own = tuple(f"{place}/" for place in subject.places)
-        for path, facts, is_in_layer in opened:
-            is_in_layer &= not subject.is_process
+        for file in opened:
+            path, facts, is_in_layer = file.path, file.facts, file.is_in_layer and not subject.is_process
             is_in_volume = path.startswith(subject.volumes) if subject.is_process else not is_in_layer
             if not facts.st_nlink:
                 device = subject.layer_device if is_in_layer else facts.st_dev
@@ -151,7 +180,7 @@ class Meter:
             elif not is_in_layer and not path.startswith(own):
                 elsewhere[path] = facts
                 if not is_in_volume and len(self._followed) < FOLLOWED_FILES_MAX:
-                    self._followed[path] = facts.st_ino
+                    self._followed[path] = file
         for path, facts in elsewhere.items():
             self._next.add(Kind.KEPT, path, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
 
@@ -167,7 +196,7 @@ def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], bud
         )
 
 
-def _entries(top: str, skipped: Collection[str]) -> Iterator[os.stat_result]:
+def _entries(top: str, skipped: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
     """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
     directories, device = [], 0
     with suppress(OSError):
@@ -186,4 +215,4 @@ def _entries(top: str, skipped: Collection[str]) -> Iterator[os.stat_result]:
                     and entry.path not in skipped
                 ):
                     directories.append(entry.path)
-                yield facts
+                yield entry.path, facts

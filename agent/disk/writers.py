@@ -23,6 +23,10 @@ class OpenFile(NamedTuple):
     """As its process sees it."""
     facts: os.stat_result
     is_in_layer: bool
+    is_owned: bool
+    """Whether it belongs to the user of its process."""
+    cwd: str
+    """Of its process."""
 
 
 def open_files(pids: Collection[int], watched: Collection[int]) -> Iterator[OpenFile | None]:
@@ -36,11 +40,12 @@ def open_files(pids: Collection[int], watched: Collection[int]) -> Iterator[Open
             file, link = None, f"/proc/{pid}/fd/{number}"
             with suppress(OSError):
                 path = os.readlink(link)  # noqa: PTH115
-                if path.startswith("/") and os.lstat(link).st_mode & stat.S_IWUSR:
+                if path.startswith("/") and (handle := os.lstat(link)).st_mode & stat.S_IWUSR:
                     mounts = mounts or _local_mounts(pid, watched)
                     mount = _MOUNT_ID.search(read_or_empty(f"/proc/{pid}/fdinfo/{number}"))
                     if mount and mount[1] in mounts and stat.S_ISREG((facts := os.stat(link)).st_mode):  # noqa: PTH116
-                        file = OpenFile(path, facts, mounts[mount[1]])
+                        cwd = os.readlink(f"/proc/{pid}/cwd")  # noqa: PTH115
+                        file = OpenFile(path, facts, mounts[mount[1]], facts.st_uid == handle.st_uid, cwd)
             yield file
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -89,10 +90,22 @@ class Pulls:
     def __post_init__(self) -> None:
         self._queues = WeakValueDictionary[str, _Queue]()
         """By image, for as long as a container waits for it."""
+        self._waiting = Counter[str]()
+        """By task: its containers that wait for an image."""
+
+    def is_pulling_for(self, task: str) -> bool:
+        return task in self._waiting
 
     async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
+        self._waiting[local.id] += 1
+        try:
+            return await self._provide(local, container, held)
+        finally:
+            self._waiting -= Counter([local.id])
+
+    async def _provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         spec.check_fit(container)
         if container.image == pause.REFERENCE:  # `synod doctor` runs it, and no registry has it
             await pause.provide_image(self.api)

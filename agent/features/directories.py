@@ -88,6 +88,9 @@ class JobDirectories(Feature):
         """Delete the copies of inputs that no task is waiting for."""
         await self._keeper.fetcher.trim(self._keeper.fetcher.bytes_max)
 
+    def is_fetching_for(self, task: str) -> bool:
+        return self._keeper.is_fetching_for(task)
+
     def routes(self) -> Mapping[str, Route]:
         return {PATH: Route(self._server.respond, roles=None)}
 

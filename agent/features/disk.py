@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -14,10 +15,10 @@ import trio
 from agent.decide import disk
 from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
-from agent.disk import places
+from agent.disk import created, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
-from agent.disk.places import Kind
+from agent.disk.writers import OpenFile
 from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
@@ -30,8 +31,10 @@ MEASURING_PART, REST_S_MAX = 20, 10.0
 """While the free room stays as it is, measuring takes this part of the time at most, up to such a rest."""
 STOPPED_AT_ONCE_MAX = 100
 """Stopped tasks that one round measures."""
+VOLUMES_S = 60.0
+"""While there is room, pinned volumes are measured this often; those of a young task more often."""
 CACHES_S, CACHES_WAIT_S = 60.0, 10.0
-"""How often caches are emptied while room is short, and how long a task that does not grow waits for that."""
+"""How often caches are emptied while room is low, and how long a task that does not grow waits for that."""
 
 
 class Watch(NamedTuple):
@@ -53,7 +56,15 @@ class Disk(Feature):
             for resource in (BYTES, INODES)
             if device
         ]
+        self._devices = {*paths, *map(_device, created.TEMPORARY)}
         self._claimants: set[str] = set()
+        self._volumes_due: dict[str, float] = {}
+        """By task that writes to pinned volumes: when to measure them."""
+        self._started_at = dict.fromkeys(self._agent.local, time.time())
+        """By the clock that dates files. An adopted task counts from the agent's start."""
+        self._refusals: dict[str, str] = {}
+        self._filled: dict[str, dict[str, OpenFile]] = {}
+        """By evicted task, until it has ended: the files that it alone has filled outside its directories."""
         self._meters: dict[str, Meter] = {}
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
@@ -77,6 +88,25 @@ class Disk(Feature):
     def before_write(self, local: LocalTask) -> None:
         if local.definition.disk_mib(local.task.overrides):
             self._claimants.add(local.id)
+        if places.written_volumes(local):
+            self._volumes_due.setdefault(local.id, float("-inf"))
+        for path, _, gauge in self._watches:
+            if local.id not in self._agent.local and gauge.refuses(disk.workload_of(local)):
+                self._refusals[local.id] = disk.refusal(gauge, path)
+
+    def needs_preparing(self, local: LocalTask) -> bool:
+        return local.id in self._refusals
+
+    async def prepare(self, local: LocalTask) -> str:
+        return self._refusals.get(local.id, "")
+
+    def before_start(self, local: LocalTask) -> LocalTask:
+        self._started_at.setdefault(local.id, time.time())
+        return local
+
+    async def before_removal(self, local: LocalTask) -> None:
+        self._refusals.pop(local.id, None)
+        self._started_at.pop(local.id, None)
 
     async def run(self) -> None:
         due_at, gauges = 0.0, [watch.gauge for watch in self._watches]
@@ -110,15 +140,19 @@ class Disk(Feature):
         """Measure, and act on it. Return whether nothing is under way that the next round has to see."""
         is_watched = any(watch.gauge.is_watched for watch in self._watches)
         claims = self._claims()
-        tasks = {*self._agent.local} if is_watched else {*claims}
+        self._volumes_due = {
+            task: due for task, due in self._volumes_due.items() if not self._has_ended(task)
+        }
+        tasks = {*self._agent.local} if is_watched else {*claims, *self._volumes_due}
         self._forget(tasks)
-        subjects = dict(self._subjects(tasks, is_watched))
+        subjects = dict(self._subjects(tasks, claims, is_watched))
         ended = {task for task in subjects if self._has_ended(task)}
         if subjects:
             meters = {self._meters.setdefault(task, Meter()): subject for task, subject in subjects.items()}
-            devices = {watch.device for watch in self._watches}
             with suppress(OSError):  # no file can be opened at present: the next round tries again
-                await trio.to_thread.run_sync(advance_all, meters, devices, ROUND_S, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(
+                    advance_all, meters, self._devices, ROUND_S, abandon_on_cancel=True
+                )
             self._look()
         self._final |= {task for task in ended if not self._meters[task].is_under_way}
         for task, claim in claims.items():
@@ -126,8 +160,10 @@ class Disk(Feature):
                 self._evict(task, disk.over_limit(used, claim))
         unknown = {task for task in tasks - self._final if self._has_ended(task)}
         for watch in self._watches:
-            if watch.gauge.is_watched:
-                self._relieve(watch, claims, has_unknown=bool(unknown))
+            self._relieve(watch, claims, has_unknown=bool(unknown))
+        for task in [task for task in self._filled if self._has_ended(task)]:
+            self._caches_at = float("-inf")  # it may have left fetched inputs
+            self.context.nursery.start_soon(self._delete_temporary, task, self._filled.pop(task))
         is_measuring = any(meter.is_under_way for meter in self._meters.values())
         return not (unknown or is_measuring or self._busy or self._evicted - self._final)
 
@@ -164,16 +200,28 @@ class Disk(Feature):
         is_over = task not in self._agent.local or self._agent.has_stopped(task)
         return is_over or (task in self._evicted and not self._is_left(task))
 
-    def _subjects(self, tasks: set[str], is_watched: bool) -> Iterator[tuple[str, Subject]]:
+    def _subjects(
+        self, tasks: set[str], claims: dict[str, int], is_watched: bool
+    ) -> Iterator[tuple[str, Subject]]:
         stopped = 0
         for task in sorted(tasks - self._final, key=lambda task: task not in self._meters):
             if self._has_ended(task) and (stopped := stopped + 1) > STOPPED_AT_ONCE_MAX:
                 continue
-            if (subject := self._subject(self._agent.local[task])) is not None:
-                wanted = {
-                    path: kind for path, kind in subject.places.items() if is_watched or kind is not Kind.KEPT
-                }
-                yield task, subject._replace(places=wanted)
+            is_under_way = task in self._meters and self._meters[task].is_under_way
+            is_due = is_watched or (not is_under_way and self._take_volumes_turn(task))
+            if (is_due or is_under_way or task in claims) and (
+                subject := self._subject(self._agent.local[task])
+            ):
+                yield task, subject._replace(started_at=self._start_of(task), skips_kept=not is_due)
+
+    def _start_of(self, task: str) -> float:
+        return self._started_at.get(task, float("inf"))
+
+    def _take_volumes_turn(self, task: str) -> bool:
+        now = trio.current_time()
+        if is_due := now >= self._volumes_due.get(task, float("inf")):
+            self._volumes_due[task] = now + min(time.time() - self._start_of(task), VOLUMES_S)
+        return is_due
 
     def _subject(self, local: LocalTask) -> Subject | None:
         own, states = places.places_of(local, self._tasks / local.id), self._states(local.id)
@@ -184,13 +232,16 @@ class Disk(Feature):
             return subject and subject._replace(
                 places={**subject.places, **own}, layer_device=self._layer_device
             )
+        leaders = [state.pid for state in states if state.pid and state.phase is Phase.RUNNING]
+        return Subject(own, leaders, volumes=self._volumes(local))
+
+    def _volumes(self, local: LocalTask) -> tuple[str, ...]:
         volumes = (
             str(self.context.folder.path / VOLUMES),
             *self.context.options.task_file_systems.values(),
             *(volume.host.source_path for volume in local.definition.volumes if volume.host),
         )
-        leaders = [state.pid for state in states if state.pid and state.phase is Phase.RUNNING]
-        return Subject(own, leaders, volumes=tuple(f"{Path(path)}/" for path in volumes if path))
+        return tuple(f"{Path(path)}/" for path in volumes if path)
 
     def _relieve(self, watch: Watch, claims: dict[str, int], *, has_unknown: bool) -> None:
         path, device, gauge = watch
@@ -198,12 +249,14 @@ class Disk(Feature):
             task: meter.use(device, gauge.resource)._replace(
                 claim=claims.get(task, 0) if gauge.resource is BYTES else 0,
                 is_running=task not in self._evicted and not self._has_ended(task),
+                is_loading=self._is_loading(task),
+                workload=disk.workload_of(self._agent.local[task]),
             )
             for task, meter in self._meters.items()
             if task in self._agent.local
         }
         now = trio.current_time()
-        if gauge.is_short and now >= self._caches_at + CACHES_S and "" not in self._busy:
+        if gauge.is_low and now >= self._caches_at + CACHES_S and "" not in self._busy:
             self._caches_at = now
             self._start("", self._empty_caches)
         is_emptying = "" in self._busy and now < self._caches_at + CACHES_WAIT_S
@@ -215,11 +268,30 @@ class Disk(Feature):
             if task not in self._busy and task in self._final:
                 self._start(task, partial(self._free, self._agent.local[task]))
 
+    def _is_loading(self, task: str) -> bool:
+        docker = self.context.runtimes.docker
+        is_pulling = docker is not None and docker.starter.pulls.is_pulling_for(task)
+        return is_pulling or self.context.feature(JobDirectories).is_fetching_for(task)
+
     def _evict(self, task: str, reason: str) -> None:
         if task not in self._evicted and not self._has_ended(task):
             self._evicted.add(task)
             self.context.log.warning("task.evicted", task=task, reason=reason)
             self._agent.evict(task, reason)
+            others = (meter for other, meter in self._meters.items() if other not in self._evicted)
+            shared, files = {path for meter in others for path in meter.followed}, self._meters[task].filled()
+            self._filled[task] = {path: files[path] for path in files.keys() - shared}
+
+    async def _delete_temporary(self, task: str, files: dict[str, OpenFile]) -> None:
+        if not files or task not in self._agent.local:
+            return
+        spared = {str(self.context.folder.path)}
+        for local in self._agent.local.values():
+            spared.update(self._volumes(local))
+        delete = partial(created.delete_temporary, files, self._start_of(task), spared)
+        with suppress(OSError):
+            if paths := await trio.to_thread.run_sync(delete, abandon_on_cancel=True):
+                self.context.log.warning("task.temporary_files_deleted", task=task, paths=paths)
 
     def _start(self, task: str, act: Callable[[], Awaitable[None]]) -> None:
         """Free room in the background. ``task`` "": that of caches."""
@@ -243,15 +315,15 @@ class Disk(Feature):
         self._final.discard(local.id)
 
     async def _empty_caches(self) -> None:
-        def is_short() -> bool:
+        def is_low() -> bool:
             self._look()
-            return any(gauge.is_short for _, device, gauge in self._watches if device == self._layer_device)
+            return any(gauge.is_low for _, device, gauge in self._watches if device == self._layer_device)
 
         context = self.context
         try:
             await context.feature(JobDirectories).drop_fetched()
             if context.runtimes.docker and context.watched.clock.certain.is_set():
-                await context.runtimes.docker.images.collect(context.options.images, is_short)
+                await context.runtimes.docker.images.collect(context.options.images, is_low)
         except (DockerError, OSError) as error:
             context.log.warning("disk.not_freed", reason=str(error))
 

@@ -104,6 +104,7 @@ async def test_a_task_stops_while_its_inputs_hang(tmp_path, mount):
         await share_and_hang(journal, shared, mount, tmp_path)
         keeper.nursery.start_soon(keeper.provide, local)
         await eventually(lambda: mount.blocked)
+        assert keeper.is_fetching_for(local.id)
         assert await eventually(lambda: keeper.finish(local, STOPPED)) == STOPPED
         assert not shared.is_hung, "a cancelled call is not overdue yet"
 
@@ -183,3 +184,16 @@ async def test_a_checkpoint_is_not_saved_into_the_journals_reserve(tmp_path, mon
         with pytest.raises(OSError, match="disk is nearly full"):
             await replace(keeper, bytes_max=9 * MIB)._store(ARCHIVE, tmp_path / "checkpoint", "")
         assert keeper.store.used == 0
+
+
+@pytest.mark.parametrize("is_unpacked", [False, True])
+async def test_inputs_are_not_copied_into_the_journals_reserve(tmp_path, mount, monkeypatch, is_unpacked):
+    shared = SharedStore(mount, wait_s=DEADLINE_S)
+    async with keeping(tmp_path, shared) as (journal, keeper):
+        await share_and_hang(journal, shared, mount, tmp_path)
+        mount.answers.set()
+        if is_unpacked:
+            assert await keeper.provide(task(1, inputs=("a",))) == ""
+            keeper.links_inputs = False
+        monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=100 * MIB, total=10_000 * MIB))
+        assert "disk is nearly full" in await keeper.provide(task(inputs=("a",)))

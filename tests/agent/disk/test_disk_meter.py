@@ -3,18 +3,20 @@
 import errno
 import os
 import subprocess
+import time
 from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import Mock
 
 from agent.decide.disk import BYTES, INODES, MIB
-from agent.disk import layers, places
+from agent.disk import created, layers, places
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.docker import storage
 from agent.docker.images import Pulled, removable
 from agent.docker.notes import Notes
 from cluster.records import DockerVolume, MountPoint, Volume
 from tests.support.agent.processes import local_task
+from tests.support.waiting import until
 
 LOCAL = local_task("true")
 
@@ -33,11 +35,11 @@ def measured(meter, subject, device):
 
 
 @contextmanager
-def holding(*paths):
+def holding(*paths, cwd="/"):
     """Yield a process that has files open for writing."""
     files = [os.open(path, os.O_WRONLY) for path in paths]
     with subprocess.Popen(
-        ["cat"], stdin=subprocess.PIPE, pass_fds=files, stderr=subprocess.DEVNULL
+        ["cat"], stdin=subprocess.PIPE, pass_fds=files, cwd=cwd, stderr=subprocess.DEVNULL
     ) as process:
         for file in files:
             os.close(file)
@@ -71,6 +73,43 @@ def test_open_files_count_if_they_are_deleted_or_grow_elsewhere(tmp_path):
     assert measured(meter, subject, device) == (3, 1, 2)
     elsewhere.unlink()
     assert measured(meter, subject, device) == (1, 1, 0)
+
+
+def start_time(directory):
+    """Return a time between all earlier files and all later ones. The clock that dates them is coarse."""
+    now, probe = time.time(), directory / "probe"
+    until(lambda: probe.touch() or probe.stat().st_mtime > now)
+    return now
+
+
+def test_young_files_in_a_volume_are_growth_at_the_first_measurement(tmp_path):
+    old, device, meter = put(tmp_path / "old", 4), tmp_path.stat().st_dev, Meter()
+    subject = Subject({str(tmp_path): places.Kind.KEPT}, started_at=start_time(tmp_path))
+    old.touch(), put(tmp_path / "young", 2)
+    assert measured(meter, subject, device) == (0, 0, 2)
+    put(old)
+    assert measured(meter, subject._replace(skips_kept=True), device) == (0, 0, 2)
+    assert measured(meter, subject, device) == (0, 0, 3)
+
+
+def test_only_temporary_files_that_a_task_has_created_and_filled_are_deleted(tmp_path, monkeypatch):
+    temporary, device, meter = tmp_path / "tmp", tmp_path.stat().st_dev, Meter()
+    monkeypatch.setattr(created, "TEMPORARY", [str(temporary)])
+    old = put(temporary / "old")
+    started_at = start_time(tmp_path)
+    names = ("deep/own", "lock", "shared", "replaced", "moved/file", "volume/file")
+    own, lock, shared, replaced, moved, in_volume = (put(temporary / name) for name in names)
+    stay = [old, shared, replaced, moved, in_volume, put(tmp_path / "elsewhere")]
+    with holding(own, lock, *stay, cwd=temporary) as pid:
+        measured(meter, Subject({}, [pid]), device)
+        for path in (own, *stay):
+            put(path, 2)
+        measured(meter, Subject({}, [pid]), device)
+    put(temporary / "new").rename(replaced)
+    moved.parent.symlink_to(moved.parent.rename(tmp_path / "moved"))
+    with holding(shared):
+        assert created.delete_temporary(meter.filled(), started_at, [str(in_volume.parent)]) == [str(own)]
+    assert not own.exists() and all(path.exists() for path in (lock, *stay))
 
 
 def test_a_measurement_goes_on_where_its_time_ran_out(tmp_path):

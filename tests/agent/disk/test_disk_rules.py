@@ -29,21 +29,23 @@ class Writer:
     volume: float = 0
     unseen: float = 0
     overwrites: float = 0
+    is_loading: bool = False
     ends_at: float = float("inf")
 
     def use(self, now):
         ran = min(now, self.ends_at)
         written = (self.scratch + self.volume + self.unseen + self.overwrites) * ran
         held = 0 if now >= self.ends_at + DELETE_S else self.held + self.scratch * ran
-        return Use(int(held), self.claim, int(self.volume * ran), int(written), self.ends_at == float("inf"))
+        use = Use(int(held), self.claim, int(self.volume * ran), int(written), self.ends_at == float("inf"))
+        return use._replace(written=0, is_loading=True) if self.is_loading else use
 
     def taken(self, now):
         return self.use(now).held + (self.volume + self.unseen) * min(now, self.ends_at) - self.held
 
 
-def play(free, tasks, *, foreign=0, foreign_max=CAPACITY, seconds=60):
+def play(free, tasks, *, foreign=0, foreign_max=CAPACITY, seconds=60, gauge=None):
     """Return the tasks that were stopped, and the least that was free."""
-    gauge, now, stopped, least = Gauge(BYTES), 0.0, set(), free
+    gauge, now, stopped, least = gauge or Gauge(BYTES), 0.0, set(), free
     while now < seconds:
         left = max(
             int(free - min(foreign * now, foreign_max) - sum(task.taken(now) for task in tasks.values())), 0
@@ -56,7 +58,7 @@ def play(free, tasks, *, foreign=0, foreign_max=CAPACITY, seconds=60):
             ):
                 stopped.add(name)
                 tasks[name].ends_at = now + KILL_S
-        now += gauge.pause_s
+        now += max(gauge.pause_s, seconds / 1_200)
     return stopped, least
 
 
@@ -112,6 +114,68 @@ def test_no_task_makes_room_for_one_that_fills_a_volume():
     assert play(GIB, {"large": Writer(held=9 * GIB), "hog": Writer(volume=10 * MIB)})[0] == {"hog"}
 
 
+@pytest.mark.parametrize("where", ["volume", "unseen"])
+@pytest.mark.parametrize("rate", [30 * MIB, 200 * MIB, GIB])
+def test_a_writer_of_files_that_stay_and_all_its_retries_leave_the_machine_ready(where, rate):
+    free = LINES.low + 10 * rate
+    for _attempt in range(5):
+        gauge = Gauge(BYTES)
+        stopped, free = play(free, {"hog": Writer(**{where: rate}), **bystanders()}, gauge=gauge, seconds=30)
+        assert stopped == {"hog"} and free > LINES.recovered and not gauge.is_short
+        if gauge.refuses(Use().workload):
+            break
+    assert gauge.refuses(Use().workload) and not gauge.refuses(("", "", "another"))
+    gauge.observe(31, LINES.low, CAPACITY)
+    assert not gauge.refuses(Use().workload)
+
+
+def test_a_modest_writer_may_use_what_a_greedy_one_has_left():
+    assert not play(LINES.kept, {"database": Writer(volume=10 * MIB)}, seconds=15)[0]
+
+
+def measure(*steps):
+    """Return the victims of each measurement: (what is free, the uses), a second apart."""
+    gauge, victims = Gauge(BYTES), []
+    for now, (free, uses) in enumerate(steps):
+        gauge.observe(now, free, CAPACITY)
+        victims.append(gauge.victims({"neighbour": Use(held=GIB), **uses}, is_freeing=False))
+    return victims
+
+
+def test_what_stopped_tasks_have_left_goes_before_a_writer_of_a_volume():
+    def victims(left):
+        uses = {"database": Use(kept=GIB), "stopped": Use(held=left, is_running=False)}
+        return measure((LINES.low, {}), (LINES.kept - MIB, uses))[-1]
+
+    assert (victims(GIB), victims(0)) == ([], ["database"])
+
+
+@pytest.mark.parametrize("before", [{}, {"hog": Use()}], ids=["at its start", "later"])
+@pytest.mark.parametrize("late", [0, 1], ids=["measured at once", "measured late"])
+def test_a_jump_in_a_volume_costs_its_writer_and_no_neighbour(before, late):
+    old = {"database": Use(kept=50 * GIB)}
+    jump, after = (0, {"hog": Use(kept=9 * GIB), **old}), (0, old)
+    victims = measure((9 * GIB, before | old), *[(0, before | old)] * late, jump, after, after, after)
+    assert [*filter(None, victims)] == [["hog"]]
+
+
+@pytest.mark.parametrize("rate", [30 * MIB, GIB])
+def test_a_pull_is_stopped_before_the_reserve_and_costs_no_neighbour(rate):
+    tasks = {"pull": Writer(unseen=rate, is_loading=True), "large": Writer(held=GIB), **bystanders()}
+    stopped, least = play(LINES.critical + 8 * rate, tasks, seconds=15)
+    assert stopped == {"pull"} and least > LINES.needed
+
+
+def test_neighbours_are_spared_while_the_engine_deletes_a_cancelled_pull():
+    pulling = {"pull": Use(is_loading=True)}
+    victims = measure((LINES.short, pulling), (LINES.needed, pulling), *[(LINES.needed, {})] * 10)
+    assert victims[1:] == [["pull"], *[[]] * 9, ["neighbour"]]
+
+
+def test_a_pull_is_not_blamed_for_what_a_task_writes():
+    assert play(GIB, {"pull": Writer(is_loading=True), "hog": Writer(scratch=50 * MIB)})[0] == {"hog"}
+
+
 def test_one_large_file_that_fits_stops_nobody():
     gauge = Gauge(BYTES)
     for now, written in enumerate((0, 0, 9 * GIB, 9 * GIB)):
@@ -121,7 +185,7 @@ def test_one_large_file_that_fits_stops_nobody():
 
 def test_what_stopped_tasks_have_left_goes_before_a_running_task():
     gauge, running = Gauge(BYTES), {"running": Use(held=9 * GIB)}
-    sizes = {"small": GIB // 8, "large": GIB // 2, "tiny": 9, "medium": GIB // 4}
+    sizes = {"small": GIB // 8, "large": GIB, "tiny": 9, "medium": GIB // 2}
     stopped = {name: Use(held=size, is_running=False) for name, size in sizes.items()}
     gauge.observe(0, LINES.needed, CAPACITY)
     assert gauge.to_clear(running | stopped) == ["large", "medium"]
@@ -148,7 +212,7 @@ def test_a_file_system_without_a_number_of_inodes_is_never_short_of_them():
 
 def test_a_reason_can_be_stored_whatever_a_file_is_called():
     reason = under_pressure(Gauge(BYTES), "/d", Use(kept=1), "/tmp/a\udcff\n")
-    assert reason.encode().endswith(b"it wrote to /tmp/a, which stays")
+    assert reason.encode().endswith(b"it wrote to /tmp/a")
 
 
 def test_claims():

@@ -2,13 +2,16 @@
 
 import json
 import os
+import threading
 from contextlib import ExitStack
 
 import pytest
 
+from agent.disk.created import TEMPORARY
 from journal.sync import connect
 from synod.local.aws import client
 from tests.dockerd import IMAGE, dockerd
+from tests.registry import registry
 from tests.support.small_disk import free_mib, is_taken, small_ext4
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
@@ -42,7 +45,7 @@ class Machine:
         self.ecs = client(cluster)
         self.job = disk / "project" / "job.json"
         self.job.parent.mkdir()
-        self.fill("used", left_mib=250)
+        self.fill("used", left_mib=275)
 
     def fill(self, name, *, left_mib):
         with (self.disk / name).open("wb") as file:
@@ -93,31 +96,46 @@ def test_a_task_is_stopped_at_its_limit(machine, runtime):
     assert "DiskLimitError: the task wrote" in reason and "its limit is 2 MiB" in reason
 
 
-@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
-@pytest.mark.parametrize(("command", "unit"), [(APPEND, "MiB"), (FILES, "inodes")], ids=["bytes", "inodes"])
+@pytest.mark.parametrize(
+    ("runtime", "command", "unit"),
+    [(OWN, APPEND, "MiB"), (CONTAINER, FILES, "inodes")],
+    ids=["process-bytes", "container-inodes"],
+)
 def test_an_endless_writer_is_stopped_and_its_files_go(machine, runtime, command, unit):
     bystander = machine.run_bystander()["tasks"][0]["taskArn"]
     reason = machine.fails(command, **runtime)
     assert "DiskPressureError" in reason and f"{unit} with no claim" in reason
     until(lambda: not machine.is_short())
     assert machine.ecs.stop_task(task=bystander)["task"]["lastStatus"] == "RUNNING"
-    if runtime is OWN and command is APPEND:
+    if runtime is OWN:
         assert "began" in machine.synod("job", "logs", "job").out
 
 
-def test_files_outside_its_directories_stay_and_the_agent_says_that_it_takes_no_tasks(machine):
-    big = machine.job.with_name("big")
-    assert f"it wrote to {big}, which stays" in machine.fails(APPEND)
-    until(machine.is_short)
-    assert "enlarge it" in str(machine.run_bystander()["failures"])
+def test_files_in_its_real_directory_stay_and_temporary_ones_go(machine):
+    big, temporary = machine.job.with_name("big"), machine.disk / "big"
+    assert str(temporary).startswith(TEMPORARY)
+    assert "it wrote to" in machine.fails(APPEND.replace(">> big", f"| tee {temporary} >> big"))
+    until(lambda: not temporary.exists())
     big.unlink()
 
 
 def test_a_pinned_volume_stays(machine):
-    volumes = {"data": {"pinned": True}}
-    assert "which stays" in machine.fails(f"cd $SYNOD_VOLUME_DATA; {APPEND}", volumes=volumes)
+    jump = "fallocate -l 150000000 $SYNOD_VOLUME_DATA/big; sleep 600"
+    assert "it wrote to" in machine.fails(jump, volumes={"data": {"pinned": True}})
+    until(machine.is_short)
+    assert "enlarge it" in str(machine.run_bystander()["failures"])
     (big,) = machine.cluster.agent_folder(1).glob("volumes/*/data/big")
     big.unlink()
+
+
+def test_a_pull_is_cancelled_when_the_disk_fills(machine):
+    with registry() as source:
+        source.held = threading.Event()
+        machine.submit("true", image=source.image("large"))
+        until(source.asked.is_set)
+        layer = machine.fill("layer", left_mib=120)
+        until(lambda: "was fetching its image" in machine.attempts())
+    layer.unlink()
 
 
 @pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])

@@ -1,0 +1,26 @@
+"""Keeps the agent's own copies of jobs' data out of the journal's reserve."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from agent.decide.disk import BYTES, MIB, lines_of
+
+NEARLY_FULL = "the machine's disk is nearly full"
+
+
+class NoRoom(Exception):
+    """Not an ``OSError``, after which ``copytree`` would go on."""
+
+
+def room_in(directory: Path) -> int:
+    """Return how many bytes may be written there."""
+    usage = shutil.disk_usage(directory)
+    return max(usage.free - lines_of(BYTES, usage.total).needed, MIB)
+
+
+def check_room(directory: Path, size: int) -> None:
+    """Raise ``NoRoom`` before a copy that does not fit: it cannot be cancelled in the middle of a file."""
+    if size > MIB and size > room_in(directory):
+        raise NoRoom(NEARLY_FULL)

@@ -1,0 +1,127 @@
+"""The feature's rounds, one by one: real files and processes, a stand-in agent and an imagined disk."""
+
+import os
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from agent.decide.disk import BYTES, MIB, lines_of
+from agent.decide.model import ContainerState, Phase
+from agent.disk import created
+from agent.features.disk import Disk
+from agent.host.folder import volume_directory
+from cluster.records import TaskOverride
+from tests.agent.disk.test_disk_meter import holding, put, start_time
+from tests.support.agent.processes import local_task
+
+CAPACITY = 64 * MIB
+LINES = lines_of(BYTES, CAPACITY)
+
+
+class Machine:
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.free, self.evicted, self.fetching = folder, CAPACITY, {}, set()
+        self.agent = Mock(local={}, host_of=str, evict=self.evicted.setdefault, is_emptying_trash=False)
+        self.agent.machine.containers, self.agent.has_stopped = {}, lambda _task: False
+        sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
+        monkeypatch.setattr(os, "statvfs", lambda _path: Mock(f_bavail=self.free, **sizes))
+        monkeypatch.setattr("agent.features.disk.ROUND_S", 600)
+        folder.mkdir()
+
+    @asynccontextmanager
+    async def running(self):
+        """What the feature does in the background is done at the end."""
+        async with trio.open_nursery() as nursery:
+            context = Mock(agent=self.agent, engine=None, nursery=nursery, runtimes=Mock(docker=None))
+            context.folder.path, context.options.task_file_systems = self.folder, {}
+            context.feature.return_value = AsyncMock(is_fetching_for=self.fetching.__contains__)
+            self.disk = Disk(context, "", "")
+            yield
+
+    def start(self, local):
+        self.disk.before_write(local)
+        self.agent.local[local.id] = self.disk.before_start(local)
+        start_time(self.folder)
+
+    async def round(self, *, pid=0):
+        """``pid``: the process of the task "hog"."""
+        state = ContainerState(phase=Phase.RUNNING if pid else Phase.STOPPED, runtime_id=str(pid))
+        self.agent.machine.containers["hog", "main"] = state
+        self.disk._look()
+        await self.disk._round()
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.decide.disk.STOP_S", 0)  # how fast the rounds follow must not matter
+    monkeypatch.setattr("agent.decide.disk.NOTICE_S", 600)
+    return Machine(tmp_path / "agent", monkeypatch)
+
+
+async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_but_its_retry(
+    machine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(created, "TEMPORARY", [str(tmp_path)])
+    hog, machine.free = (
+        local_task("true", task="hog"),
+        LINES.kept,
+    )
+    async with machine.running():
+        machine.start(hog)
+        with holding(big := put(tmp_path / "project" / "big"), cwd=big.parent) as pid:
+            await machine.round(pid=pid)
+            put(big, 3)
+            machine.free -= 3 * MIB
+            await machine.round(pid=pid)
+        await machine.round()
+    assert f"it wrote to {big}" in machine.evicted["hog"] and big.exists()
+    machine.agent.presence.set_trouble.assert_not_called()
+    retry = replace(hog, id="retry")
+    other = replace(hog, id="other", task=replace(hog.task, team="other"))
+    for local in (hog, retry, other):
+        machine.disk.before_write(local)
+        assert machine.disk.needs_preparing(local) == (local is retry)
+    assert "files that stay" in await machine.disk.prepare(retry)
+
+
+async def test_a_claim_holds_in_a_tmpfs_and_what_was_filled_there_is_deleted(machine, monkeypatch):
+    hog = local_task("true", task="hog")
+    with TemporaryDirectory(dir="/dev/shm") as temporary:
+        monkeypatch.setattr(created, "TEMPORARY", [temporary])
+        async with machine.running():
+            machine.start(replace(hog, task=replace(hog.task, overrides=TaskOverride(disk=1))))
+            with holding(big := put(Path(temporary, "big"))) as pid:
+                await machine.round(pid=pid)
+                put(big, 2)
+                await machine.round(pid=pid)
+            await machine.round()
+        assert "DiskLimitError" in machine.evicted["hog"] and not big.exists()
+
+
+async def test_a_jump_of_an_old_file_in_a_pinned_volume_is_traced(machine, monkeypatch):
+    monkeypatch.setattr("agent.disk.places.written_volumes", lambda local: {"hog"} & {local.id})
+    table, machine.free = put(volume_directory(machine.folder, "hog") / "table"), LINES.low
+    put(machine.folder / "tasks" / "neighbour" / "main" / "work" / "file", 2)
+    async with machine.running():
+        for task in ("hog", "neighbour"):
+            machine.start(local_task("true", task=task))
+        await machine.round()
+        put(table, 12)
+        machine.free = LINES.critical - 1
+        for _ in range(4):
+            await machine.round()
+    assert [*machine.evicted] == ["hog"] and table.exists()
+
+
+async def test_a_task_is_stopped_when_its_inputs_fill_the_disk(machine):
+    async with machine.running():
+        machine.start(local_task("true", task="hog"))
+        machine.fetching.add("hog")
+        machine.free = LINES.critical - 1
+        await machine.round()
+    assert "was fetching its image or inputs" in machine.evicted["hog"]
