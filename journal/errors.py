@@ -96,9 +96,9 @@ class ChangeRefused(Unavailable):
 class NotLeader(Unavailable):
     """Only the leader takes this; ``leader`` and ``endpoint`` say who that is, if known."""
 
-    def __init__(self, leader: NodeId | None, endpoint: str | None) -> None:
+    def __init__(self, leader: NodeId | None, endpoint: str | None, why: str = "") -> None:
         known = f"node {leader} at {endpoint} is" if leader else "no leader is known at present"
-        super().__init__(f"this node is not the leader: {known}")
+        super().__init__(f"{why}{why and '; '}this node is not the leader: {known}")
         self.leader = leader
         self.endpoint = endpoint
 

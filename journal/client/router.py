@@ -383,9 +383,13 @@ class Router:
         """The node that reads and tails are with at present."""
         return self._ring[self._home]
 
-    def leave(self, endpoint: str) -> None:
+    def leave(self, endpoint: str, error: JournalError | None = None) -> None:
         """Reads and tails had trouble with ``endpoint``: the next ones go to another node."""
         self.counters.troubles += 1
+        if isinstance(error, NotLeader):  # its disk is full, and it may be the only node that is known
+            self.heard(endpoint)
+            if error.endpoint and error.endpoint not in self._ring:
+                self._ring.append(error.endpoint)
         if self._ring[self._home] == endpoint:
             for _ in range(len(self._ring)):
                 self._home = (self._home + 1) % len(self._ring)
@@ -432,7 +436,7 @@ class Router:
                     self.counters.stale_answers += isinstance(unavailable, StaleAnswer)
                     self.check_replaced()
                 log.debug("read at %s: %s", endpoint, error)
-                self.leave(endpoint)
+                self.leave(endpoint, error)
                 tries += 1
                 if tries >= len(self._ring):
                     delay = max(delay, backoff.next_s())

@@ -181,7 +181,7 @@ class Tail(Generic[E]):
             self._router.check_replaced()
         log.info("tail at revision %d leaves %s: %s", self._position, endpoint, error)
         self._router.counters.tail_resumptions += 1
-        self._router.leave(endpoint)
+        self._router.leave(endpoint, error)
         if self._position > before:
             self._backoff.reset()
         await trio.sleep(max(delay, self._backoff.next_s()))

@@ -40,6 +40,11 @@ class Plan(NamedTuple):
     is_passing: bool = False
     """A quorum has room, so the refusal ends as soon as it has caught up, or taken over."""
 
+    @property
+    def needs_room(self) -> bool:
+        """Whether offers wait for room on a full disk, and not merely for another leader."""
+        return self.refuses_for is not None and not self.hands_over
+
 
 def plan(
     leader: NodeId, alive: Mapping[NodeId, PeerProgress], voters: frozenset[NodeId], lag_slots_max: int
@@ -71,6 +76,24 @@ def plan(
         working.add(resting.pop())
     excused = tuple(node for node in others if node not in working)
     return Plan(leader if leader in full else full_voters[0], excused, is_passing=is_quorum(roomy, voters))
+
+
+def compaction(
+    alive: Mapping[NodeId, PeerProgress], voters: frozenset[NodeId], compacted: int, planned: Plan
+) -> int:
+    """Return the revision to which the members' disks need the history compacted.
+
+    Every member's share binds. But history within the shares is not given up for a disk that the cluster can
+    do without: a dead node would cost none either.
+    """
+    roomy = {
+        node
+        for node, peer in alive.items()
+        if not (peer.full or (peer.for_room and peer.compact_to > compacted))
+    }
+    if is_quorum(roomy, voters) and not planned.needs_room:
+        return max(peer.compact_to - peer.for_room for peer in alive.values())
+    return max(peer.compact_to for peer in alive.values())
 
 
 def is_spent(free_bytes: int | None, reserve_bytes: int, *, was_spent: bool) -> bool:

@@ -20,6 +20,7 @@ from journal.errors import (
     ChangeRefused,
     Disowned,
     JournalError,
+    NotLeader,
     RecordDamaged,
     RevisionInFuture,
     StorageError,
@@ -283,13 +284,13 @@ class Node(Turns):
         reply comes at once. Raises ``Overloaded``.
         """
         self.check_readable()
+        self.check_following()
         at_least = at_least or Revision(0)
         if linearizable and self._identities.disowned:
             raise self._standing.leader_error()
         if not linearizable and self.space.revision >= at_least:
             reply(self.space.revision)
             return
-        self.check_following()
         self._reads.add(reply, self._clock.now(), at_least=at_least, linearizable=linearizable)
         self._driver.wake()  # a read needs turns, and no ticks
 
@@ -298,9 +299,11 @@ class Node(Turns):
         self._snapshots.check_readable()
 
     def check_following(self) -> None:
-        """Raise ``Unavailable`` where it is no use waiting for this node to fold more."""
+        """Raise ``NotLeader`` if this node rests and has missed entries. It serves no data then, since one of
+        them may revoke the caller. The leader is named for a client that knows no other node."""
         if self._core.rests and self._report.lag:
-            raise Unavailable(f"the disk of node {self.config.node} is full, so it has fallen behind")
+            why = f"the disk of node {self.config.node} is full, so it has fallen behind"
+            raise NotLeader(*self.leader_endpoint, why)
 
     def damaged(self, error: RecordDamaged) -> None:
         """Tell the node that a reader of its space met a damaged record."""

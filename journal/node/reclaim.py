@@ -64,9 +64,8 @@ class Reclaimer:
         self._replaced_bytes = 0
         self._has_merged_all = False
         """Since the start. What was replaced before it is not known."""
-        self._counters = env.counters
-        self._installed = 0
-        """Snapshots, each of which has left the space before it and a staged copy as garbage."""
+        self._cleared = 0
+        """Snapshots. Each has left a staged copy as garbage, and the space before it if it was installed."""
         self._lacks_room = False
 
     def surveyed(self, *, is_quiet: bool) -> None:
@@ -97,8 +96,8 @@ class Reclaimer:
     async def _merge_overwritten(self) -> bool:
         is_low, replaced = self._room.is_low, self._writer.replaced_bytes
         since = replaced - self._replaced_bytes
-        installed = self._counters.snapshots_installed
-        if installed == self._installed and (self._has_merged_all or not is_low):
+        cleared = self._room.snapshots_cleared
+        if cleared == self._cleared and (self._has_merged_all or not is_low):
             if since < MIB:
                 return True
             current = await trio.to_thread.run_sync(self._bytes_in, OVERWRITTEN[:1])
@@ -106,7 +105,7 @@ class Reclaimer:
                 return True
         if not await self._merge(OVERWRITTEN, is_empty=False):
             return False
-        self._replaced_bytes, self._installed, self._has_merged_all = replaced, installed, True
+        self._replaced_bytes, self._cleared, self._has_merged_all = replaced, cleared, True
         return True
 
     def _bytes_in(self, ranges: Iterable[Range]) -> int:

@@ -17,7 +17,7 @@ UNSTORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """While a node holds a deletion back (``writer``), all that it folds stays in memory. It rests when so much
 has come on top of the deletion."""
 SNAPSHOT_RETRY_TIMEOUTS: Final = 10
-"""Election timeouts between two tries to make room by a snapshot."""
+"""Election timeouts between two tries to fetch a snapshot on a full disk."""
 
 
 class Resting:
@@ -34,6 +34,9 @@ class Resting:
         self._unstored_from = inf
         self._is_making_room = False
         self._snapshot_at = -inf
+        self.lacks_room_for_snapshot = False
+        """It has abandoned a snapshot that it needs. That gave room back, but it counts as full until the
+        snapshot fits: else it would fill its disk again and again."""
 
     def is_excused(self, now: float) -> bool:
         """Whether the leader has said lately that it does without this node."""
@@ -47,7 +50,13 @@ class Resting:
         self._is_spent = is_spent(free_bytes, self._reserve, was_spent=self._is_spent)
         is_at_end = free_bytes is not None and free_bytes < self._reserve * LAST_PART
         is_far_behind = core.known_chosen - core.chosen > self._config.paxos.accept_ahead_slots_max
-        rests = (self._holds_too_much() or self._is_spent) and self.is_excused(now)
+        if self.lacks_room_for_snapshot and now >= self._snapshot_at:
+            left = None if free_bytes is None else free_bytes - core.leader_snapshot_bytes
+            self.lacks_room_for_snapshot = self.is_excused(now) and is_spent(
+                left, self._reserve, was_spent=True
+            )
+        lacks_room = self._holds_too_much() or self._is_spent or self.lacks_room_for_snapshot
+        rests = lacks_room and self.is_excused(now)
         rests = rests or (is_at_end and is_far_behind and core.role is Role.FOLLOWER)
         if rests and not core.rests:
             self._log.error("disk.resting", slot=core.chosen, action="no entry is stored until there is room")
@@ -58,7 +67,13 @@ class Resting:
             self._is_making_room = False
         if rests and free_bytes is not None and not self._is_making_room:
             self._make_room(now, free_bytes, size_bytes)
-        self._catch_up.is_paused = rests and not self._is_making_room
+        self._catch_up.is_paused = (rests or self.lacks_room_for_snapshot) and not self._is_making_room
+        if self._catch_up.is_paused and self._catch_up.is_fetching:
+            self.lacks_room_for_snapshot = True
+            self._put_off_snapshots(now)
+
+    def _put_off_snapshots(self, now: float) -> None:
+        self._snapshot_at = now + SNAPSHOT_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
 
     def _holds_too_much(self) -> bool:
         writer = self._writer
@@ -72,6 +87,7 @@ class Resting:
             return
         sizes = {"free_bytes": free_bytes, "size_bytes": size_bytes, "reserve_bytes": self._reserve}
         if snapshot_makes_room(core.leader_snapshot_bytes, **sizes):
-            self._snapshot_at = now + SNAPSHOT_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
+            self._put_off_snapshots(now)
+            self.lacks_room_for_snapshot = False
             self._is_making_room, self._catch_up.is_paused = True, False
             self._catch_up.fetch_from(core.leader, now)

@@ -95,6 +95,10 @@ def expired(retention: Retention, ages: Ages, now: float, revision: int, compact
     return target if target > compacted + retention.revisions // SLACK else 0
 
 
+def share_bytes(retention: Retention, capacity: int) -> int:
+    return int(capacity * retention.disk_percent / 100)
+
+
 def history_bytes_max(retention: Retention, *, capacity: int, available: int, reserve: int) -> int | None:
     """Return how much the history may take; None: any amount.
 
@@ -103,5 +107,4 @@ def history_bytes_max(retention: Retention, *, capacity: int, available: int, re
     """
     if not retention.disk_percent:
         return None
-    share = int(capacity * retention.disk_percent / 100)
-    return min(share, max(available - low_bytes(reserve), reserve // 16))
+    return min(share_bytes(retention, capacity), max(available - low_bytes(reserve), reserve // 16))

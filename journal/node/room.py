@@ -4,7 +4,7 @@ With less and less left, a node
 
 1. asks the leader to compact when the history has outgrown its share;
 2. below ``low_bytes``: keeps next to no log for lagging peers, reclaims all garbage at once, and asks for as
-   much of the history to go as the retention allows;
+   much of the history to go as the retention allows. The leader grants that if no quorum has room;
 3. below the reserve: is *full*. The others go on without it if they can (``full_disks``); else the leader
    takes only what frees something (``intake.when_full``);
 4. holds back in memory what a deletion would add to the history, if that does not fit (``writer``).
@@ -21,10 +21,10 @@ from typing import Final, NamedTuple
 from journal.errors import JournalError, Overloaded, RecordDamaged, SpaceFull
 from journal.intake.when_full import Allowance
 from journal.node.config import Environment
-from journal.node.full_disks import Plan, plan
+from journal.node.full_disks import Plan, compaction, plan
 from journal.node.history import History
 from journal.node.resting import Resting
-from journal.node.retention import history_bytes_max
+from journal.node.retention import history_bytes_max, share_bytes
 from journal.node.standing import Standing
 from journal.node.writer import Writer
 from journal.offers import RawBatch
@@ -41,6 +41,7 @@ from journal.storage.records import HISTORY, family_end
 from journal.storage.sizing import low_bytes
 from journal.storage.state import read_state
 from journal.storage.usage import Disk, Range, Usage
+from journal.types import NodeId
 
 LOGGED_PARTS: Final = 16
 """There is a look at what is left on the disk whenever values of this part of its reserve were logged. Each
@@ -69,6 +70,8 @@ class Survey(NamedTuple):
     log_from: int = 0
     """Slots before this one take too much to be kept for lagging peers."""
     snapshot_bytes: int = 0
+    for_room: int = 0
+    """The last N revisions up to ``compact_to`` could stay if the disk were not low."""
 
 
 class Room:
@@ -98,6 +101,7 @@ class Room:
         self._standing = standing
         self._writer = writer
         self._history = history
+        self._catch_up = catch_up
         self._disk_free = disk_free
         self._counters = env.counters
         self.resting = Resting(env, core, writer, catch_up)
@@ -156,6 +160,8 @@ class Room:
             available = (capacity if self.free_bytes is None else self.free_bytes) + history + garbage
             most = history_bytes_max(retention, capacity=capacity, available=available, reserve=self._reserve)
             cut = 0 if most is None or history <= most else usage.revision_within(int(most * KEPT_PART))
+            share = share_bytes(retention, capacity)
+            for_room = cut - (usage.revision_within(int(share * KEPT_PART)) if cut and history > share else 0)
             log_bytes = min(limits.log_bytes_retained, self._reserve // 16 if self.is_low else inf)
             log_from = usage.slot_within(limits.log_slots_retained, int(log_bytes))
             present = sum(
@@ -163,12 +169,17 @@ class Room:
             )
         except RecordDamaged:
             return Survey(capacity)  # the scrub finds it too, and has it repaired
-        return Survey(capacity, history, removed, garbage, cut, log_from, max(1, present + history))
+        return Survey(capacity, history, removed, garbage, cut, log_from, max(1, present + history), for_room)
 
     @property
     def free_bytes(self) -> int | None:
         """What is left on the file system, as of the last look. None: nobody can say."""
         return self._care.free_bytes
+
+    @property
+    def snapshots_cleared(self) -> int:
+        """How often the staged records of a snapshot have become garbage."""
+        return self._catch_up.cleared
 
     @property
     def is_low(self) -> bool:
@@ -178,7 +189,7 @@ class Room:
 
     def tell_leader(self) -> None:
         core, writer = self._core, self._writer
-        core.full = self._care.is_full or writer.is_holding_back
+        core.full = self._care.is_full or writer.is_holding_back or self.resting.lacks_room_for_snapshot
         core.overfull = writer.is_holding_back and writer.held_bytes > HELD_BYTES_MAX
         if writer.is_holding_back and self._history.retention.disk_percent:
             core.compact_to = self._space.revision
@@ -186,6 +197,7 @@ class Room:
             core.compact_to = self.surveyed.compact_to
         else:
             core.compact_to = 0  # the retention that it knows may have been changed since
+        core.for_room = max(core.compact_to - (self.surveyed.compact_to - self.surveyed.for_room), 0)
         now = self._clock.now()
         self.resting.tend(now, self.free_bytes, self.size_bytes)
         planned = self.plan(now)
@@ -194,12 +206,19 @@ class Room:
         core.excuse(planned.excused, self.surveyed.snapshot_bytes if self._disk else self.size_bytes)
 
     def compaction_asked(self, now: float) -> int:
-        """As leader, return the furthest compaction that this node or a peer needs."""
-        progress = self._core.peers_progress
-        if not any(peer.compact_to > self._space.compacted for peer in progress.values()):
-            return self._core.compact_to
-        alive = self._standing.alive(now)
-        return max(self._core.compact_to, 0, *(progress[node].compact_to for node in alive & progress.keys()))
+        """As leader, return the compaction that the members' disks need."""
+        core, compacted = self._core, self._space.compacted
+        peers = core.peers_progress.values()
+        if core.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
+            return 0
+        return compaction(self._alive(now), core.membership.voter_ids, compacted, self.plan(now))
+
+    def _alive(self, now: float) -> dict[NodeId, PeerProgress]:
+        core, progress = self._core, self._core.peers_progress
+        own = PeerProgress(
+            core.chosen, now, core.full, core.compact_to, can_rest=True, for_room=core.for_room
+        )
+        return {**{peer: progress[peer] for peer in self._standing.alive(now)}, self._config.node: own}
 
     def plan(self, now: float) -> Plan:
         """Return what this node does about full disks. One that does not lead knows only of its own."""
@@ -207,8 +226,7 @@ class Room:
         progress = core.peers_progress
         if not core.full and not any(peer.full for peer in progress.values()):
             return Plan()
-        alive = {peer: progress[peer] for peer in self._standing.alive(now)}
-        alive[node] = PeerProgress(core.chosen, now, core.full, can_rest=True)
+        alive = self._alive(now)
         return plan(node, alive, core.membership.voter_ids, self._config.paxos.accept_ahead_slots_max)
 
     def full(self, now: float) -> SpaceFull | None:

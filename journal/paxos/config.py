@@ -31,6 +31,7 @@ class PeerProgress(NamedTuple):
     overfull: bool = False
     can_rest: bool = False
     rests: bool = False
+    for_room: int = 0
     """As in its last ``HeartbeatReply``."""
 
 

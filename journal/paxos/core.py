@@ -117,7 +117,7 @@ class Paxos:
         None: as far as now."""
         self.full = False
         """Set by the shell while its disk is full but for the reserve: the leader is told."""
-        self.compact_to, self.overfull = 0, False
+        self.compact_to, self.for_room, self.overfull = 0, 0, False
         """Likewise: see ``HeartbeatReply``."""
         self.rests = False
         """Set by the shell of a follower that has no room for entries: it accepts none, learns none and does
@@ -603,7 +603,7 @@ class Paxos:
             # Says "I have promised nothing above this ballot", which is what a read's probe asks.
             reached = [self.reached[node] for node in (self._node, sender) if node in self.reached]
             told = tuple(reached) if message.reached else ()
-            disk = self.compact_to, self.overfull, self.full, self.rests
+            disk = self.compact_to, self.overfull, self.full, self.rests, self.for_room
             reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, told, *disk)
             self._outbox.send(sender, reply)
 

@@ -72,6 +72,7 @@ class _Peer:
     overfull: bool = False
     can_rest: bool = False
     rests: bool = False
+    for_room: int = 0
 
 
 @dataclass(slots=True)
@@ -296,7 +297,7 @@ class Leadership:
         peer.chosen = reply.chosen
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
-        peer.can_rest, peer.rests = reply.can_rest, reply.rests
+        peer.can_rest, peer.rests, peer.for_room = reply.can_rest, reply.rests, reply.for_room
         if self.reads.is_confirming:
             self._confirm_reads()
         if self.transfer is not None:
@@ -345,6 +346,7 @@ class Leadership:
                 peer.overfull,
                 peer.can_rest,
                 peer.rests,
+                peer.for_room,
             )
             for node, peer in sorted(self._peers.items())
             if node != me

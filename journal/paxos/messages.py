@@ -153,6 +153,8 @@ class HeartbeatReply:
     """With ``full``: the answerer stops storing entries in time if it is excused. Older versions do not."""
     rests: bool = False
     """The answerer stores no entries at present."""
+    for_room: int = 0
+    """The last N revisions up to ``compact_to`` are within the history's share, but the disk is low."""
 
 
 @dataclass(frozen=True, slots=True)

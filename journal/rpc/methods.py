@@ -99,6 +99,12 @@ ROTATE = Method(IDENTITY, "Rotate", identity_pb2.RotateRequest, identity_pb2.Rot
 
 EXCHANGE = Method(PEER, "Exchange", paxos_pb2.Parcel, paxos_pb2.Empty, True, True)
 
+WITH_DATA = frozenset(
+    method.name
+    for method in (GET, SCAN, SCAN_IN_PARTS, TAIL, LEASE_INFO, OUTCOME, READ_SNAPSHOT, SEAL, OPEN, KEYS)
+)
+"""The names of those by which a follower gives access to its data, or to its encryption keys."""
+
 ALL = (
     SUBMIT,
     SUBMIT_ONCE,

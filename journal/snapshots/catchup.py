@@ -114,13 +114,19 @@ class CatchUp:
         self._now = 0.0
         self.fetched = 0
         """Snapshots that were installed since the start."""
+        self.cleared = 0
+        """Transfers, installed or not, whose staged records were removed since the start."""
         self._needed = needed
         self._asked = 0
         self.is_installing = needed > 0 or (found is not None and found.phase is Phase.INSTALLING)
         """From the marker to the loading, or without a space from the start: nothing is to be folded."""
         self.is_paused = False
         """Set by the host while it has no room: nothing is fetched, so the source soon gives up its view, and
-        the log that it keeps for it. An installation goes on."""
+        the log that it keeps for it. What is staged so far is removed. An installation goes on."""
+
+    @property
+    def is_fetching(self) -> bool:
+        return self._fetch is not None and self._check is None
 
     @property
     def is_idle(self) -> bool:
@@ -253,6 +259,9 @@ class CatchUp:
             if ask is not None:
                 self._host.send(self._held.source, ask)
         if self.is_paused:
+            if self.is_fetching:
+                self._log.warning("snapshot.abandoned", reason="there is no room for it")
+                self._discard(avoid=None)
             return
         fetch = self._fetch
         if fetch is not None:
@@ -355,6 +364,7 @@ class CatchUp:
 
         def cleared() -> None:
             self._clearing = False
+            self.cleared += 1
             then()
 
         self._host.write([(TRANSFER, None)], sync=False, written=cleared)

@@ -191,7 +191,7 @@ class Heartbeat(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests")
+    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
@@ -201,6 +201,7 @@ class HeartbeatReply(_message.Message):
     OVERFULL_FIELD_NUMBER: _ClassVar[int]
     CAN_REST_FIELD_NUMBER: _ClassVar[int]
     RESTS_FIELD_NUMBER: _ClassVar[int]
+    FOR_ROOM_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     probe: int
     chosen: int
@@ -210,7 +211,8 @@ class HeartbeatReply(_message.Message):
     overfull: bool
     can_rest: bool
     rests: bool
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ...) -> None: ...
+    for_room: int
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ..., for_room: _Optional[int] = ...) -> None: ...
 
 class Learn(_message.Message):
     __slots__ = ("first", "last")

@@ -80,7 +80,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                 )
             )
         case messages.HeartbeatReply(
-            ballot, probe, chosen, full, reached, compact_to, overfull, can_rest, rests
+            ballot, probe, chosen, full, reached, compact_to, overfull, can_rest, rests, for_room
         ):
             return px.Envelope(
                 heartbeat_reply=px.HeartbeatReply(
@@ -93,6 +93,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     overfull=overfull,
                     can_rest=can_rest,
                     rests=rests,
+                    for_room=for_room,
                 )
             )
         case messages.PreVote(ballot, chosen):
@@ -166,6 +167,7 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         m.overfull,
         m.can_rest,
         m.rests,
+        m.for_room,
     ),
     "pre_vote": lambda m: messages.PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(

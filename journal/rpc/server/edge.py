@@ -198,9 +198,11 @@ class Edge:
 
     def check_allowed(self, caller: Caller, method: Method, request: Any) -> None:
         """Have the guard judge a request. All that clients ask for passes here, by whichever server it comes,
-        each message of a stream as well. Raises ``PermissionDenied``."""
+        each message of a stream as well. Raises ``PermissionDenied`` and ``NotLeader``."""
         if self.guard is not None:
             self.guard(caller, method, request)
+        if method.name in methods.WITH_DATA:
+            self.node.check_following()
 
     async def guarded(self, context: Context, handler: Callable[[], Awaitable[T]]) -> T:
         """Run a handler; end the call with the status of what it raises."""

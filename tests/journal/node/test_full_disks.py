@@ -7,18 +7,20 @@ from dataclasses import replace
 import pytest
 import trio
 
-from journal.connection_local import LocalConnection
+from journal.client import LOCAL, connect
+from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import ChangeRefused, JournalError, Overloaded, SpaceFull, Unavailable
 from journal.limits import Limits
 from journal.node import Node, resting
-from journal.node.full_disks import Plan, plan, snapshot_makes_room
-from journal.offers import Delete, DeleteRange, Offer
+from journal.node.full_disks import Plan, compaction, plan, snapshot_makes_room
+from journal.offers import Delete, DeleteRange, Offer, Put
 from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove
 from journal.paxos.config import PeerProgress
 from journal.paxos.messages import Heartbeat, HeartbeatReply
+from journal.retention import KEY, Retention
 from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.types import Ballot, NodeId, Revision, Slot
-from tests.journal.node.cluster import Cluster, barrier, endpoint_of, put, running, submit
+from tests.journal.node.cluster import ByEndpoint, Cluster, barrier, endpoint_of, put, running, submit
 from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
 
 SMALL = Limits(disk_reserve_bytes=RESERVE, window_slots_max=4)
@@ -68,12 +70,40 @@ def test_a_snapshot_is_fetched_only_if_it_fits_and_helps(snapshot: int, size: in
     assert snapshot_makes_room(snapshot, free_bytes=45, size_bytes=size, reserve_bytes=100) == expected
 
 
+LOW = ROOM._replace(compact_to=90, for_room=90)
+ASKS = FULL._replace(compact_to=90, for_room=90)
+
+
+@pytest.mark.parametrize(
+    ("members", "expected"),
+    [
+        ([ROOM, ROOM, LOW], 0),
+        ([ROOM, ROOM, ASKS], 0),
+        ([ASKS, ROOM, ROOM], 0),
+        ([ROOM, ROOM, LOW, LOW], 0),
+        ([ROOM, LOW._replace(compact_to=5, for_room=5), LOW], 0),
+        ([ROOM, ROOM, LOW._replace(for_room=60)], 30),
+        ([ROOM, ROOM, OLDER._replace(compact_to=90)], 90),
+        ([ROOM, LOW, LOW], 90),
+        ([ROOM, LOW], 90),
+        ([ROOM, LOW, RESTS], 90),
+        ([ROOM, BEHIND, ASKS], 90),
+    ],
+)
+def test_history_gives_way_only_for_a_share_or_for_a_quorum(
+    members: list[PeerProgress], expected: int
+) -> None:
+    alive = {NodeId(number): peer for number, peer in enumerate(members, 1)}
+    voters = frozenset(map(NodeId, (1, 2, 3)))
+    assert compaction(alive, voters, 5, plan(NodeId(1), alive, voters, 128)) == expected
+
+
 def test_excuses_survive_the_wire() -> None:
     ballot = Ballot(1, NodeId(1))
     for message in (
         Heartbeat(ballot, Slot(1), 1, (), (NodeId(2),), 5_000),
         HeartbeatReply(ballot, 1, Slot(1), True, can_rest=True),
-        HeartbeatReply(ballot, 1, Slot(1), True, rests=True),
+        HeartbeatReply(ballot, 1, Slot(1), True, rests=True, compact_to=9, for_room=4),
     ):
         assert unpack_message(pack_message(message), NodeId(1), NodeId(2)).message == message
 
@@ -134,11 +164,40 @@ async def test_a_node_that_rests_sends_readers_elsewhere_at_once(autojump_clock:
         await write(leader, 3)
         with pytest.raises(Unavailable, match="is full"):
             await barrier(node)
-        assert await barrier(node, linearizable=False) < leader.space.revision
+        with pytest.raises(Unavailable, match="is full"):
+            await barrier(node, linearizable=False)
         with pytest.raises(Unavailable, match="is full"), trio.fail_after(5):
             async with LocalConnection("here", lambda: node).tail(Revision(0), ()) as messages:
                 async for _message in messages:
                     pass
+
+
+async def test_a_client_that_knows_only_a_node_that_rests_finds_the_others(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        number = followers(cluster, leader)[0]
+        await rest(cluster, number)
+        await write(leader, 3)
+        async with connect([endpoint_of(number)], connector=LocalConnector(ByEndpoint(cluster))) as journal:
+            assert await journal.get(b"bulk 2", consistency=LOCAL, timeout_s=0.5)
+        async with (
+            connect([endpoint_of(number)], connector=LocalConnector(ByEndpoint(cluster))) as journal,
+            journal.tail(0) as tail,
+        ):
+            with trio.fail_after(5):
+                while tail.revision < leader.space.revision:
+                    await anext(tail)
+
+
+async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
+        for number, compacted in zip(followers(cluster, leader), (0, 2), strict=True):
+            room = cluster.nodes[number].parts.room
+            room.surveyed = room.surveyed._replace(compact_to=2, for_room=2)
+            await trio.sleep(3)
+            assert leader.space.compacted == compacted
 
 
 async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: object) -> None:
@@ -214,7 +273,7 @@ async def test_a_node_full_of_what_the_others_deleted_frees_itself(autojump_cloc
         assert not cluster.failures
 
 
-async def test_a_snapshot_that_does_not_fit_is_paused_and_keeps_no_log(
+async def test_a_snapshot_that_does_not_fit_is_abandoned_and_keeps_no_log(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(3, replace(TRIMMING, snapshot_chunk_bytes_max=5_000)) as cluster:
@@ -225,8 +284,14 @@ async def test_a_snapshot_that_does_not_fit_is_paused_and_keeps_no_log(
         leader.compact(leader.space.revision, lambda _result: None)
         await trio.sleep(5)
         monkeypatch.setattr("tests.journal.node.cluster.LATENCY_S", 0.02)
-        leave(storage_of(cluster, number), RESERVE - 1)
-        await cluster.until(lambda: node.is_fetching_snapshot and node.parts.core.rests)
+        leave(storage_of(cluster, number), RESERVE * 3 // 2)
+        await cluster.until(lambda: node.parts.room.snapshots_cleared)
+        await trio.sleep(1)
+        received = node.counters.snapshot_received_bytes
+        await trio.sleep(25)
+        assert (storage_of(cluster, number).free_bytes() or 0) > RESERVE * 1.4
+        assert node.counters.snapshot_received_bytes == received, "it still would not fit"
+        assert "disk full" in node.not_ready() and f"node {number} full" in leader.status().health
         revision = leader.space.applied
         await write(leader, 10)
         leader.compact(leader.space.revision, lambda _result: None)

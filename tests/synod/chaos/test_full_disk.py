@@ -19,6 +19,7 @@ from journal.client import ClientConfig
 from journal.connection import LOCAL
 from journal.errors import SpaceFull
 from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.once import Once
 from journal.repair.scrub import Scrub
 from journal.retention import KEY, Retention
 from journal.snapshots.verify import verify
@@ -110,11 +111,14 @@ def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> 
         connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
     ):
         journal.put(b"first", b"1")
+        journal.put(KEY, Retention(hours=72, disk_percent=100).pack())
         journal.transfer_leadership(2)
         fill(journal, lambda: "disk.resting" in nodes.log(2))
         assert "leader.disk_full" in nodes.log(2)
         journal.put(b"after", b"1")
         assert any("node 2 full: the others go on" in health(journal, nodes.endpoints[n]) for n in (1, 3))
+        until(lambda: Once([nodes.endpoints[2]]).get_many([b"after"], consistency=LOCAL).records[0])
+        assert not any(getattr(status, "compacted", 0) for status in journal.statuses().values())
         with connect([nodes.endpoints[2]], config=PATIENT) as through_it:
             assert through_it.get(b"first", consistency=LOCAL) is not None
             with through_it.tail(0, [b"after"]) as tail:
