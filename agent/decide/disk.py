@@ -241,7 +241,8 @@ class Gauge:
             return []
         now = self._at or 0.0
         if loading:
-            self._spares_until = max(self._spares_until, now + CLEANUP_S)
+            if self.free >= lines.needed:  # else the journal cannot wait to see whether it was them
+                self._spares_until = max(self._spares_until, now + CLEANUP_S)
             return loading
         if not (suspects or self._had_deficit):
             return []  # the room may have gone after the tasks were measured

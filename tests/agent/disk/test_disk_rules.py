@@ -170,6 +170,7 @@ def test_neighbours_are_spared_while_the_engine_deletes_a_cancelled_pull():
     pulling = {"pull": Use(is_loading=True)}
     victims = measure((LINES.short, pulling), (LINES.needed, pulling), *[(LINES.needed, {})] * 10)
     assert victims[1:] == [["pull"], *[[]] * 9, ["neighbour"]]
+    assert measure((LINES.short, pulling), (0, pulling), (0, {}))[1:] == [["pull"], ["neighbour"]]
 
 
 def test_a_pull_is_not_blamed_for_what_a_task_writes():

@@ -135,6 +135,7 @@ def test_a_pull_is_cancelled_when_the_disk_fills(machine):
         until(source.asked.is_set)
         layer = machine.fill("layer", left_mib=120)
         until(lambda: "was fetching its image" in machine.attempts())
+    machine.synod("job", "cancel", "job")  # a failed start is tried again
     layer.unlink()
 
 
