@@ -6,6 +6,7 @@ from dataclasses import replace
 from ipaddress import IPv4Interface, IPv4Network
 
 from agent.decide.engine_rules import (
+    TO_MACHINE,
     Bridge,
     Port,
     Wanted,
@@ -48,6 +49,40 @@ def test_a_network_that_is_being_deleted_is_no_flush() -> None:
     remembered = {"filter": [*DOCKERS, *OF_NETWORK]}
     assert not was_flushed(remembered, {"filter": DOCKERS}, "docker0")
     assert was_flushed(remembered, {"filter": DOCKERS[:2]}, "docker0"), "iptables -F keeps the chains"
+    assert not was_flushed(remembered, {"filter": DOCKERS[:-1]}, "docker0"), "Docker changes its own chains"
+    assert not restoring(NAME, remembered, remembered)
+
+
+def in_force(wanted: Wanted) -> dict[str, list[str]]:
+    """Return the rules of a machine that has only the agent's."""
+    tables = (part.replace("-I ", "-A ").splitlines() for part in mending(wanted, {}).split("*")[1:])
+    return {table: lines for table, *lines, _ in tables}
+
+
+def test_chains_are_created_left_alone_refilled_and_removed() -> None:
+    wanted = Wanted(name=NAME, bridges=("docker0",), ports=(PORT,))
+    present = in_force(wanted)
+    assert present["nat"][0] == f"-N {NAME}-pub" and present["nat"][2].startswith(f"-A {NAME}-pub -p tcp")
+    assert not mending(wanted, present)
+    moved = mending(replace(wanted, ports=(PORT._replace(host_address="10.0.0.1"),)), present).splitlines()
+    assert moved[:2] == ["*nat", f"-F {NAME}-pub"] and "-d 10.0.0.1/32 -p tcp" in moved[3]
+    assert mending(replace(wanted, ports=()), present).count(f"-X {NAME}-pub") == 2
+
+
+def test_only_the_fallback_gives_way_to_a_docker_that_comes_back() -> None:
+    wanted = Wanted(name=NAME, ports=(PORT,), peers=frozenset())
+    present = in_force(wanted)
+    present["filter"] += DOCKERS
+    present["nat"].append(f"-A PREROUTING {TO_MACHINE} -j DOCKER")
+    jump = f"PREROUTING {TO_MACHINE} -j {NAME}-pub"
+    assert mending(wanted, present).splitlines() == ["*nat", f"-D {jump}", f"-A {jump}", "COMMIT"]
+
+
+def test_containers_reach_the_agent_ahead_of_the_firewall() -> None:
+    wanted = Wanted(name=NAME, services=(IPv4Network("240.53.0.0/16"),))
+    assert not mending(wanted, {})
+    script = mending(replace(wanted, default_bridge="docker0"), {})
+    assert "-d 240.53.0.0/16 -i docker0 -j ACCEPT" in script and f"-I INPUT -j {NAME}-svc" in script
 
 
 def test_published_ports_pass_after_the_operators_rules_and_before_dockers_drop() -> None:
@@ -67,6 +102,7 @@ def test_only_dynamic_ports_are_left_to_the_firewall_and_only_if_the_peers_are_k
     peers = frozenset({IPv4Network("10.0.0.2/32")})
     wanted = Wanted(name=NAME, ports=(PORT,), peers=peers)
     assert peers_in(NAME, {"nat": mending(wanted, {}).splitlines()}) == peers
+    assert peers_in(NAME, {}) is None
     for other in (replace(wanted, peers=None), replace(wanted, ports=(PORT._replace(is_dynamic=False),))):
         assert "-dyn" not in mending(other, {})
     traffic = Traffic()
@@ -78,7 +114,7 @@ def test_only_dynamic_ports_are_left_to_the_firewall_and_only_if_the_peers_are_k
 
 def test_no_port_is_opened_on_loopback_or_into_an_internal_network() -> None:
     container = ContainerDefinition(name="c", port_mappings=(PortMapping(container_port=81, host_port=81),))
-    bindings = [("0.0.0.0", 80, 32768), ("10.0.0.1", 81, 81), ("127.0.0.1", 82, 82), ("::", 83, 83)]
+    bindings = [("", 80, 32768), ("10.0.0.1", 81, 81), ("127.0.0.1", 82, 82), ("::", 83, 83)]
     state = ContainerState(
         addresses=("172.18.0.2", "172.17.0.2"),
         network_bindings=tuple(

@@ -139,6 +139,39 @@ def test_a_broken_tunnel_is_left_for_direct_routes_unless_it_is_required(
     assert pair.stages == [stage, stage] and pair.faults == [is_required] * 2
 
 
+@pytest.mark.parametrize(
+    ("key", "was_tunnelled", "is_on_link", "stage"),
+    [(KEYS[1], True, True, TUNNEL), (KEYS[1], False, False, TRYING), ("", True, False, DIRECT)],
+)
+def test_a_new_agent_keeps_a_tunnel_and_tries_one_beyond_a_router(
+    key: str, was_tunnelled: bool, is_on_link: bool, stage: Stage
+) -> None:
+    assert (
+        paths.first_path(peer(1, key=key), was_tunnelled=was_tunnelled, is_on_link=is_on_link).stage is stage
+    )
+
+
+def test_one_lost_ping_changes_no_stage() -> None:
+    assert paths.after(Path(peer(1), DIRECT), Probe(False), 0).stage is DIRECT
+    # Pings from before the handshake were lost to a partition, which has just ended.
+    assert paths.after(Path(peer(1), TRYING, misses=9), Probe(False, True, Counters(5)), 0).stage is TRYING
+
+
+@pytest.mark.parametrize(("is_running", "pause_s"), [(True, paths.FAILING_S), (False, SETTLED_S)])
+def test_a_silent_machine_is_probed_rarely_and_needs_a_key_for_a_tunnel(
+    is_running: bool, pause_s: float
+) -> None:
+    path = paths.after(Path(peer(1, key=""), DIRECT, misses=9), Probe(False, is_running), 0)
+    assert (path.stage, path.due) == (DIRECT, pause_s)
+
+
+def test_only_an_awaited_handshake_brings_a_probe_forward() -> None:
+    awaiting = Path(peer(1), TRYING, due=9)
+    others = {"has one": replace(awaiting, has_handshake=True), "moved": replace(awaiting, stage=TUNNEL)}
+    assert paths.due({"awaiting": awaiting, **others}, {KEYS[1]: Counters(5)}, 0) == ["awaiting"]
+    assert not paths.due({"awaiting": awaiting}, {}, 0)
+
+
 def test_only_a_valid_key_of_its_first_owner_makes_a_peer() -> None:
     machines = {
         "own": machine(1),
@@ -149,10 +182,12 @@ def test_only_a_valid_key_of_its_first_owner_makes_a_peer() -> None:
         "old": machine(6, tunnel=None),
         "removed": machine(7, status=InstanceStatus.INACTIVE),
         "beside": machine(8, address="10.0.0.1"),
+        "within its subnet": machine(9, address="10.5.9.9"),
     }
     peers = paths.peers_of(machines, "own", Tunnel(public_key=KEYS[1]))
     keyless = dict.fromkeys(("a-copy", "of-ours", "invalid", "old"), "")
     assert {name: each.key for name, each in peers.items()} == {"good": KEYS[2], **keyless}
+    assert not paths.peers_of(machines, "own", Tunnel())["good"].key
 
 
 @pytest.mark.parametrize("theirs", [None, Tunnel(why_not="no"), Tunnel(public_key=KEYS[2])])
@@ -179,6 +214,7 @@ def test_a_warning_names_machines_and_the_cure(own: Tunnel, theirs: Tunnel | Non
     machines = {str(number): machine(number, tunnel=theirs) for number in range(2, 7)}
     warning = paths.warning(machines, own, machines)
     assert "m2 (10.0.0.2), m3 (10.0.0.3), m4 (10.0.0.4) and 2 more" in warning and cause in warning
+    assert "on m2 (10.0.0.2): " in paths.warning(machines, own, ["2"])
     assert not paths.warning(machines, own, [])
 
 
@@ -198,6 +234,28 @@ def test_an_address_belongs_to_the_instance_that_answers() -> None:
     assert setup_of(stale, again).peers == {KEYS[1]: {"10.5.1.0/24"}, KEYS[2]: {"10.5.2.0/24", "10.0.0.1/32"}}
     claims_it = setup_of(Path(peer(1), DIRECT), again)
     assert {route.table for route in claims_it.routes} == {MAIN}
+
+
+def test_a_required_tunnel_without_a_key_has_only_backstops() -> None:
+    setup = setup_of(Path(peer(1, key=""), TUNNEL))
+    assert setup.device is None and all(route.is_backstop for route in setup.routes)
+    assert setup.tunnelled == {peer(1).subnet}
+
+
+def test_a_tunnel_is_set_up_with_its_backstops_first_and_removed_whole() -> None:
+    setup = setup_of(Path(peer(1), TUNNEL))
+    key, address, link, _ = (" ".join(command) for command in configuring(NAME, setup, Setup()))
+    assert "private-key /dev/stdin" in key and "add 10.0.0.9/32" in address and "mtu 1340 up" in link
+    added = list(rerouting(NAME, setup, Setup()))
+    assert [line.partition(" table")[0] for line in added[:-1]] == [
+        "route replace unreachable 10.0.0.1/32",
+        "route replace unreachable 10.5.1.0/24",
+        f"route replace 10.0.0.1/32 dev {NAME}w via 10.0.0.1 onlink",
+        f"route replace 10.5.1.0/24 dev {NAME}w via 10.0.0.1 onlink",
+    ]
+    assert added[-1].startswith(f"rule add from {SUBNET} ")
+    undone = [line.replace(" replace ", " del ").replace(" add ", " del ") for line in added]
+    assert list(rerouting(NAME, Setup(), setup)) == undone
 
 
 def test_only_differences_are_applied() -> None:
