@@ -11,7 +11,8 @@ from cluster.records.disk import DISK_PRESSURE
 from tests.hosts.debian.guest import ADDRESS, Guest, until
 from tests.hosts.debian.workloads import IMAGE, RECOVERY_S, WEB_COUNT, Site, get
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(7200)]
+# Each test has a new network namespace, and a forked command would be in that of the first.
+pytestmark = [pytest.mark.system, pytest.mark.unforked, pytest.mark.timeout(7200)]
 
 ALLOCATE = "dd if=/dev/urandom of=/dev/null bs=100M count=1 iflag=fullblock"
 
