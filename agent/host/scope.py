@@ -4,6 +4,9 @@ Processes and their supervisors are in a delegated scope of that slice, and Dock
 They cannot be below the agent's unit: from version 258 systemd starts a unit's process in the unit's own
 group, which the kernel refuses while that group passes controllers on.
 
+No unit file may name the scope. If one does while it does not exist, and a unit directory has changed, then a
+question about it makes systemd 257 load and announce it without end, and start no other unit meanwhile.
+
 It imports little, since ``vacate`` runs at each stop of an agent.
 """
 
@@ -60,8 +63,10 @@ class Scope:
         """``root``: the mount of version 2. ``unit``: the agent's, if it has one. Raises ``OSError``."""
         if os.geteuid() != 0:
             raise OSError("only root can have a scope")
+        # The second stops tasks for an agent that is down (``synod.machine.shutdown``).
+        stoppers = unit and f"{unit} {unit.removesuffix('.service')}.shutdown.service"
         # A start waits for the stop of any unit that it is ordered with, and that stop may be waiting for us.
-        self._root, self._before = root, "" if is_unit_stopping else unit
+        self._root, self._before = root, "" if is_unit_stopping else stoppers
         self._name = f"{(unit.removesuffix('.service') or 'synod').replace('@', '-')}-tasks.scope"
         self._lock = threading.Lock()
         if read_or_empty(UNITS / SLICE) != _SLICE_UNIT:
@@ -69,7 +74,7 @@ class Scope:
         self.group, self._holder = self._open()
         if is_unit_stopping:
             (drop_ins := UNITS / f"{self._name}.d").mkdir(exist_ok=True)
-            (drop_ins / "order.conf").write_text(f"[Unit]\nBefore={unit}\n")
+            (drop_ins / "order.conf").write_text(f"[Unit]\nBefore={stoppers}\n")
             with suppress(OSError):  # then the next reload does it
                 _systemctl("daemon-reload")
 
@@ -137,7 +142,8 @@ class Scope:
         ]
 
     def _active_group(self) -> str:
-        lines = _systemctl("show", "--property=ActiveState,ControlGroup", "--", self._name).splitlines()
+        pattern = f"{self._name}*"  # unlike a name, it makes systemd load nothing
+        lines = _systemctl("show", "--property=ActiveState,ControlGroup", "--", pattern).splitlines()
         facts = dict(line.partition("=")[::2] for line in lines)
         return facts.get("ControlGroup", "").lstrip("/") if facts.get("ActiveState") == "active" else ""
 

@@ -91,7 +91,7 @@ def _shutdown_unit(agent: Mapping[str, Any]) -> Iterator[str]:
         "[Unit]",
         "Description=Synod: stops the tasks that are left at a shutdown",
         "Before=synod-agent.service",
-        "After=network.target remote-fs.target docker.service synod-agent-tasks.scope",
+        "After=network.target remote-fs.target docker.service",  # the scope of tasks orders itself
         "",
         "[Service]",
         "Type=oneshot",

@@ -15,6 +15,7 @@ from agent.host import cgroups, scope
 from agent.host import vacate as vacating
 from agent.host.cgroups import Cgroups, remove_group
 from agent.host.size import mounts
+from synod.machine import shutdown
 from tests.support.agent.processes import local_task
 
 UNIT, SCOPE = "system.slice/synod-agent.service", "synod.slice/synod-agent-tasks.scope"
@@ -69,7 +70,8 @@ def test_tasks_are_outside_the_unit_and_stop_after_it(root: Path) -> None:
     assert not (root / UNIT / "cgroup.subtree_control").exists(), "systemd 258 could not start it again"
     assert (root / SCOPE / "synod/i/t1/main/pids.max").read_text() == "300"
     calls = (root.parent / "calls").read_text()
-    assert "--property=Before=synod-agent.service" in calls
+    assert f"--property=Before=synod-agent.service {shutdown.UNIT}" in calls
+    assert "-- synod-agent-tasks.scope*" in calls, "systemd 257 can spin if it is asked by name"
     assert "set-property --runtime synod.slice MemoryMax=1000M TasksMax=1500" in calls
 
 

@@ -70,6 +70,12 @@ def test_an_agent_stops_before_what_it_needs_and_has_time(worker: Worker) -> Non
     assert list(worker.units) == [UNIT, AGENT] and Path(UNIT).match("synod-agent.*")
 
 
+def test_no_unit_names_a_scope(worker: Worker) -> None:
+    """systemd 257 would spin at each boot, and start no agent."""
+    lines = (line for unit in worker.units.values() for line in unit.splitlines())
+    assert not [line for line in lines if ".scope" in line and not line.startswith("#")]
+
+
 @pytest.mark.slow
 async def test_a_shutdown_stops_the_tasks_of_an_agent_that_is_down(worker: Worker) -> None:
     runtime, local = ProcessRuntime(worker.agent), local_task("sleep", "60")
