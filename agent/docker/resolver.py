@@ -8,7 +8,7 @@ at once, and believes the first that says "no such name".
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 from agent.host.resolv_conf import RESOLVER, text_of, values_of
@@ -17,7 +17,7 @@ OF_DOCKER = "127.0.0.11"
 
 
 def member_resolver(host: Mapping[str, Any], of_machine: str) -> str:
-    """Return the file for a ``HostConfig`` whose first ``Dns`` is the agent. The rest is as Docker's. PURE."""
+    """Return the file for a ``HostConfig`` whose first ``Dns`` is the agent. PURE."""
     searches = values_of(of_machine, "search", "domain")
     domains = host.get("DnsSearch") or (searches[-1] if searches else ())
     options = host.get("DnsOptions") or [word for line in values_of(of_machine, "options") for word in line]
@@ -34,7 +34,7 @@ def with_resolver(config: dict[str, Any], container_folder: Path) -> dict[str, A
     host = config["HostConfig"]
     mounts = host.get("Mounts", ())
     targets = [mount["Target"] for mount in mounts] + [bind.split(":")[1] for bind in host.get("Binds", ())]
-    if RESOLVER in map(PurePosixPath, targets):
+    if RESOLVER in map(Path, targets):
         return config
     container_folder.mkdir(parents=True, exist_ok=True)
     file = container_folder / RESOLVER.name
