@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
+from agent.disk import created
 from agent.disk.created import file_id, is_born_after
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
@@ -46,6 +47,8 @@ class Subject(NamedTuple):
     """By the machine's wall clock. Younger files in its volumes are growth even when they are first seen."""
     skips_kept: bool = False
     """Whether its volumes count as they were last measured."""
+    user: int | None = None
+    """One that nothing else runs as. Its young files in temporary directories are this task's."""
 
 
 @dataclass(slots=True)
@@ -160,6 +163,18 @@ class Meter:
                         linked.add(key)
                 yield
         self._add_others(subject, opened.values())
+        if subject.user is not None:
+            yield from self._add_temporary(subject)
+
+    def _add_temporary(self, subject: Subject) -> Generator[None]:
+        """Add its user's files that were never seen open, such as those of short commands in a loop."""
+        tally = self._next
+        for directory in created.TEMPORARY:
+            for path, facts in _entries(directory, subject.places, subject.user):
+                if path not in tally.kept and is_born_after(subject.started_at, path):
+                    tally.add(Kind.KEPT, directory, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+                yield
+            tally.young[directory] = tally.kept.get(directory, Counter())
 
     def _add_others(self, subject: Subject, opened: Collection[OpenFile]) -> None:
         """Add the open files that no directory of the task has, and those that were open earlier."""
@@ -196,7 +211,9 @@ def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], bud
         )
 
 
-def _entries(top: str, skipped: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
+def _entries(
+    top: str, skipped: Collection[str], owner: int | None = None
+) -> Iterator[tuple[str, os.stat_result]]:
     """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
     directories, device = [], 0
     with suppress(OSError):
@@ -208,6 +225,8 @@ def _entries(top: str, skipped: Collection[str]) -> Iterator[tuple[str, os.stat_
                 try:
                     facts = entry.stat(follow_symlinks=False)
                 except OSError:
+                    continue
+                if owner not in (None, facts.st_uid):
                     continue
                 if (
                     entry.is_dir(follow_symlinks=False)

@@ -5,16 +5,19 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Collection, Iterator
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
 from agent.host.size import read_or_empty
+from agent.process import accounts
 
 LOCAL = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "overlay"))
 """Files on other file systems are not looked at, unless the agent watches those: a server may not answer."""
 _MOUNT_ID = re.compile(r"^mnt_id:\s*(\d+)", re.MULTILINE)
 _WRITTEN = re.compile(r"^write_bytes: (\d+)\ncancelled_write_bytes: (\d+)", re.MULTILINE)
+_USER = re.compile(r"^Uid:\s*(\d+)", re.MULTILINE)
 _UPPER = re.compile(r"^\S+ \S+ \S+ \S+ / .* - overlay .*[ ,]upperdir=([^,\n]+)", re.MULTILINE)
 
 
@@ -69,6 +72,17 @@ def written_bytes(pids: Collection[int]) -> int:
     """Return what processes, and the children that they have waited for, have written to block devices."""
     counts = (_WRITTEN.search(read_or_empty(f"/proc/{pid}/io")) for pid in pids)
     return sum(int(count[1]) - int(count[2]) for count in counts if count)
+
+
+def sole_users(leaders: Mapping[str, Collection[int]]) -> dict[str, int]:
+    """Return, by task, the user of its confined processes, unless another task has that too."""
+    tasks_of = defaultdict[int, set[str]](set)
+    for task, pids in leaders.items():
+        for pid in pids:
+            if user := _USER.search(read_or_empty(f"/proc/{pid}/status")):
+                tasks_of[int(user[1])].add(task)
+    of_families = range(accounts.FIRST, accounts.FIRST + accounts.COUNT)
+    return {tasks.pop(): user for user, tasks in tasks_of.items() if len(tasks) == 1 and user in of_families}
 
 
 def upper_directory(pid: int) -> str:

@@ -18,7 +18,7 @@ from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
 from agent.disk import created, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
-from agent.disk.writers import OpenFile
+from agent.disk.writers import OpenFile, sole_users
 from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
@@ -146,6 +146,11 @@ class Disk(Feature):
         tasks = {*self._agent.local} if is_watched else {*claims, *self._volumes_due}
         self._forget(tasks)
         subjects = dict(self._subjects(tasks, claims, is_watched))
+        if is_watched:
+            leaders = {task: subject.leaders for task, subject in subjects.items() if subject.is_process}
+            subjects |= {
+                task: subjects[task]._replace(user=user) for task, user in sole_users(leaders).items()
+            }
         ended = {task for task in subjects if self._has_ended(task)}
         if subjects:
             meters = {self._meters.setdefault(task, Meter()): subject for task, subject in subjects.items()}
