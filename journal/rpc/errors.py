@@ -139,7 +139,11 @@ TABLE: tuple[_Row, ...] = (
         NotLeader,
         pb.ERROR_CODE_NOT_LEADER,
         Status.FAILED_PRECONDITION,
-        lambda error: NotLeader(NodeId(error.leader) if error.leader else None, error.endpoint or None),
+        lambda error: NotLeader(
+            NodeId(error.leader) if error.leader else None,
+            error.endpoint or None,
+            error.message.rpartition("; this node is not the leader")[0],
+        ),
     ),
     _Row(
         ChangeRefused,

@@ -41,6 +41,7 @@ EXAMPLES: list[JournalError] = [
     LeaseNotFound(2**62),
     NotLeader(NodeId(3), "127.0.0.1:7403"),
     NotLeader(None, None),
+    NotLeader(NodeId(3), "127.0.0.1:7403", "the disk of node 2 is full"),
     Unavailable("no majority"),
     ChangeRefused("the majority would be lost"),
     Disowned("node 3 comes with another incarnation"),
