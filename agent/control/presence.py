@@ -128,6 +128,11 @@ class Presence:
             self._alive = replace(self._alive, warning=warning)
             self._trouble_changed.set()
 
+    def set_refused_services(self, services: tuple[str, ...]) -> None:
+        if services != self._alive.refused_services:
+            self._alive = replace(self._alive, refused_services=services)
+            self._trouble_changed.set()
+
     def set_tunnel(self, tunnel: Tunnel) -> None:
         """Have this in the registration."""
         if tunnel != self.wanted.tunnel:
@@ -210,6 +215,7 @@ class Presence:
                         trouble=self._alive.trouble,
                         takes_processes=self._alive.takes_processes,
                         warning=self._alive.warning,
+                        refused_services=self._alive.refused_services,
                     )
                     await self.journal.offer(
                         change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)

@@ -4,8 +4,8 @@ The journal may share it, so the lines follow from the journal's reserve. From m
 
 1. measures its tasks, once ``Lines.low`` is seconds away;
 2. below ``Lines.low``: deletes what stopped tasks have left;
-3. below ``Lines.kept``, or about to be: stops the writers of files that stay. Their room does not come back,
-   so they must end while the machine is still ready, and their retries are refused (``workload_of``);
+3. below ``Lines.kept``, or about to be: stops brisk writers of files that stay. Their room does not come
+   back, so they must end while the machine is still ready, and their retries are refused (``workload_of``);
 4. below ``Lines.short``: takes no tasks;
 5. below ``Lines.critical``, or about to be: stops pulls and fetches, or else tasks, the furthest over its
    claim first;
@@ -18,13 +18,15 @@ else has filled costs few tasks, or none.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
 from agent.decide.model import LocalTask
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
+from cluster.records.instances import refused_service
+from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
 
 MIB = 1 << 20
@@ -37,7 +39,10 @@ STOP_S = 0.5
 MARKS = 3
 """The recent loss is that since the oldest of this many marks, each ``Lines.much`` below the one before."""
 BRISK_S = 60.0
-"""If ``Lines.much`` takes longer to go, writes alone are no evidence until ``Lines.needed`` is reached."""
+"""If ``Lines.much`` takes longer to go, there is time for an operator: nobody is stopped early, and writes
+alone are no evidence until ``Lines.needed`` is reached."""
+MATCH_PART = 10
+"""Writes alone stop a task early only if they differ from the loss by no more than this part of it."""
 CLEANUP_S = 10.0
 """What it takes until the room of a cancelled pull or fetch is back."""
 SMALL_PART = 64
@@ -129,7 +134,11 @@ class Gauge:
     _at: float | None = None
     _had_deficit: bool = False
     _spares_until: float = float("-inf")
-    """The cause of the shortage has been stopped, so tasks that merely hold much are not."""
+    """A pull has been stopped, so tasks that merely hold much are not."""
+    _spares_up_to: int = 0
+    """What a writer has left that was stopped in this shortage. Tasks that hold less did not cause it."""
+    _before_low: _Mark | None = None
+    """The last measurement with enough room, or else the first."""
     _rates: tuple[float, float] = (0.0, 0.0)
     _watched_until: float = float("-inf")
     _marks: deque[_Mark] = field(default_factory=lambda: deque(maxlen=MARKS))
@@ -145,7 +154,7 @@ class Gauge:
             self._watched_until = now + NOTICE_S
         self.is_watched = now < self._watched_until
         if not self.is_short:
-            self._spares_until = float("-inf")
+            self._spares_until, self._spares_up_to = float("-inf"), 0
         if not self.is_watched:
             self.refused.clear()
             # One mark stays, to tell whose volume has grown if all the room goes at once.
@@ -204,7 +213,11 @@ class Gauge:
         """
         if not self.is_watched:
             self._mark_only(_complete(uses))
-        for mark in self._marks:
+        if self._before_low is None or not self.is_low:
+            self._before_low = _Mark(self.free, _complete(uses))
+        for mark in (*self._marks, self._before_low):
+            for task in mark.uses.keys() - uses.keys():
+                del mark.uses[task]
             for task, use in _complete(uses).items():
                 mark.uses.setdefault(task, use._replace(kept=0))
         tasks = self._choose(uses, is_freeing) if self._free_soon < self.lines.kept else []
@@ -229,17 +242,14 @@ class Gauge:
         suspects = _explaining(grown, loss)
         loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
         coming = sum(use.held for use in uses.values() if self._is_to_be_freed(use))
-        writers = {task: running[task].kept for task in _explaining(kept, loss) if suspects}
-        if not (suspects or loading):
-            writers = {task: running[task].written for task in self._writing_in_step(running)}
-        # Stopping other tasks would only give more room to one that fills what outlives it.
-        if writers and self._is_too_much_to_keep(sum(writers.values()), coming):
+        is_traced, now = bool(suspects), self._at or 0.0
+        writers = _explaining(kept, loss) if is_traced else [] if loading else self._writing_in_step(running)
+        if writers and self._must_stop(writers, running, coming, is_traced):
             self.refused.update(running[task].workload for task in writers)
-            self._spares_until = float("inf")
-            return [*writers]
+            self._spares_up_to = _left_by(writers, running, is_traced)
+            return writers
         if self._deficit <= 0:
             return []
-        now = self._at or 0.0
         if loading:
             if self.free >= lines.needed:  # else the journal cannot wait to see whether it was them
                 self._spares_until = max(self._spares_until, now + CLEANUP_S)
@@ -249,10 +259,27 @@ class Gauge:
         spares_idle = is_freeing or now < self._spares_until
         return self._over_claims(running, suspects, self._deficit - coming, spares_idle)
 
-    def _is_too_much_to_keep(self, amount: int, coming: int) -> bool:
-        """A modest writer goes on below ``Lines.kept``, until it has taken more than it leaves to others."""
-        line = min(self.lines.kept, self.lines.recovered + amount)
-        return self._deficit > 0 or self._free_soon + coming < line
+    def _must_stop(self, writers: list[str], running: dict[str, Use], coming: int, is_traced: bool) -> bool:
+        """Judge the writers of files that stay. ``is_traced``: not only their writes are known, but where."""
+        lines, recent, before = self.lines, self._marks[0], self._before_low
+        assert before is not None
+        left = _left_by(writers, running, is_traced)
+        is_brisk = (recent.free - self.free) * BRISK_S >= lines.much * ((self._at or 0.0) - recent.at)
+        if self._deficit > 0:
+            # Stopping others would only give a brisk one more to fill. A slow one is ranked with them.
+            return is_brisk or not is_traced or all(use.held - use.claim <= left for use in running.values())
+
+        def taken_since(mark: _Mark) -> int:
+            return left - _left_by(writers, mark.uses, is_traced)
+
+        def matches(mark: _Mark) -> bool:
+            loss = mark.free - self.free
+            return abs(taken_since(mark) - loss) * MATCH_PART <= loss
+
+        is_certain = is_traced or (matches(recent) and matches(before))
+        # A modest writer goes on below ``Lines.kept``, until it has taken more than it leaves to others.
+        line = min(lines.kept, lines.recovered + taken_since(before))
+        return is_brisk and is_certain and self._free_soon + coming < line
 
     def _over_claims(
         self, running: dict[str, Use], suspects: list[str], deficit: float, spares_idle: bool
@@ -268,7 +295,7 @@ class Gauge:
         ]
         deficit -= sum(running[task].held for task in tasks)
         for task, use in sorted(running.items(), key=lambda item: item[1].claim - item[1].held):
-            is_large = use.held - use.claim >= lines.much and not spares_idle
+            is_large = use.held - use.claim >= max(lines.much, self._spares_up_to) and not spares_idle
             if deficit > 0 and task not in tasks and (is_large or task in suspects):
                 tasks.append(task)
                 deficit -= use.held
@@ -296,12 +323,26 @@ def _complete(uses: Mapping[str, Use]) -> dict[str, Use]:
     return {task: use for task, use in uses.items() if use.is_complete and use.is_running}
 
 
+def _left_by(writers: list[str], uses: Mapping[str, Use], is_traced: bool) -> int:
+    return sum(uses[task].kept if is_traced else uses[task].written for task in writers if task in uses)
+
+
 def _explaining(amounts: Mapping[str, int], loss: int) -> list[str]:
     """Return the tasks with the largest amounts, if all together make up half of a loss."""
     if not loss or 2 * sum(max(amount, 0) for amount in amounts.values()) < loss:
         return []
     largest = max(amounts.values())
     return [task for task, amount in amounts.items() if 2 * amount >= largest]
+
+
+def refused_services(gauges: Iterable[Gauge]) -> tuple[str, ...]:
+    """A job avoids a machine after a failed start. A service would choose it again, to spread its tasks."""
+    refused = {workload for gauge in gauges if gauge.is_low for workload in gauge.refused}
+    return tuple(
+        refused_service(group, definition)
+        for _, group, definition in sorted(refused)
+        if group.startswith(SERVICE_GROUP)
+    )
 
 
 def claim_bytes(local: LocalTask, inside: list[LocalTask]) -> int:
@@ -338,3 +379,7 @@ def trouble(gauge: Gauge, path: str) -> str:
     """The text has no current amount: each change of it is a write to the journal."""
     wanted = gauge.resource.shown(gauge.lines.recovered)
     return f"the disk of {path} is nearly full: delete files or enlarge it until {wanted} are free"
+
+
+def warning(gauge: Gauge, path: str) -> str:
+    return f"the disk of {path} has less than {gauge.resource.shown(gauge.lines.low)} free"

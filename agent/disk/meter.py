@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
+from agent.decide.disk import BYTES, INODES, MIB, NOTICE_S, Resource, Use
 from agent.disk import created
 from agent.disk.created import file_id, is_born_after
 from agent.disk.places import Kind
@@ -168,13 +168,16 @@ class Meter:
 
     def _add_temporary(self, subject: Subject) -> Generator[None]:
         """Add its user's files that were never seen open, such as those of short commands in a loop."""
-        tally = self._next
+        # They are measured only once room is scarce. What was there well before has not caused that.
+        tally, lately = self._next, time.time() - NOTICE_S
         for directory in created.TEMPORARY:
+            tally.kept.setdefault(directory, Counter())
             for path, facts in _entries(directory, subject.places, subject.user):
                 if path not in tally.kept and is_born_after(subject.started_at, path):
                     tally.add(Kind.KEPT, directory, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+                    if directory not in self._first and is_born_after(lately, path):
+                        tally.young[directory][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
                 yield
-            tally.young[directory] = tally.kept.get(directory, Counter())
 
     def _add_others(self, subject: Subject, opened: Collection[OpenFile]) -> None:
         """Add the open files that no directory of the task has, and those that were open earlier."""

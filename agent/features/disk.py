@@ -127,6 +127,9 @@ class Disk(Feature):
                 room = facts.f_bavail * facts.f_frsize, facts.f_blocks * facts.f_frsize
                 is_bytes = gauge.resource is BYTES
                 gauge.observe(trio.current_time(), *(room if is_bytes else (facts.f_favail, facts.f_files)))
+        low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
+        self._agent.presence.set_warning("; ".join(low), source="disk")
+        self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
         trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
         if trouble != self._trouble:
             self._trouble = trouble
@@ -268,7 +271,7 @@ class Disk(Feature):
         is_freeing = has_unknown or is_emptying or self._agent.is_emptying_trash
         for task in gauge.victims(uses, is_freeing=is_freeing):
             elsewhere = self._meters[task].grown_most(device, gauge.resource)
-            self._evict(task, disk.under_pressure(gauge, path, uses[task], elsewhere))
+            self._evict(task, disk.under_pressure(gauge, path, uses[task], elsewhere), watch)
         for task in gauge.to_clear(uses):
             if task not in self._busy and task in self._final:
                 self._start(task, partial(self._free, self._agent.local[task]))
@@ -278,14 +281,19 @@ class Disk(Feature):
         is_pulling = docker is not None and docker.starter.pulls.is_pulling_for(task)
         return is_pulling or self.context.feature(JobDirectories).is_fetching_for(task)
 
-    def _evict(self, task: str, reason: str) -> None:
+    def _evict(self, task: str, reason: str, short: Watch | None = None) -> None:
+        """``short``: what there is too little of; None: the task is over its claim."""
         if task not in self._evicted and not self._has_ended(task):
             self._evicted.add(task)
             self.context.log.warning("task.evicted", task=task, reason=reason)
             self._agent.evict(task, reason)
             others = (meter for other, meter in self._meters.items() if other not in self._evicted)
             shared, files = {path for meter in others for path in meter.followed}, self._meters[task].filled()
-            self._filled[task] = {path: files[path] for path in files.keys() - shared}
+            self._filled[task] = {
+                path: files[path]
+                for path in files.keys() - shared
+                if short is None or (short.gauge.resource, short.device) == (BYTES, files[path].facts.st_dev)
+            }
 
     async def _delete_temporary(self, task: str, files: dict[str, OpenFile]) -> None:
         if not files or task not in self._agent.local:

@@ -217,6 +217,12 @@ class Alive(Record):
     """The trouble is Docker's, and it can still start processes."""
     warning: str = ""
     """What its operator should repair, though tasks are still placed there."""
+    refused_services: tuple[str, ...] = ()
+    """As ``refused_service`` names them. Their tasks have filled its disk, and would fail to start."""
+
+
+def refused_service(group: str, task_definition: str) -> str:
+    return f"{group} {task_definition}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

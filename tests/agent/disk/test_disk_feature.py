@@ -81,6 +81,7 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
         await machine.round()
     assert f"it wrote to {big}" in machine.evicted["hog"] and big.exists()
     machine.agent.presence.set_trouble.assert_not_called()
+    assert "has less than" in machine.agent.presence.set_warning.call_args.args[0]
     retry = replace(hog, id="retry")
     other = replace(hog, id="other", task=replace(hog.task, team="other"))
     for local in (hog, retry, other):
@@ -101,6 +102,23 @@ async def test_a_claim_holds_in_a_tmpfs_and_what_was_filled_there_is_deleted(mac
                 await machine.round(pid=pid)
             await machine.round()
         assert "DiskLimitError" in machine.evicted["hog"] and not big.exists()
+
+
+async def test_pressure_deletes_no_temporary_file_on_another_disk(machine, monkeypatch):
+    with TemporaryDirectory(dir="/dev/shm") as temporary:
+        monkeypatch.setattr(created, "TEMPORARY", [temporary])
+        machine.free = LINES.kept
+        async with machine.running():
+            machine.start(local_task("true", task="hog"))
+            with holding(dump := put(Path(temporary, "dump"))) as pid:
+                await machine.round(pid=pid)
+                put(dump, 2)
+                put(machine.folder / "tasks" / "hog" / "main" / "work" / "file", 12)
+                machine.free = LINES.critical - 1
+                for _ in range(2):
+                    await machine.round(pid=pid)
+            await machine.round()
+        assert "DiskPressureError" in machine.evicted["hog"] and dump.exists()
 
 
 async def test_a_jump_of_an_old_file_in_a_pinned_volume_is_traced(machine, monkeypatch):

@@ -162,8 +162,9 @@ def test_a_shared_volume_of_another_container_is_no_scratch_space():
 
 def test_young_temporary_files_of_its_own_user_are_a_tasks_though_never_seen_open(tmp_path, monkeypatch):
     monkeypatch.setattr(created, "TEMPORARY", (str(tmp_path),))
-    started_at, device = put(tmp_path / "old", 4).stat().st_ctime + 0.001, tmp_path.stat().st_dev
-    until(lambda: (tmp_path / "old").touch() or (tmp_path / "old").stat().st_ctime > started_at)
+    monkeypatch.setattr("agent.disk.meter.NOTICE_S", 600)
+    put(tmp_path / "old", 4)
+    started_at, device = start_time(tmp_path), tmp_path.stat().st_dev
     put(tmp_path / "young" / "file", 2)
     with holding(put(tmp_path / "open")) as pid:
         meter, subject = Meter(), Subject({}, [pid], started_at=started_at, user=os.getuid())
@@ -171,6 +172,8 @@ def test_young_temporary_files_of_its_own_user_are_a_tasks_though_never_seen_ope
         put(tmp_path / "open")
         assert measured(meter, subject, device) == (1, 0, 3), "none counts twice"
         assert measured(Meter(), subject._replace(user=os.getuid() + 1), device) == (0, 0, 0)
+        monkeypatch.setattr("agent.disk.meter.NOTICE_S", 0)
+        assert measured(Meter(), subject, device) == (0, 0, 0), "what was there before is no growth"
 
 
 @pytest.mark.system

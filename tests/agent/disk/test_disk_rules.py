@@ -4,12 +4,25 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use, claim_bytes, lines_of, under_pressure
+from agent.decide.disk import (
+    BYTES,
+    INODES,
+    MIB,
+    Gauge,
+    Use,
+    claim_bytes,
+    lines_of,
+    refused_services,
+    under_pressure,
+)
 from api.marathon import translate
 from api.marathon.spec import read_app
-from cluster.records import TaskOverride
+from cluster import keys
+from cluster.records import Alive, TaskOverride
 from journal.limits import Limits
+from journal.offers import Offer, Put
 from journal.storage.sizing import fitted
+from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.agent.processes import local_task
 
 GIB = 1024 * MIB
@@ -25,6 +38,7 @@ class Writer:
 
     held: float = 0
     claim: int = 0
+    kept: int = 0
     scratch: float = 0
     volume: float = 0
     unseen: float = 0
@@ -36,7 +50,8 @@ class Writer:
         ran = min(now, self.ends_at)
         written = (self.scratch + self.volume + self.unseen + self.overwrites) * ran
         held = 0 if now >= self.ends_at + DELETE_S else self.held + self.scratch * ran
-        use = Use(int(held), self.claim, int(self.volume * ran), int(written), self.ends_at == float("inf"))
+        kept = self.kept + int(self.volume * ran)
+        use = Use(int(held), self.claim, kept, int(written), self.ends_at == float("inf"))
         return use._replace(written=0, is_loading=True) if self.is_loading else use
 
     def taken(self, now):
@@ -129,8 +144,48 @@ def test_a_writer_of_files_that_stay_and_all_its_retries_leave_the_machine_ready
     assert not gauge.refuses(Use().workload)
 
 
+def test_a_service_goes_past_a_machine_that_refuses_it():
+    world, gauge = ServiceWorld(), Gauge(BYTES)
+    for name in ("full", "other"):
+        world.add_instance(name)
+    world.create(desired=2)
+    gauge.observe(0, LINES.kept, CAPACITY)
+    gauge.refused.add(("", world.service().group, world.service().task_definition))
+    alive = Alive(incarnation="1", refused_services=refused_services([gauge]))
+    world.offer(Offer((Put(keys.alive(CLUSTER, "full"), alive.pack()),)))
+    world.run_until(world.steady, 60)
+    assert {view.instance for view in world.tasks()} == {"other"}
+    gauge.observe(1, LINES.low, CAPACITY)
+    assert not refused_services([gauge])
+
+
 def test_a_modest_writer_may_use_what_a_greedy_one_has_left():
     assert not play(LINES.kept, {"database": Writer(volume=10 * MIB)}, seconds=15)[0]
+
+
+def test_an_old_database_is_judged_by_what_it_has_taken_since_room_is_low():
+    gauge, database = Gauge(BYTES), Writer(kept=5 * GIB, volume=10 * MIB)
+    gauge.observe(-1, LINES.low, CAPACITY)
+    gauge.victims({"database": database.use(0)}, is_freeing=False)
+    assert not play(LINES.kept, {"database": database}, seconds=15, gauge=gauge)[0]
+
+
+@pytest.mark.parametrize(("held", "victim"), [(50 * GIB, "neighbour"), (GIB, "database")])
+def test_a_slow_database_has_all_the_time_there_is_and_is_ranked_with_its_neighbours(held, victim):
+    tasks = {"database": Writer(kept=5 * GIB, volume=MIB / 60), "neighbour": Writer(held=held)}
+    stopped, least = play(LINES.low, tasks, seconds=86_400)
+    assert stopped == {victim} and LINES.needed < least < LINES.critical + MIB
+
+
+def test_a_database_that_overwrites_is_not_blamed_for_a_download_that_fits():
+    tasks = {"database": Writer(overwrites=8 * MIB)}
+    assert not play(2000 * MIB, tasks, foreign=10 * MIB, foreign_max=900 * MIB, seconds=100)[0]
+
+
+def test_a_task_that_holds_more_than_a_stopped_writer_has_left_is_not_spared():
+    hog = {"hog": Use(held=3 * GIB)}
+    victims = measure((4 * GIB, {}), (0, {"writer": Use(kept=2 * GIB), **hog}), (0, hog))
+    assert victims[1:] == [["writer"], ["hog"]]
 
 
 def measure(*steps):
