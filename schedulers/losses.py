@@ -18,6 +18,8 @@ from cluster.records import InstanceStatus
 from cluster.state import ClusterState
 
 GRACE_S_DEFAULT = 60.0
+UNREACHABLE_S_MAX = 3_600.0
+"""A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 
 
 class Absences(NamedTuple):

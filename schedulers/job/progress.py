@@ -22,12 +22,10 @@ from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
 from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
-from schedulers.losses import Absences
+from schedulers.losses import UNREACHABLE_S_MAX, Absences
 
 SETTLING_OPERATIONS = 13
 """The most that the end of one attempt takes."""
-UNREACHABLE_S_MAX = 3_600.0
-"""An unreachable attempt that finds no replacement for this long is given up: it ties up quota."""
 
 
 class Progress:

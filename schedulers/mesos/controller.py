@@ -13,7 +13,7 @@ from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.state import ClusterState
 from schedulers.losses import GRACE_S_DEFAULT, Losses
-from schedulers.mesos import upkeep
+from schedulers.mesos import unreachable, upkeep
 
 LIFE, OFFERS, FILTERS, HEALTH = "life", "offers", "filters", "health"
 _DECIDE = {LIFE: upkeep.life, OFFERS: upkeep.resource_offers, FILTERS: upkeep.filters, HEALTH: upkeep.health}
@@ -71,11 +71,17 @@ class FrameworkController(Controller):
             return Result()
         losses = self._losses.setdefault(cluster, Losses(self._grace_s))
         losses.look(state, [cluster], monotonic)
-        lost = (it for it in state.instance_ids(cluster) if losses.lost(state, cluster, it, monotonic))
+        lost_s = {
+            instance: (losses.away_s(state, cluster, instance, monotonic) or 0.0) - self._grace_s
+            for instance in state.instance_ids(cluster)
+            if losses.lost(state, cluster, instance, monotonic)
+        }
         wake_at = context.now + losses.wake_at(monotonic) - monotonic
-        return Result(
-            upkeep.abandonments(state, cluster, lost, context.now), wake_at if wake_at < inf else None
-        )
+        stranded = (view for instance in lost_s for view in unreachable.tasks_on(state, cluster, instance))
+        if not all(view.task.abandoned for view in stranded):
+            wake_at = min(wake_at, context.now + unreachable.LOOK_AGAIN_S)
+        tasks = unreachable.to_give_up(state, cluster, lost_s, context.now)
+        return Result(upkeep.abandonments(tasks, context.now), wake_at if wake_at < inf else None)
 
 
 def _keys(state: ClusterState, cluster: str) -> list[Key]:

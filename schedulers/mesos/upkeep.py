@@ -18,6 +18,7 @@ from cluster.records import ClusterStatus, HealthStatus, InstanceStatus, StopCod
 from cluster.records.frameworks import UNHEALTHY, Framework
 from cluster.state import At, ClusterState, TaskView
 from journal.offers import Delete, Offer
+from schedulers.mesos.unreachable import LOST
 
 MASTER_LOST_S = 120.0
 """How long a framework has at least to subscribe again when it was the master's process that went away."""
@@ -26,7 +27,6 @@ FILTERS_SWEPT_S = 10.0
 BATCH_MAX = 100
 """Tasks or records in one offer."""
 REMOVED = "Its framework was removed"
-LOST = "Given up: its instance is lost"
 
 _OWN = (Kind.LAUNCHED_TASK, Kind.LAUNCHED_EXECUTOR, Kind.OFFER_FILTER)
 
@@ -144,14 +144,9 @@ def health(state: ClusterState, cluster: str, name: str, now: float) -> Result:
     return Result(_batch(filter(None, stops)))
 
 
-def abandonments(state: ClusterState, cluster: str, lost: Iterable[str], now: float) -> list[Offer]:
-    """Give up frameworks' tasks on lost instances."""
-    return _batch(
-        abandoning(view, StopCode.TERMINATION_NOTICE, LOST, now)
-        for instance in lost
-        for view in state.live_tasks(cluster, instance)
-        if view.task.framework and not view.task.abandoned and not state.is_set_aside(cluster, view.id)
-    )
+def abandonments(tasks: Iterable[TaskView], now: float) -> list[Offer]:
+    """Give up tasks on lost instances."""
+    return _batch(abandoning(view, StopCode.TERMINATION_NOTICE, LOST, now) for view in tasks)
 
 
 def _batch(parts: Iterable[Offer]) -> list[Offer]:

@@ -63,7 +63,7 @@ def test_tasks_on_a_lost_instance_are_given_up_and_refunded():
     world.share("a")
     client = world.framework("f", team="a", wanted=1)
     world.run(1)
-    world.machine(0), world.disconnect("m0")
+    world.machine(1), world.disconnect("m0")
     world.run(GRACE_S - 1)
     assert client.tasks
     world.run(2)
@@ -85,7 +85,7 @@ def test_tasks_that_are_too_large_for_one_offer_are_all_ended(is_removed):
     if is_removed:
         client.leave(removed_at=world.now)
     else:
-        world.machine(0), world.disconnect("m0")
+        world.machine(12), world.disconnect("m0")
     world.run(GRACE_S + 1)
     assert not client.tasks
 

@@ -1,0 +1,74 @@
+"""A framework's task on a machine that is cut off may well run on: it is given up only for something."""
+
+from math import inf
+
+from cluster.offers.tasks import stopping
+from cluster.records import StopCode
+from schedulers.losses import UNREACHABLE_S_MAX
+from scripts.replay.virtual import GRACE_S
+from tests.support.schedulers.frameworks import MesosWorld
+
+
+def cut_off(tasks, *, uses_executors=False):
+    """Return a framework whose tasks' grace is over, in a cluster without room."""
+    world = MesosWorld(tasks)
+    world.script = lambda _task: (100_000, 0)
+    client = world.framework("f", wanted=tasks)
+    client.uses_executors = uses_executors
+    world.run(1)
+    client.answer_s = inf
+    world.machine(0), world.disconnect("m0")
+    world.run(GRACE_S + 30)
+    return world, client
+
+
+def test_tasks_that_fit_nowhere_else_run_on_through_a_partition():
+    world, client = cut_off(2)
+    world.connect("m0"), world.machine(2)
+    world.run(10)
+    assert len(client.tasks) == 2 and not world.stopped
+
+
+def test_as_many_are_given_up_as_there_is_room_for():
+    world, client = cut_off(3)
+    world.machine(1)
+    world.run(30)
+    assert len(client.tasks) == 2
+
+
+def test_room_counts_that_a_finished_task_has_left_and_is_on_offer():
+    world, client = cut_off(1)
+    world.connect("m0"), world.machine(1), world.submit("j", world.step(preemptible=False))
+    world.run(10)
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    assert client.tasks
+    world.finish(*world.running("j"))
+    world.run(10)
+    assert client.offers and not client.tasks
+
+
+def test_an_executor_is_given_up_when_there_is_room_for_all_its_tasks():
+    world, client = cut_off(2, uses_executors=True)
+    world.machine(1)
+    world.run(10)
+    assert not world.stopped
+    world.machine(2)
+    world.run(10)
+    assert not client.tasks
+
+
+def test_an_executor_that_is_stopped_needs_no_room_and_takes_its_tasks_along():
+    world, client = cut_off(2, uses_executors=True)
+    [executor] = [task for task in client.tasks if task.task.framework.is_executor]
+    world.must(stopping(executor, StopCode.USER_INITIATED, "Shut down", world.now))
+    world.run(10)
+    assert not client.tasks
+
+
+def test_without_room_a_task_is_given_up_after_the_long_limit():
+    world, client = cut_off(1)
+    world.run(UNREACHABLE_S_MAX - 40)
+    assert client.tasks
+    world.run(20)
+    assert not client.tasks
