@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
+from math import ceil
 
 from cluster import keys, offers
 from cluster.fit.demands import JOB_DIRECTORIES
@@ -39,10 +40,19 @@ RETRYING_MAX = 1_000
 """While this many tasks of a step wait for a retry, no other one begins."""
 _STARTING_OPERATIONS = 13
 """The most that starting one task takes."""
+_HOLDING_OPERATIONS = 4
 
 
 def priority_of(job: Job, step: Step) -> int:
     return max(job.priority, step.run.priority)
+
+
+def is_regrouping(state: ClusterState, cluster: str, claimant: str) -> bool:
+    """Say whether a claimant is a gang that was given up, and waits for its other tasks to stop."""
+    job, _, step = claimant.removeprefix(JOB).partition("/")
+    view = state.job(cluster, job) if claimant.startswith(JOB) else None
+    attempts = [at.record for at in view.open.values() if at.record.step == step] if view else []
+    return any((task := state.task(cluster, each.task)) and task.task.abandoned for each in attempts)
 
 
 class JobDraft(Source):
@@ -147,7 +157,12 @@ class JobDraft(Source):
         for need in {needs[own].avoid: needs[own] for own in sorted(needs)}.values():
             attempts = self._unreachable[step.name, need.avoid]
             since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or self._now for it in attempts))
-            yield self._request(draft, need, len(attempts), since, replaces=True)
+            request = self._request(draft, need, len(attempts), since, replaces=True)
+            if step.gang:
+                request.survivors = tuple(
+                    each.instance for each in draft.running.values() if each not in attempts
+                )
+            yield request
 
     def _request(
         self,
@@ -193,14 +208,12 @@ class JobDraft(Source):
         operations, size = _STARTING_OPERATIONS, self._template(request.step)[2]
         if request.replaces:
             operations, size = operations + SETTLING_OPERATIONS, 2 * size
+            operations += ceil(_HOLDING_OPERATIONS * len(request.survivors) / request.unit)
         fit = self.room_for(operations, size)
         return max(fit, request.unit) if not self.parts else fit
 
     def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
         view, now, draft = self._view, self._now, self.progress.steps[request.step]
-        if request.replaces and request.gang:  # it starts when all its tasks have stopped, in a later round
-            self.give_up(request)
-            return
         retries = self._retries.get((request.step, request.need.avoid), deque())
         if request.replaces:
             retries = deque(self._give_up(request, len(plan.placements)))

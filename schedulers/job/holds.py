@@ -1,19 +1,20 @@
 """Takes and releases holds, and preempts. PURE.
 
 All of a round's new holds and their victims are one offer, conditional on no other having been taken: so
-two copies of the scheduler never both make room for the same task.
+two copies of the scheduler never both make room for the same task. Those of ``regroup`` are in their
+job's offer instead.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain
 from math import inf
 
-from cluster import offers
+from cluster import keys, offers
 from cluster.batch.sharing import Contender, may_preempt
 from cluster.fit.feasible import Judge
 from cluster.offers.shares import exclusively
@@ -158,9 +159,24 @@ class Holds(Source):
         """Give an unreachable task up if its quota is all that keeps its replacement from preempting."""
         with self._ledger.bare.state.swapping(request.team, request.need.claim, request.unit):
             is_possible = self._victims_for(request, self._yielding(request)) is not None
-        if is_possible:
+        if is_possible and request.gang:
+            self.regroup(request, source, ())
+        elif is_possible:
             source.give_up(request)
         return is_possible
+
+    def regroup(self, request: PendingRequest, source: Source, free: Sequence[str]) -> None:
+        """Give a gang up. It starts again only when its other tasks have stopped, so the same offer holds
+        their room, and the ``free`` room that was found for its unreachable ones."""
+        source.give_up(request)
+        views = (self._state.instance(self._cluster, instance) for instance in request.survivors)
+        staying = [view.id for view in views if view and view.connected and view.status == "ACTIVE"]
+        room = Room(Counter([*free, *staying]))
+        self._take(request, source, room, preempts=True, into=source)
+        unchanged = tuple(keys.capacity(self._cluster, instance) for instance in sorted(set(free)))
+        source.add(Offer((), reads=unchanged, at=self._state.revision))
+        for instance in staying:
+            self._clear(instance)
 
     def _yielding(self, request: PendingRequest) -> list[Held]:
         return [*self._outranked(request), *self.waiting_holds(request.claimant)]
@@ -284,7 +300,14 @@ class Holds(Source):
         )
 
     def _take(
-        self, request: PendingRequest, source: Source, room: Room, *, preempts: bool, renewed: bool = False
+        self,
+        request: PendingRequest,
+        source: Source,
+        room: Room,
+        *,
+        preempts: bool,
+        renewed: bool = False,
+        into: Source | None = None,
     ) -> None:
         lasts_s = max(HELD_FOR_S, self._now - request.waiting_since) if renewed else HELD_FOR_S
         claim = request.need.claim
@@ -303,10 +326,11 @@ class Holds(Source):
                 held_until=self._now + lasts_s,
             )
             name = f"{self._ledger.rng.getrandbits(64):016x}"
-            self.add(offers.take_hold(self._cluster, instance, name, hold, at=self._state.revision))
+            (into or self).add(offers.take_hold(self._cluster, instance, name, hold, at=self._state.revision))
             self._ledger.hold(held := Held(instance, name, hold))
             self._new.append(held)
-        self.add(Offer((), expect=source.condition))
+        if into is None:
+            self.add(Offer((), expect=source.condition))
 
     def _outranked(self, request: PendingRequest) -> Iterator[Held]:
         """Yield the holds that wait for tasks to finish, and must give way to a more important request."""

@@ -55,6 +55,8 @@ class PendingRequest:
     """Whether its tasks can be stopped one by one, and so may use quota that another request waits for."""
     replaces: bool = False
     """Whether its tasks take the place of unreachable ones, whose quota the placing offer gives back."""
+    survivors: tuple[str, ...] = ()
+    """Of a gang that ``replaces``: the instance of each of its other tasks."""
     charge: Amounts = field(init=False)
     """For one turn: of a task, or of the whole gang."""
 

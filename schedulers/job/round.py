@@ -15,6 +15,7 @@ from journal.offers import Offer
 from schedulers.job import offering
 from schedulers.job.appetite import covers
 from schedulers.job.backlog import Backlog, FailedSearch
+from schedulers.job.draft import is_regrouping
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.holds import HELD_FOR_S, Holds
 from schedulers.job.ledger import Held, Ledger, NextRound, Tentative
@@ -36,6 +37,8 @@ SEARCHES_MAX = 16
 SEARCH_AGAIN_S = (0.5, 30.0)
 """After a failed search: at first, and at most."""
 OFFERS_MAX = 256
+RELEASES_MAX = 48
+"""Of holds, in the offer that places a gang. More would not fit, and go in the offer before it."""
 
 
 class Round:
@@ -157,7 +160,7 @@ class Round:
                 is_expired = self._now >= group[0].hold.held_until
                 if not all(map(self._is_valid, group)):
                     self._holds.drop(group)
-                elif self._is_out(source_of(claimant)) and not is_expired:  # its requests are not known
+                elif not is_expired and self._may_ask_later(claimant):
                     self._wake(group[0].hold.held_until)
                 elif request is None:
                     self._holds.drop(group)
@@ -167,6 +170,13 @@ class Round:
                 else:
                     with self._guarding(request.source):
                         self._convert(request, group)
+
+    def _may_ask_later(self, claimant: str) -> bool:
+        """Say whether its requests are not known, or not made yet."""
+        if self._is_out(source_of(claimant)):
+            return True
+        state, backlog = self._context.state, self._backlog
+        return not backlog.requests_of(claimant) and is_regrouping(state, backlog.cluster, claimant)
 
     def _can_use(self, request: PendingRequest, group: list[Held]) -> bool:
         fits = all(request.can_use(held.instance, held.hold) for held in group)
@@ -204,7 +214,7 @@ class Round:
 
     def _release(self, tentative: Tentative, draft: Source, plan: Plan) -> None:
         """Release holds in the offer that places their tasks. Room that the plan leaves stays counted."""
-        self._holds.release(tentative.freed, draft)
+        self._holds.release(tentative.freed, draft if len(tentative.freed) <= RELEASES_MAX else None)
         placed = Counter(plan.placements)
         tentative.commit([held for held in tentative.freed if placed[held.instance] >= held.hold.tasks])
         self._has_vacated |= bool(tentative.freed)
@@ -324,6 +334,9 @@ class Round:
             turns.back(queue)
 
     def _start(self, request: PendingRequest, draft: Source, plan: Plan, lender: str = "") -> None:
+        if request.replaces and request.gang:
+            self._holds.regroup(request, draft, plan.placements)
+            raise NextRound
         draft.start(request, plan, lender)
         self._ledger.take(request, plan)
         if not request.is_service:

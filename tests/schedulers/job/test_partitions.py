@@ -6,11 +6,13 @@ import pytest
 
 from cluster import keys, offers
 from cluster.records import Deployment, InstanceStatus, Service, ServiceStatus
+from cluster.records.jobs import GANG_TASKS_MAX
 from journal.offers import Offer, Put
 from schedulers.job.outcomes import LOSSES_MAX
 from schedulers.job.progress import UNREACHABLE_S_MAX
 from schedulers.service.controller import ServiceController
 from scripts.replay.virtual import GRACE_S, Copy
+from tests.support.schedulers.frameworks import MesosWorld
 from tests.support.schedulers.jobs import SLOT, C, World
 from tests.support.schedulers.pools import BOOT_S, PoolWorld
 
@@ -97,6 +99,72 @@ def test_a_gang_is_given_up_when_there_is_room_for_all_that_it_has_lost():
         "LOST",
         "LOST",
     ]
+
+
+def regrouping(**fields):
+    """Return a world whose gang has just been given up, and whose other tasks take 20 s to stop."""
+    world = started(1, 1, 1, count=3, gang=True, **fields)
+    world.stop_s = 20.0
+    world.disconnect("m0"), world.machine(1)
+    world.run(GRACE_S + 1)
+    assert len(world.stopped) == 3
+    return world
+
+
+@pytest.mark.parametrize("fields", [{}, {"team": "a", "share": {"maximum": {"tasks": 3}}}])
+def test_a_gang_that_is_given_up_keeps_its_new_room_and_that_of_its_other_tasks(fields):
+    world = regrouping(**fields)
+    world.submit("other", world.step(count=3, preemptible=False))
+    world.finish(next(task for task in world.running("j") if task.instance == "m1"))
+    world.restart()
+    world.run(25)
+    assert machines(world) == ["m1", "m2", "m4"] and not world.starts("other") and not world.holds()
+
+
+def test_a_gang_that_is_given_up_to_preempt_keeps_the_room_of_its_other_tasks():
+    share = {"guaranteed": {"cpu": 3 * SLOT}, "maximum": {"cpu": 3 * SLOT}}
+    world = started(1, 1, 1, count=3, gang=True, team="a", share=share)
+    world.stop_s = 20.0
+    world.share("b"), world.machine(1), world.submit("victim", world.step(), team="b")
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    world.submit("other", world.step(preemptible=False), team="b")
+    world.finish(next(task for task in world.running("j") if task.instance == "m1"))
+    world.run(50)
+    assert machines(world) == ["m1", "m2", "m4"]
+
+
+def test_the_largest_gang_stays_within_the_limits_of_an_offer():
+    world = MesosWorld(*[1] * GANG_TASKS_MAX)  # which checks those limits
+    world.script = lambda _task: (1_000, 0)
+    world.share("a"), world.submit("j", world.step(count=GANG_TASKS_MAX, gang=True), team="a")
+    world.run(1)
+    for number in range(GANG_TASKS_MAX):
+        world.disconnect(f"m{number}"), world.machine(1)
+    world.run(GRACE_S + 1)
+    assert len(world.starts()) == 2 * GANG_TASKS_MAX and not world.rejected
+
+
+def test_a_gang_that_is_cancelled_meanwhile_gives_its_room_back():
+    world = regrouping()
+    world.cancel("j")
+    world.run(25)
+    assert world.job("j").state == "CANCELLED" and not world.holds()
+
+
+def test_a_gang_is_not_given_up_for_room_that_another_scheduler_has_just_taken():
+    world = started(1, 1, count=2, gang=True)
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    world.machine(1)
+    [late] = world.copies
+    late.follow()
+    decided = late.decide()
+    world.submit("other", world.step(), priority=5)
+    world.restart()
+    world.run(1)
+    late.submit(decided)
+    assert decided and world.running("other") and not world.stopped
 
 
 def test_room_for_the_first_that_is_cut_off_does_not_break_a_gang():
