@@ -21,25 +21,50 @@ from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
 from journal.limits import Limits
 from journal.offers import Offer
-from schedulers.placement.place import Plan, Request, place
+from schedulers.placement.order import LevelKind
+from schedulers.placement.place import Plan, Request, levels_of, place
 
 
-def place_over_offers(state: ClusterState, request: Request, rng: random.Random, now: float) -> Plan:
-    """Return ``place``; or, if more tasks fit that way, a plan with ``rescinds``."""
+def place_over_offers(
+    state: ClusterState, request: Request, rng: random.Random, now: float, *, to_spread: bool = False
+) -> Plan:
+    """Return ``place``; or, if more tasks fit that way, a plan with ``rescinds``.
+
+    ``to_spread``: also if their group then is in more zones or on more instances, as its strategy asks.
+    """
     plan, cluster = place(state, request, rng), request.cluster
-    if not plan.unplaced or not state.resource_offers(cluster):
+    if not (plan.unplaced or to_spread) or not state.resource_offers(cluster):
         return plan
     bare = _planned(state, cluster)
     for instance in state.room_held(cluster):
         for _, hold in _yielding(state, cluster, instance, now):
             bare.take(instance, hold.each, -1)
     other = place(bare, request, rng)
-    if other.unplaced >= plan.unplaced:
+    is_wider = to_spread and _breadth(state, request, other) > _breadth(state, request, plan)
+    if other.unplaced > plan.unplaced or (other.unplaced == plan.unplaced and not is_wider):
         return plan
     counts = Counter(other.placements).items()
     return replace(
         other, rescinds={it: rescinds(state, cluster, it, request.need, now, n) for it, n in counts}
     )
+
+
+def _breadth(state: ClusterState, request: Request, plan: Plan) -> list[int]:
+    """Return, for each spread that a strategy begins with, over how many values the plan leaves the group."""
+    wanted, group = state.wanted(request.cluster), request.need.group
+    staying = {name for name, groups in wanted.items() if groups.get(group, 0) > request.leaving.get(name, 0)}
+    views = [
+        view for name in staying.union(plan.placements) if (view := state.instance(request.cluster, name))
+    ]
+    breadth = []
+    for level in levels_of(request.strategy):
+        if level.kind is LevelKind.INSTANCE:
+            breadth.append(len(views))
+        elif level.kind is LevelKind.ATTRIBUTE:
+            breadth.append(len({view.attributes.get(level.name) for view in views}))
+        else:
+            break
+    return breadth
 
 
 def rescinds(

@@ -68,7 +68,7 @@ def choose(
         waiting=waiting,
     )
     try:
-        plan = place_over_offers(state, request, rng, now)
+        plan = place_over_offers(state, request, rng, now, to_spread=True)
     except (QueryInvalid, StrategyInvalid) as error:
         return Chosen((), str(error))
     return Chosen(plan.placements, plan.why if plan.unplaced else "", plan.alone, plan.volumes, plan.rescinds)

@@ -170,6 +170,16 @@ def test_a_service_takes_offered_room_by_itself(strategy):
     assert len(world.running()) == 1
 
 
+@pytest.mark.parametrize(("count", "machines"), [(1, {"m2"}), (3, {"m0", "m1", "m2"})])
+def test_offers_do_not_crowd_a_service_onto_one_machine(count, machines):
+    world, _ = hoarded(4, 4)
+    world.machine(4)
+    serve(world, count)
+    copy = Copy(world, ServiceController())
+    copy.submit(decided for decided in copy.decide() if decided[0].label.startswith("service"))
+    assert {task.instance for task in world.running()} == machines
+
+
 def test_a_plan_takes_offered_room_only_where_nothing_else_fits():
     world, hoarder = hoarded(2)
     definition = hoarder.definition
