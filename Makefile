@@ -93,7 +93,7 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 chaos: $(STAMP) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
-chaos-control: $(STAMP) ## Kill agents, schedulers, balancers, APIs, nodes and frameworks under load: MINUTES=5 SEED=
+chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm whole machines: MINUTES=5 SEED=
 	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 soak: MINUTES = 20

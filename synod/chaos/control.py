@@ -20,6 +20,9 @@ down when it begins and when it is asked to end. At the end:
   its limit, no terminal update was lost, no Mesos task began twice or had two ends, and nothing of a removed
   framework stays.
 
+As root the cluster runs on ``machines``, whose disks fill, which reboot, and whose links are cut.
+``machines.outages`` has the few exceptions that those faults make to the list above.
+
 ``python -m synod.chaos.control --minutes 3 --seed 7``; the seed draws what happens, not how the
 machine's clock and scheduler mix it.
 """
@@ -27,13 +30,12 @@ machine's clock and scheduler mix it.
 from __future__ import annotations
 
 import argparse
-import contextlib
-import heapq
 import itertools
+import os
 import random
 import shlex
 import shutil
-import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -47,52 +49,104 @@ import trio
 from botocore.exceptions import BotoCoreError, ClientError
 
 from cluster.feed import follow
-from cluster.state import ClusterState
+from cluster.state import ClusterState, TaskView
 from journal.client import connect
 from journal.commits import Commit
-from synod.chaos.jobs import JobLoad, problems
+from synod.chaos import network
+from synod.chaos.jobs import JobLoad, problems, unplanned_ends
+from synod.chaos.kills import (
+    AGENTS,
+    BALANCERS,
+    FAULT_WEIGHTS,
+    MASTER_PAUSED,
+    NODES,
+    SCHEDULERS,
+    VICTIM_EVERY_S,
+    Kills,
+)
+from synod.chaos.machines import probes
+from synod.chaos.machines.cluster import MachineCluster
+from synod.chaos.machines.faults import MachineFaults
+from synod.chaos.machines.outages import GRACE_S, Outage, is_casualty, lost_requests
 from synod.chaos.mesos import judge as mesos
-from synod.chaos.mesos.load import MASTERS, VICTIMS, FrameworkLoad
+from synod.chaos.mesos.load import VICTIMS, FrameworkLoad
+from synod.chaos.promises import (
+    DAEMON,
+    REASONS,
+    SETTLED,
+    WEB,
+    WEB_TASKS,
+    WORKER,
+    Broken,
+    check_history,
+    check_requests,
+    check_web,
+    every_task,
+    folded,
+    moving_services,
+    shown,
+    steady,
+    timed,
+    unfinished_jobs,
+)
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
-from synod.chaos.zones import ZONE, ZoneMoves
+from synod.chaos.zones import ZONE
 from synod.history.client import commit_json
-from synod.history.format import Commit as RecordedCommit
 from synod.history.format import parse_commit
 from synod.history.frameworks import FrameworkHistory
 from synod.history.jobs import JobHistory
-from synod.history.placements import Placements
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
 from synod.local.processes import poll
 from synod.local.state import free_ports
 
-NODES = 3
-AGENTS = 5
-SCHEDULERS = 3
-BALANCERS = 2
+__all__ = [
+    "AGENTS",
+    "BALANCERS",
+    "DAEMON",
+    "FAULT_WEIGHTS",
+    "HEALTHY_AFTER_S",
+    "MASTER_PAUSED",
+    "NODES",
+    "READY_S",
+    "REASONS",
+    "REQUESTS_PER_S",
+    "SCHEDULERS",
+    "SCRIPT",
+    "STEADY_S",
+    "VICTIM_EVERY_S",
+    "WEB",
+    "WEB_TASKS",
+    "WORKER",
+    "ZONES",
+    "Broken",
+    "ControlChaos",
+    "Report",
+    "check_history",
+    "check_requests",
+    "check_web",
+    "client",
+    "commits_of",
+    "folded",
+    "main",
+    "moving_services",
+    "shown",
+    "steady",
+    "timed",
+    "unfinished_jobs",
+]
+
 REQUESTS_PER_S = 40
 ZONES = "abc"
-WEB, WORKER, DAEMON = "web", "worker", "watch"
-WEB_TASKS = 6
 HEALTHY_AFTER_S = 1.0
 """Schedulers take a running task for healthy after so long, so that many updates fit into a run."""
 READY_S = 60.0
 STEADY_S = 180.0
-FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause": 1, "api": 1, "balancer": 2}
-VICTIM_EVERY_S = (2.0, 5.0)
-"""Between two faults of a Mesos master or a framework."""
-MASTER_PAUSED = 0.3
-"""The part of a master's faults that are pauses. The longer ones outlast its leases."""
-REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 SCRIPT = (
     'echo "begin $SYNOD_TASK" >> {file}; trap \'echo "end $SYNOD_TASK" >> {file}; kill $!; exit 0\' TERM;'
     " {command} & wait $!"
 )
-
-
-class Broken(Exception):
-    """A promise was broken; the text says which, and where."""
 
 
 @dataclass(slots=True)
@@ -113,16 +167,22 @@ class Report:
     """Of a framework to the other master."""
     rebalanced: int = 0
     """Tasks that were moved to another zone."""
+    requests_lost: int = 0
+    """On connections to a machine whose power or link was cut."""
+    casualties: int = 0
+    """Tasks that ended with a fault of their machine."""
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
         attempts = ", ".join(f"{number} {what.lower()}" for what, number in sorted(self.attempts.items()))
         seen = self.frameworks
+        lost = f" but {self.requests_lost} on cut connections" if self.requests_lost else ""
         return (
             f"{harm}; {self.updates} updates ({self.calls_failed} calls failed), {self.started} tasks"
             f" started, {self.rebalanced} moved to another zone,"
             f" {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
-            f" {self.requests} requests, all answered by their service; attempts of jobs: {attempts};"
+            f" {self.requests} requests, all answered by their service{lost};"
+            f" {self.casualties} tasks ended by faults of machines; attempts of jobs: {attempts};"
             f" {seen.offers} resource offers ({seen.expired} expired), holds at most {seen.late_s_max:.1f} s"
             f" late, {len(seen.placed)} Mesos tasks, {len(seen.removed)} frameworks removed,"
             f" {self.moves} moves to the other master"
@@ -130,44 +190,56 @@ class Report:
 
 
 class ControlChaos:
-    """One run. ``tell`` is told what happens."""
+    """One run. ``tell`` is told what happens. ``machines``: harm those too; only inside an enclosure."""
 
     def __init__(
-        self, folder: Path, seed: int, tell: Callable[[str], None] = lambda _text: None, tls: str = "require"
+        self,
+        folder: Path,
+        seed: int,
+        tell: Callable[[str], None] = lambda _text: None,
+        tls: str = "require",
+        *,
+        machines: bool = False,
     ) -> None:
         self.folder = folder
         self.rng = random.Random(seed)
         self.tell = tell
         self.report = Report()
         self.file = folder / "tasks.log"
-        self.cluster = LocalCluster.create(
+        grace = ("--grace", f"{GRACE_S:g}") if machines else ()
+        self.cluster = (MachineCluster if machines else LocalCluster).create(
             folder / "cluster",
             nodes=NODES,
+            endpoints=[network.endpoint(node) for node in range(1, NODES + 1) if machines],
             tls=tls,
             schedulers=SCHEDULERS,
-            scheduler_args=("--healthy-after", f"{HEALTHY_AFTER_S:g}"),
+            scheduler_args=("--healthy-after", f"{HEALTHY_AFTER_S:g}", *grace),
             node_args=("--election-timeout-ms", "400", "--heartbeat-interval-ms", "80"),
         )
-        self._later: list[tuple[float, int, Callable[[], None]]] = []
-        self._order = itertools.count()
-        self._down: set[str] = set()
         self._load: Load | None = None
         self._jobs: JobLoad | None = None
         self._jobs_file = folder / "jobs.log"
         self._frameworks = FrameworkLoad(self.cluster, folder / "frameworks")
         self._victims = itertools.cycle(VICTIMS)
+        self._kills = Kills(self.cluster, self._frameworks, self.rng, self.report.harm, tell)
+        self._machines = self.cluster if isinstance(self.cluster, MachineCluster) else None
+        self._outages: list[Outage] = []
+        self._services = {WEB: WEB_TASKS, WORKER: 3, DAEMON: None} | ({SETTLED: 6} if machines else {})
 
     # -- the cluster --------------------------------------------------------------------
 
     def start(self) -> None:
         cluster = self.cluster
+        if self._machines:
+            self._machines.build(range(1, AGENTS + 1))
+            self.tell(f"each machine's disk is {self._machines.disks[1].kind}")
         for number in range(1, BALANCERS + 1):
             cluster.set_extra(*balancer_plan(cluster.folder, number))
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
         for agent in range(1, AGENTS + 1):
-            zone = {ZONE: f"zone-{ZONES[agent % len(ZONES)]}"}
-            cluster.start_agent(agent, cpu=1024, memory=1024, attributes=zone)
+            attributes = {ZONE: f"zone-{ZONES[agent % len(ZONES)]}", probes.MACHINE: str(agent)}
+            cluster.start_agent(agent, cpu=1024, memory=1024, attributes=attributes)
         cluster.wait_agents(READY_S)
         cluster.start_schedulers()
         self._frameworks.plan_masters()
@@ -176,7 +248,7 @@ class ControlChaos:
         self.ecs = aws.client(cluster)
         self.endpoint: str = self.ecs.meta.endpoint_url
         self._call("list_clusters")
-        for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
+        for service, tasks in self._services.items():
             self.create(service, tasks)
         (port,) = free_ports(1)
         for service in (WEB, WORKER):
@@ -204,11 +276,11 @@ class ControlChaos:
                 self.report.calls_failed += 1
                 if time.monotonic() > deadline:
                     raise
-                self._bring_back(time.monotonic())
+                self._kills.bring_back(time.monotonic())
                 time.sleep(0.1)
 
     def define(self, service: str) -> str:
-        command = "sleep 100000" if service == DAEMON else shlex.join(web_command(service))
+        command = "sleep 100000" if service in (DAEMON, SETTLED) else shlex.join(web_command(service))
         container = {
             "name": "main",
             "image": "none",
@@ -216,6 +288,7 @@ class ControlChaos:
             "memory": 32,
             "portMappings": [{"containerPort": 80}],
             "command": ["sh", "-c", SCRIPT.format(file=self.file, command=command)],
+            "environment": [{"name": "WEB_BIND", "value": "0.0.0.0"}] if self._machines else [],
             "stopTimeout": 5,
         }
         answer = self._call("register_task_definition", family=service, containerDefinitions=[container])
@@ -228,8 +301,11 @@ class ControlChaos:
     def update(self) -> None:
         """Ask for something new; where the API is down, ask again later."""
         service = self.rng.choice([WEB, WEB, WORKER, DAEMON])
+        least = 3 if self._machines else 1  # so that it is never on one machine only
         count = (
-            {"desiredCount": self.rng.randint(1, 6)} if service == WORKER and self.rng.random() < 0.6 else {}
+            {"desiredCount": self.rng.randint(least, 6)}
+            if service == WORKER and self.rng.random() < 0.6
+            else {}
         )
         definition = {} if count else {"taskDefinition": self.define(service)}
         self._call("update_service", service=service, **count, **definition)
@@ -243,89 +319,27 @@ class ControlChaos:
         end = time.monotonic() + seconds
         next_update = next_harm = time.monotonic()
         next_victim = next_harm + VICTIM_EVERY_S[0]
-        while (now := time.monotonic()) < end:
-            self._bring_back(now)
+        faults = None
+        if self._machines:
+            seed = self.rng.getrandbits(32)
+            faults = MachineFaults(self._machines, self._kills, self._jobs_file, seed, self._outages)
+        while (now := time.monotonic()) < end and (faults is None or faults.is_working):
+            self._kills.bring_back(now)
             if now >= next_harm:
-                self._harm()
+                self._kills.harm()
                 next_harm = now + self.rng.uniform(0.3, 1.5)
             if now >= next_victim:
-                self._harm_mesos(next(self._victims))
+                self._kills.harm_mesos(next(self._victims))
                 next_victim = now + self.rng.uniform(*VICTIM_EVERY_S)
             if now >= next_update:
                 self.update()
                 next_update = now + self.rng.uniform(2.0, 5.0)
             time.sleep(0.05)
-        self._bring_back(float("inf"))
+        self._kills.bring_back(float("inf"))
+        if faults:
+            faults.stop()
         self.cluster.start()
         self.cluster.start_api()
-
-    def _bring_back(self, now: float) -> None:
-        """Let those return whose time has come."""
-        while self._later and self._later[0][0] <= now:
-            heapq.heappop(self._later)[2]()
-
-    def _harm(self) -> None:
-        what = self.rng.choices(list(FAULT_WEIGHTS), list(FAULT_WEIGHTS.values()))[0]
-        match what:
-            case "agent":
-                number = self.rng.randint(1, AGENTS)
-                self._kill(what, f"agent-{number}", lambda: self.cluster.start_agent(number), 4.0)
-            case "scheduler":
-                number = self.rng.randint(1, SCHEDULERS)
-                self._kill(what, f"scheduler-{number}", self.cluster.start_schedulers, 4.0)
-            case "schedulers":
-                for number in range(1, SCHEDULERS + 1):
-                    self._kill(what, f"scheduler-{number}", self.cluster.start_schedulers, 2.0)
-            case "node" | "pause":
-                if any(name.startswith("node-") for name in self._down):
-                    return  # a majority must stay
-                number = self.rng.randint(1, NODES)
-                if what == "node":
-                    self._kill(what, f"node-{number}", lambda: self.cluster.start_node(number), 5.0)
-                else:
-                    self._pause(what, f"node-{number}", 3.0)
-            case "balancer":
-                self._kill(what, f"balancer-{self.rng.randint(1, BALANCERS)}", self.cluster.start_extras, 6.0)
-            case "api":
-                self._kill(what, "api", self.cluster.start_api, 1.0)
-
-    def _harm_mesos(self, name: str) -> None:
-        if name in MASTERS and self.rng.random() < MASTER_PAUSED:
-            self._pause("mesos pause", name, 14.0)
-        elif name in MASTERS:
-            self._kill("mesos", name, self.cluster.start_extras, 4.0)
-        elif name not in self._down:
-            self._frameworks.kill(name)
-            self._away("framework", name, lambda: self._frameworks.spawn(name), self.rng.uniform(0.2, 4.0))
-
-    def _kill(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
-        if name in self._down:
-            return
-        try:
-            self.cluster.kill(name, signal.SIGKILL)
-        except LocalClusterError:
-            return  # it has just begun, or ended
-        self._away(what, name, back, self.rng.uniform(0.2, away_s))
-
-    def _pause(self, what: str, name: str, away_s: float) -> None:
-        if name in self._down:
-            return
-        with contextlib.suppress(LocalClusterError):
-            self.cluster.kill(name, signal.SIGSTOP)
-            self._away(
-                what, name, lambda: self.cluster.kill(name, signal.SIGCONT), self.rng.uniform(0.3, away_s)
-            )
-
-    def _away(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
-        self.report.harm[what] += 1
-        self._down.add(name)
-        self.tell(f"{what} {name} down for {away_s:.1f} s")
-
-        def return_() -> None:
-            self._down.discard(name)
-            back()
-
-        heapq.heappush(self._later, (time.monotonic() + away_s, next(self._order), return_))
 
     # -- what must hold ---------------------------------------------------------------------
 
@@ -341,24 +355,24 @@ class ControlChaos:
         began = time.monotonic()
         self._wait_steady()
         self.report.steady_after_s = time.monotonic() - began
-        outcomes = self._load.stop() if self._load else []
-        self.report.requests = len(outcomes)
-        check_requests(outcomes)
+        self._check_requests(self._load.stop() if self._load else [])
         trio.run(self._wait_for_ends, "jobs", unfinished_jobs)
         if wrong := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
             raise Broken(wrong[0])
         self._end_moves()
         commits = trio.run(commits_of, self.cluster)
         self.report.revisions = len(commits)
-        self.report.rebalanced = check_history(commits)
-        self._check_frameworks(commits)
+        self.report.rebalanced = check_history(commits, self._outages)
+        casualties = [task for task in every_task(commits) if is_casualty(task, self._outages)]
+        self.report.casualties = len(casualties)
+        self._check_frameworks(commits, casualties)
         self._check_tasks(folded(commits))
-        self._check_jobs(commits)
+        self._check_jobs(commits, casualties)
         return self.report
 
     def _wait_steady(self) -> None:
         def unsteady() -> list[str]:
-            services = self._call("describe_services", services=[WEB, WORKER, DAEMON])["services"]
+            services = self._call("describe_services", services=list(self._services))["services"]
             return [shown(service) for service in services if not steady(service)]
 
         if services := poll(unsteady, STEADY_S, pause_s_max=0.2):
@@ -366,7 +380,7 @@ class ControlChaos:
 
     def _end_moves(self) -> None:
         """A steady service can begin a move at any time, and processes must stand still to be counted."""
-        for service in (WEB, WORKER):
+        for service in sorted(self._services.keys() - {DAEMON}):
             self._call("update_service", service=service, availabilityZoneRebalancing="DISABLED")
         trio.run(self._wait_for_ends, "moves between zones", moving_services)
 
@@ -378,16 +392,30 @@ class ControlChaos:
         if left:
             raise Broken(f"{what} have not ended: {', '.join(left)}")
 
-    def _check_jobs(self, commits: Sequence[Commit]) -> None:
+    def _check_requests(self, outcomes: Sequence[Outcome]) -> None:
+        wall = time.time() - time.monotonic()
+        requests = [each._replace(began=each.began + wall, ended=each.ended + wall) for each in outcomes]
+        lost = lost_requests(requests, self._outages)
+        self.report.requests, self.report.requests_lost = len(requests), len(lost)
+        check_requests([request for request in requests if request not in lost])
+
+    def _check_jobs(self, commits: Sequence[Commit], casualties: Sequence[TaskView]) -> None:
         history = JobHistory().fold(parse_commit(commit_json(commit)) for commit in commits)
         self.report.attempts = Counter(history.outcomes.values())
-        if wrong := [*history.violations, *problems(history, self._jobs_file.read_text().splitlines())]:
+        greedy = probes.greedy_jobs(self._outages)
+        if wrong := [
+            *history.violations,
+            *probes.problems(history, self._outages),
+            *problems(history, self._jobs_file.read_text().splitlines(), greedy),
+            *unplanned_ends(history, {task.id for task in casualties}, greedy),
+        ]:
             raise Broken(wrong[0])
 
-    def _check_frameworks(self, commits: Sequence[Commit]) -> None:
+    def _check_frameworks(self, commits: Sequence[Commit], casualties: Sequence[TaskView]) -> None:
         history = self.report.frameworks = FrameworkHistory().fold(timed(commits))
         self.report.moves = mesos.moves(self._frameworks.notes())
-        heard = mesos.problems(history, self._frameworks.notes(), self._frameworks.written())
+        lost = {view.task.framework.task_id for view in casualties if view.task.framework}
+        heard = mesos.problems(history, self._frameworks.notes(), self._frameworks.written(), lost)
         if wrong := [*history.violations, *history.leftovers(), *heard]:
             raise Broken(wrong[0])
 
@@ -418,25 +446,9 @@ class ControlChaos:
             if self._jobs:
                 self._jobs.stop()
         finally:
+            if self._machines:
+                self._machines.announce_shutdown(*self._machines.disks)
             self.cluster.stop()
-
-
-def unfinished_jobs(state: ClusterState) -> list[str]:
-    views = filter(None, (state.job("default", name) for name in state.jobs("default")))
-    return [view.id for view in views if not view.state.has_ended]
-
-
-def moving_services(state: ClusterState) -> list[str]:
-    """Return those that may still begin a move, or have a task too many from one."""
-    return [
-        view.name
-        for view in state.services("default")
-        if view.service.availability_zone_rebalancing == "ENABLED"
-        or (
-            view.service.is_replica
-            and len(state.service_index("default", view.name)) > view.service.desired_count
-        )
-    ]
 
 
 async def commits_of(cluster: LocalCluster) -> list[Commit]:
@@ -452,98 +464,27 @@ async def commits_of(cluster: LocalCluster) -> list[Commit]:
     return commits
 
 
-def timed(commits: Sequence[Commit]) -> list[tuple[float, RecordedCommit]]:
-    """Return commits as the checkers read them, each with its time in seconds."""
-    return [(commit.time_ms / 1000, parse_commit(commit_json(commit))) for commit in commits]
-
-
-def check_requests(outcomes: Sequence[Outcome]) -> None:
-    """Raise ``Broken`` unless every request was answered in time by a task of its own service."""
-    for one in outcomes:
-        if one.is_astray:
-            raise Broken(f"a request for {one.route.service} was answered by {one.answer}")
-    if failures := Counter(f"{one.route.service}: {one.failure}" for one in outcomes if one.failure):
-        raise Broken(f"{failures.total()} of {len(outcomes)} requests failed or hung: {dict(failures)}")
-
-
-def check_history(commits: Sequence[Commit]) -> int:
-    """Check the history, revision by revision; return how many tasks changed zones. Raises ``Broken``."""
-    violations = Placements().fold(parse_commit(commit_json(commit)) for commit in commits).violations
-    if violations:
-        raise Broken(violations[0])
-    moves, look_at_web = ZoneMoves("default"), check_web()
-
-    def look(state: ClusterState) -> None:
-        if wrong := moves.look(state):
-            raise Broken(wrong[0])
-        look_at_web(state)
-
-    state = folded(commits, at_each=look)
-    for view in state.tasks("default"):
-        if not view.stopped or view.task.job or view.task.framework:
-            continue
-        status = view.status
-        reason = (status.stopped_reason if status else "") or ""
-        if not reason:
-            raise Broken(f"task {view.id} stopped without a reason")
-        if not reason.startswith(REASONS) and view.id not in moves.moved:
-            raise Broken(f"task {view.id} was stopped by a fault: {reason}")
-    return len(moves.moved)
-
-
-def check_web() -> Callable[[ClusterState], None]:
-    """Return what looks at the service that is only updated: from the first time that it had all of its
-    tasks on, it never has fewer running, nor more than twice as many at all."""
-    whole = False
-
-    def look(state: ClusterState) -> None:
-        nonlocal whole
-        tasks = state.service_tasks("default", WEB)
-        up = sum(view.last_status == "RUNNING" and view.task.desired_status == "RUNNING" for view in tasks)
-        whole = whole or up >= WEB_TASKS
-        if len(tasks) > 2 * WEB_TASKS:
-            raise Broken(
-                f"revision {state.revision}: {len(tasks)} tasks of {WEB}, the maximum is {2 * WEB_TASKS}"
-            )
-        if whole and up < WEB_TASKS:
-            raise Broken(
-                f"revision {state.revision}: {up} healthy tasks of {WEB}, the minimum is {WEB_TASKS}"
-            )
-
-    return look
-
-
-def folded(
-    commits: Sequence[Commit], at_each: Callable[[ClusterState], None] = lambda _state: None
-) -> ClusterState:
-    state = ClusterState()
-    for commit in commits:
-        state.apply(commit)
-        at_each(state)
-    return state
-
-
-def steady(service: dict[str, Any]) -> bool:
-    return (
-        len(service["deployments"]) == 1
-        and service["runningCount"] == service["desiredCount"]
-        and service["pendingCount"] == 0
-        and service["deployments"][0]["rolloutState"] == "COMPLETED"
-    )
-
-
-def shown(service: dict[str, Any]) -> str:
-    event = service["events"][0]["message"] if service["events"] else "no events"
-    deployments = [
-        (d["status"], d["desiredCount"], d["pendingCount"], d["runningCount"], d["rolloutState"])
-        for d in service["deployments"]
-    ]
-    return f"{service['serviceName']} wants {service['desiredCount']}: {deployments}; {event}"
-
-
 def client(endpoint: str) -> Any:
     """Return a boto3 client that anybody could have."""
     return aws.client_at(endpoint)
+
+
+def _obstacle_to_machines() -> str:
+    if os.geteuid() != 0:
+        return "they need root"
+    try:
+        network.require()
+    except network.ChaosImpossible as error:
+        return str(error)
+    return ""
+
+
+def _run_enclosed(*arguments: str) -> int:
+    """The enclosure ends with this process. Its first process is a shell, which collects orphans."""
+    command = ["sh", "-c", '"$@"; exit $?', "init", sys.executable, "-P", "-m", "synod.chaos.control"]
+    environment = {**os.environ, network.INSIDE: "1", "PYTHONPATH": str(Path(__file__).resolve().parents[2])}
+    enclosure = network.enclosed([*command, *arguments])
+    return subprocess.call(["setpriv", "--pdeathsig", "KILL", *enclosure], env=environment)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -557,27 +498,35 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     options = parser.parse_args(arguments)
     seed = random.SystemRandom().randrange(10**6) if options.seed is None else options.seed
+    is_enclosed = bool(os.environ.get(network.INSIDE))
+    if not is_enclosed:
+        if not (obstacle := _obstacle_to_machines()):
+            return _run_enclosed(f"--minutes={options.minutes}", f"--seed={seed}", f"--tls={options.tls}")
+        print(f"without full disks, reboots, power cuts and cut links: {obstacle}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="synod-control-"))
     began = time.monotonic()
 
     def tell(text: str) -> None:
         print(f"{time.monotonic() - began:7.1f}  {text}", flush=True)
 
-    chaos = ControlChaos(folder, seed, tell, options.tls)
+    chaos = ControlChaos(folder, seed, tell, options.tls, machines=is_enclosed)
     try:
         chaos.start()
-        tell("everything is running; injecting faults")
+        tell(f"everything is running; injecting faults of seed {seed}")
         chaos.run(options.minutes * 60)
         report = chaos.judge(awaits_expiry=True)
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
-    except LocalClusterError as error:
+    except (LocalClusterError, network.ChaosImpossible) as error:
         print(f"cannot run the test: {error}")
         return 2
     finally:
         chaos.stop()
     print(f"all checks passed: {report}")
+    if isinstance(chaos.cluster, MachineCluster):
+        for disk in chaos.cluster.disks.values():
+            disk.unmount()
     shutil.rmtree(folder, ignore_errors=True)
     return 0
 

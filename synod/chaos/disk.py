@@ -8,32 +8,36 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
+import struct
 import subprocess
 from pathlib import Path
 
 DISK_BYTES = 192 * 1024 * 1024
 COMMAND_TIMEOUT_S = 20.0
+EXT4 = "ext4 on a loop device"
+_EXT4_IOC_SHUTDOWN, _NOLOGFLUSH = 0x8004587D, 2
 
 
 class SmallDisk:
-    def __init__(self, folder: Path, size_bytes: int = DISK_BYTES) -> None:
+    def __init__(self, folder: Path, size_bytes: int = DISK_BYTES, *, has_journal: bool = False) -> None:
         self.folder = folder
         self.size_bytes = size_bytes
         self.kind = ""
         self._ballast = folder / "ballast"
+        self._image = folder.with_suffix(".img")
+        self._has_journal = has_journal
 
     def mount(self) -> None:
         self.folder.mkdir(parents=True)
-        image = self.folder.with_suffix(".img")
-        with image.open("wb") as file:
+        with self._image.open("wb") as file:
             file.truncate(self.size_bytes)
-        mkfs = ["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal", str(image)]
-        loop = ["mount", "-o", "loop", str(image), str(self.folder)]
-        if _works(mkfs) and _works(loop):
-            self.kind = "ext4 on a loop device"
+        feature = "has_journal" if self._has_journal else "^has_journal"
+        if _works(["mkfs.ext4", "-q", "-m", "0", "-O", feature, str(self._image)]) and self._mount_image():
+            self.kind = EXT4
             return
-        image.unlink()
+        self._image.unlink()
         size = f"size={self.size_bytes}"
         if not _works(["mount", "-t", "tmpfs", "-o", size, "none", str(self.folder)]):
             raise OSError(f"no small disk could be mounted at {self.folder}")
@@ -42,6 +46,27 @@ class SmallDisk:
     def unmount(self) -> None:
         """The image of a loop device stays, for whoever wants to look into it."""
         _works(["umount", "--lazy", str(self.folder)])
+
+    def sync(self) -> None:
+        _works(["sync", "--file-system", str(self.folder)])
+
+    def lose_power(self) -> None:
+        """Drop what was not synced; a tmpfs drops nothing. It needs ``has_journal``, and no file open."""
+        assert self._has_journal
+        if self.kind != EXT4:
+            return
+        descriptor = os.open(self.folder, os.O_RDONLY)
+        try:
+            if os.fstat(descriptor).st_dev == self.folder.parent.stat().st_dev:
+                raise OSError(f"no small disk is mounted at {self.folder}")
+            fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, struct.pack("I", _NOLOGFLUSH))
+        finally:
+            os.close(descriptor)
+        if not (_works(["umount", str(self.folder)]) and self._mount_image()):
+            raise OSError(f"the disk at {self.folder} could not be mounted again")
+
+    def _mount_image(self) -> bool:
+        return _works(["mount", "-o", "loop", str(self._image), str(self.folder)])
 
     def fill(self, left_bytes: int = 0) -> int:
         """Take all that is free but for ``left_bytes``; return how many bytes that was."""

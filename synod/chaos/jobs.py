@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import random
-import threading
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-import trio
-
 from cluster import offers
-from cluster.feed import Feed, share
+from cluster.feed import Feed
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.records import QueuedRun
 from cluster.records.jobs import Cancellation, Dependency, Job, Step
 from cluster.records.shares import Share
 from cluster.state import ClusterState
 from cluster.update import change
-from journal.client import Journal, connect
+from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import Offer
 from schedulers.run_task import define_command
+from synod.chaos.background import Background
 from synod.history.jobs import JobHistory
 from synod.local import LocalCluster
 
@@ -41,46 +39,26 @@ SCRIPT = (
 """The first attempt of each task 1 fails."""
 
 
-class JobLoad:
+class JobLoad(Background):
     """Submits jobs from a thread of its own, from now until ``stop``."""
 
     def __init__(self, cluster: LocalCluster, file: Path, seed: int) -> None:
-        self._cluster, self._file, self._rng = cluster, file, random.Random(seed)
-        self._over = threading.Event()
-        self._error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
+        self._file, self._rng = file, random.Random(seed)
+        super().__init__(cluster)
 
-    def stop(self) -> None:
-        """Raises what has ended the thread, if anything has."""
-        self._over.set()
-        self._thread.join()
-        error, self._error = self._error, None
-        if error is not None:
-            raise error
-
-    def _run(self) -> None:
-        try:
-            trio.run(self._submit_jobs)
-        except BaseException as error:
-            self._error = error
-
-    async def _submit_jobs(self) -> None:
-        async with (
-            connect(self._cluster.endpoints, **self._cluster.terms) as journal,
-            share(journal) as feed,
-        ):
-            while not self._over.is_set():
-                with suppress(JournalError):  # the journal is being harmed
-                    await self._act(journal, feed)
-                await trio.to_thread.run_sync(self._over.wait, self._rng.uniform(0.5, 2.0))
+    async def _work(self, journal: Journal, feed: Feed) -> None:
+        while True:
+            with suppress(JournalError):  # the journal is being harmed
+                await self._act(journal, feed)
+            if await self._rest(self._rng.uniform(0.5, 2.0)):
+                return
 
     async def _act(self, journal: Journal, feed: Feed) -> None:
         for team in SHARES.keys() - feed.state.shares(DEFAULT_CLUSTER).keys():
             await change(journal, feed, partial(_sharing, team))
         jobs = feed.state.jobs(DEFAULT_CLUSTER)
         views = filter(None, (feed.state.job(DEFAULT_CLUSTER, name) for name in jobs))
-        unfinished = [view for view in views if not view.state.has_ended]
+        unfinished = [view for view in views if view.job.team and not view.state.has_ended]
         if len(unfinished) >= UNFINISHED_MAX:
             cancel = offers.cancel_job(self._rng.choice(unfinished), Cancellation(reason="chaos"))
             if cancel and self._rng.random() < 0.15:
@@ -109,11 +87,27 @@ def _sharing(team: str, state: ClusterState) -> tuple[Offer, None]:
     return offers.set_share(state, DEFAULT_CLUSTER, team, SHARES[team]), None
 
 
-def problems(history: JobHistory, written: Iterable[str]) -> Iterator[str]:
-    """Compare the journal's outcomes with the lines that the tasks themselves wrote."""
+def unplanned_ends(history: JobHistory, casualties: Container[str], doomed: Container[str]) -> Iterator[str]:
+    """An attempt fails only as ``SCRIPT`` has it, and is lost only if its task is one of ``casualties``."""
+    for (job, step, index, number), attempt in history.attempts.items():
+        outcome, reason = attempt["outcome"], attempt.get("stoppedReason", "")
+        may_fail = job in doomed or (index, number, attempt.get("exitCode")) == (1, 1, 1)
+        if (outcome == "FAILED" and not may_fail) or (
+            outcome == "LOST" and attempt["task"] not in casualties
+        ):
+            yield f"{job, step, index, number} is {outcome}, which no fault explains: {reason}"
+
+
+def problems(history: JobHistory, written: Iterable[str], doomed: Container[str] = ()) -> Iterator[str]:
+    """Compare the journal's outcomes with the lines that the tasks themselves wrote.
+
+    ``doomed``: jobs that are meant to fail.
+    """
     lines = [(what, job, step, int(i), int(n)) for what, job, step, i, n in map(str.split, written)]
     yield from (
-        f"job {job} is {it}" for job, it in history.states.items() if it not in ("SUCCEEDED", "CANCELLED")
+        f"job {job} is {state}"
+        for job, state in history.states.items()
+        if state not in ("SUCCEEDED", "CANCELLED") and job not in doomed
     )
     yield from (f"{line} was written {times} times" for line, times in Counter(lines).items() if times > 1)
     place = {line: number for number, line in enumerate(lines)}

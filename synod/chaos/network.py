@@ -19,6 +19,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
+INSIDE = "SYNOD_CHAOS_INSIDE"
+"""The variable that tells a program that it runs enclosed."""
 CLIENTS = 0
 """The place of everything that is no node, as a number among the nodes' own."""
 PORT = 7400
@@ -76,6 +78,11 @@ def inside(node: int) -> list[str]:
     return ["nsenter", f"--net=/run/netns/{_name(node)}", "--"]
 
 
+def pids_in(node: int) -> list[int]:
+    """Return the processes in the place of ``node``."""
+    return [int(pid) for pid in output("ip", "netns", "pids", _name(node)).split()]
+
+
 Cuts = Mapping[tuple[int, int], float]
 """(from, to) to the part of packets that is lost on that way: 1.0 is all of them."""
 
@@ -88,12 +95,12 @@ class Network:
         self._cuts: dict[tuple[int, int], float] = {}
 
     def make(self) -> None:
-        _run("mount", "-t", "tmpfs", "none", "/run")  # this mount namespace is ours alone
+        output("mount", "-t", "tmpfs", "none", "/run")  # this mount namespace is ours alone
         Path("/run/netns").mkdir()
-        _run("ip", "link", "set", "lo", "up")
-        _run("ip", "link", "add", "name", "synod", "type", "bridge")
-        _run("ip", "addr", "add", f"{address(CLIENTS)}/24", "dev", "synod")
-        _run("ip", "link", "set", "synod", "up")
+        output("ip", "link", "set", "lo", "up")
+        output("ip", "link", "add", "name", "synod", "type", "bridge")
+        output("ip", "addr", "add", f"{address(CLIENTS)}/24", "dev", "synod")
+        output("ip", "link", "set", "synod", "up")
         for node in self.nodes:
             self._place(node)
 
@@ -105,12 +112,12 @@ class Network:
 
     def _place(self, node: int) -> None:
         name, port = _name(node), f"to-n{node}"
-        _run("ip", "netns", "add", name)
-        _run("ip", "link", "add", "name", port, "type", "veth", "peer", "name", "eth0", "netns", name)
-        _run("ip", "link", "set", port, "master", "synod", "up")
-        _run("ip", "-n", name, "addr", "add", f"{address(node)}/24", "dev", "eth0")
-        _run("ip", "-n", name, "link", "set", "eth0", "up")
-        _run("ip", "-n", name, "link", "set", "lo", "up")
+        output("ip", "netns", "add", name)
+        output("ip", "link", "add", "name", port, "type", "veth", "peer", "name", "eth0", "netns", name)
+        output("ip", "link", "set", port, "master", "synod", "up")
+        output("ip", "-n", name, "addr", "add", f"{address(node)}/24", "dev", "eth0")
+        output("ip", "-n", name, "link", "set", "eth0", "up")
+        output("ip", "-n", name, "link", "set", "lo", "up")
 
     def cut(self, cuts: Cuts) -> None:
         """Make exactly these cuts, and no others."""
@@ -133,16 +140,18 @@ class Network:
             lines.append(f"-A INPUT -s {address(source)}/32 {some}-j DROP")
         lines.append("COMMIT")
         prefix = inside(place) if place != CLIENTS else []
-        _run(*prefix, "iptables-restore", "-w", stdin="\n".join(lines) + "\n")
+        output(*prefix, "iptables-restore", "-w", stdin="\n".join(lines) + "\n")
 
 
 def _name(node: int) -> str:
     return f"n{node}"
 
 
-def _run(*command: str, stdin: str = "") -> None:
+def output(*command: str, stdin: str = "") -> str:
+    """Run a command and return what it prints. Raises ``ChaosImpossible`` if it fails."""
     done = subprocess.run(
         command, input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
     if done.returncode:
         raise ChaosImpossible(f"`{' '.join(command)}` failed: {done.stderr.strip()[-500:]}")
+    return done.stdout

@@ -28,14 +28,13 @@ from synod.chaos.arena import FAILURES, Arena, ChaosCluster
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python
 from synod.chaos.judge import Verdict, judge
-from synod.chaos.network import ChaosImpossible, Network, enclosed, endpoint, require
+from synod.chaos.network import INSIDE, ChaosImpossible, Network, enclosed, endpoint, require
 from synod.chaos.page import write_page
 from synod.chaos.schedule import BY_NAME, rounds
 
 EXIT_FAILED = 1
 EXIT_IMPOSSIBLE = 3
 EXIT_MISUSE = 64
-INSIDE = "SYNOD_CHAOS_INSIDE"
 PROCESSES = (
     ("one", ("mixed", "register", "readers")),
     ("two", ("bank", "lists", "recipes", "recipes")),

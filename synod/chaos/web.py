@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 
+BIND = os.environ.get("WEB_BIND", "127.0.0.1")
 REQUEST_S = 0.02
 WORK_S = float(os.environ.get("WORK_S", "0"))
 """CPU time that a request takes besides."""
@@ -31,7 +32,7 @@ def answer(connection: socket.socket, body: bytes) -> None:
 
 def main() -> None:
     body = " ".join([*sys.argv[1:], os.environ["SYNOD_TASK"]]).encode()
-    with socket.create_server(("127.0.0.1", int(os.environ["SYNOD_PORT_80"]))) as server:
+    with socket.create_server((BIND, int(os.environ["SYNOD_PORT_80"]))) as server:
         while True:
             threading.Thread(target=answer, args=(server.accept()[0], body), daemon=True).start()
 

@@ -32,6 +32,8 @@ class JobHistory:
     violations: list[str] = field(default_factory=list)
     outcomes: dict[tuple[str, str, int, int], str] = field(default_factory=dict)
     """By job, step, index and attempt."""
+    attempts: dict[tuple[str, str, int, int], dict[str, Any]] = field(default_factory=dict)
+    """Their whole records."""
     states: dict[str, str] = field(default_factory=dict)
     """By job."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
@@ -90,6 +92,7 @@ class JobHistory:
         if self._open.pop(which, None) != attempt["number"]:
             yield f"attempt {attempt['number']} of {which} got an outcome, but was not running"
         self.outcomes[*which, attempt["number"]] = attempt["outcome"]
+        self.attempts[*which, attempt["number"]] = attempt
         if attempt["outcome"] == "SUCCEEDED":
             self._succeeded.add(which)
             status = self._of("status").get(attempt["task"], {})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 from synod.chaos.mesos.messages import ENDS, Json
 from synod.history.frameworks import FrameworkHistory
@@ -11,7 +11,8 @@ from synod.history.frameworks import FrameworkHistory
 PLANNED = {"finishes": "TASK_FINISHED", "fails": "TASK_FAILED", "stays": "TASK_KILLED"}
 """By the last word of a task's id."""
 MISSED = "REASON_AGENT_RESTARTED"
-"""The one end that a fault may cause: an agent died while it sent a task to its executor."""
+"""The one end that the fault of a process may cause: an agent died while it sent a task to its executor."""
+NOT_STARTED = "REASON_CONTAINER_LAUNCH_FAILED"
 REPEATED = "Reconciliation: Latest task state"
 """An end with this message only repeats an update, which is still to come."""
 
@@ -36,8 +37,10 @@ def moves(notes: Iterable[Json]) -> int:
     return count
 
 
-def problems(history: FrameworkHistory, notes: Sequence[Json], written: Iterable[str]) -> Iterator[str]:
-    """``written``: the lines of the tasks themselves."""
+def problems(
+    history: FrameworkHistory, notes: Sequence[Json], written: Iterable[str], casualties: Container[str] = ()
+) -> Iterator[str]:
+    """``written``: the lines of the tasks themselves. ``casualties``: tasks that ended with a machine."""
     lines = Counter(written)
     yield from (f"{line!r} was written {times} times" for line, times in lines.items() if times > 1)
     begun = {line.removeprefix("begin ") for line in lines if line.startswith("begin ")}
@@ -55,6 +58,7 @@ def problems(history: FrameworkHistory, notes: Sequence[Json], written: Iterable
             yield f"task {task} was placed, but its framework was told: {note['message']}"
     for task, note in delivered.items():
         is_excused = task in history.preempted or (note["reason"] == MISSED and task not in begun)
+        is_excused |= task in casualties and (note["state"] == "TASK_LOST" or note["reason"] == NOT_STARTED)
         if note["state"] == "TASK_FINISHED" and f"done {task}" not in lines:
             yield f"task {task} is TASK_FINISHED, but never finished its work"
         elif note["state"] != PLANNED[task.rpartition("-")[2]] and not is_excused:

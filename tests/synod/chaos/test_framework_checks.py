@@ -155,3 +155,10 @@ def test_a_task_whose_end_never_comes_is_found():
     assert unended([LAUNCH, update("FINISHED", "", message=REPEATED)]) == [TASK]
     assert not unended([LAUNCH, update("LOST", "", message="Reconciliation: Task is unknown")])
     assert not unended([LAUNCH, update("FINISHED")])
+
+
+def test_a_task_that_ended_with_its_machine_must_be_reported_as_lost():
+    history = FrameworkHistory(placed={TASK})
+    assert not any(problems(history, [LAUNCH, update("LOST")], WRITTEN, {TASK}))
+    assert any(problems(history, [LAUNCH, update("FAILED")], WRITTEN, {TASK}))
+    assert any(problems(history, [LAUNCH, update("LOST")], WRITTEN, {"another"}))

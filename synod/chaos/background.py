@@ -1,0 +1,53 @@
+"""A client of a local cluster's journal that works in a thread of its own."""
+
+from __future__ import annotations
+
+import threading
+from abc import ABC, abstractmethod
+
+import trio
+
+from cluster.feed import Feed, share
+from journal.client import Journal, connect
+from synod.local import LocalCluster
+
+
+class Background(ABC):
+    """Works from now until ``stop``."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._over = threading.Event()
+        self._error: BaseException | None = None
+        self._thread = threading.Thread(target=self._run, args=(cluster,), daemon=True)
+        self._thread.start()
+
+    @property
+    def is_working(self) -> bool:
+        return self._thread.is_alive()
+
+    def stop(self) -> None:
+        """Raises what has ended the thread, if anything has."""
+        self._over.set()
+        self._thread.join()
+        error, self._error = self._error, None
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]
+        if error is not None:
+            raise error
+
+    @abstractmethod
+    async def _work(self, journal: Journal, feed: Feed) -> None: ...
+
+    async def _rest(self, seconds: float) -> bool:
+        """Wait; return whether the work is to end."""
+        return await trio.to_thread.run_sync(self._over.wait, seconds)
+
+    def _run(self, cluster: LocalCluster) -> None:
+        async def connected() -> None:
+            async with connect(cluster.endpoints, **cluster.terms) as journal, share(journal) as feed:
+                await self._work(journal, feed)
+
+        try:
+            trio.run(connected)
+        except BaseException as error:
+            self._error = error

@@ -1,0 +1,132 @@
+"""Kills and pauses single processes of the control plane, and brings them back."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import itertools
+import random
+import signal
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from synod.chaos.mesos.load import MASTERS, FrameworkLoad
+from synod.local import LocalCluster
+from synod.local.cluster import LocalClusterError
+
+NODES = 3
+AGENTS = 5
+SCHEDULERS = 3
+BALANCERS = 2
+FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause": 1, "api": 1, "balancer": 2}
+VICTIM_EVERY_S = (2.0, 5.0)
+"""Between two faults of a Mesos master or a framework."""
+MASTER_PAUSED = 0.3
+"""The part of a master's faults that are pauses. The longer ones outlast its leases."""
+
+
+class Kills:
+    """``counts`` gets each fault by its kind. Another thread may ``spare`` processes."""
+
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        frameworks: FrameworkLoad,
+        rng: random.Random,
+        counts: Counter[str],
+        tell: Callable[[str], None],
+    ) -> None:
+        self.tell = tell
+        self._cluster, self._frameworks, self._rng, self._counts = cluster, frameworks, rng, counts
+        self._later: list[tuple[float, int, Callable[[], None]]] = []
+        self._order = itertools.count()
+        self._down: set[str] = set()
+        self._spared: frozenset[str] = frozenset()
+        self._harming = threading.Lock()
+
+    def spare(self, names: Iterable[str]) -> None:
+        """Leave these processes alone from now on, and no others."""
+        with self._harming:
+            self._spared = frozenset(names)
+
+    def are_spared_up(self) -> bool:
+        return not any(name in self._down for name in self._spared)
+
+    def note(self, kind: str, text: str) -> None:
+        self._counts[kind] += 1
+        self.tell(text)
+
+    def bring_back(self, now: float) -> None:
+        """Let those return whose time has come."""
+        while self._later and self._later[0][0] <= now:
+            heapq.heappop(self._later)[2]()
+
+    def harm(self) -> None:
+        with self._harming:
+            self._harm()
+
+    def _harm(self) -> None:
+        what = self._rng.choices(list(FAULT_WEIGHTS), list(FAULT_WEIGHTS.values()))[0]
+        match what:
+            case "agent":
+                number = self._rng.randint(1, AGENTS)
+                self._kill(what, f"agent-{number}", lambda: self._cluster.start_agent(number), 4.0)
+            case "scheduler":
+                number = self._rng.randint(1, SCHEDULERS)
+                self._kill(what, f"scheduler-{number}", self._cluster.start_schedulers, 4.0)
+            case "schedulers":
+                for number in range(1, SCHEDULERS + 1):
+                    self._kill(what, f"scheduler-{number}", self._cluster.start_schedulers, 2.0)
+            case "node" | "pause":
+                if any(name.startswith("node-") for name in self._down):
+                    return  # a majority must stay
+                number = self._rng.randint(1, NODES)
+                if what == "node":
+                    self._kill(what, f"node-{number}", lambda: self._cluster.start_node(number), 5.0)
+                else:
+                    self._pause(what, f"node-{number}", 3.0)
+            case "balancer":
+                self._kill(
+                    what, f"balancer-{self._rng.randint(1, BALANCERS)}", self._cluster.start_extras, 6.0
+                )
+            case "api":
+                self._kill(what, "api", self._cluster.start_api, 1.0)
+
+    def harm_mesos(self, name: str) -> None:
+        if name in MASTERS and self._rng.random() < MASTER_PAUSED:
+            self._pause("mesos pause", name, 14.0)
+        elif name in MASTERS:
+            self._kill("mesos", name, self._cluster.start_extras, 4.0)
+        elif name not in self._down:
+            self._frameworks.kill(name)
+            self._away("framework", name, lambda: self._frameworks.spawn(name), self._rng.uniform(0.2, 4.0))
+
+    def _kill(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
+        if name in self._down or name in self._spared:
+            return
+        try:
+            self._cluster.kill(name, signal.SIGKILL)
+        except LocalClusterError:
+            return  # it has just begun, or ended
+        self._away(what, name, back, self._rng.uniform(0.2, away_s))
+
+    def _pause(self, what: str, name: str, away_s: float) -> None:
+        if name in self._down or name in self._spared:
+            return
+        with contextlib.suppress(LocalClusterError):
+            self._cluster.kill(name, signal.SIGSTOP)
+            self._away(
+                what, name, lambda: self._cluster.kill(name, signal.SIGCONT), self._rng.uniform(0.3, away_s)
+            )
+
+    def _away(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
+        self._down.add(name)
+        self.note(what, f"{what} {name} down for {away_s:.1f} s")
+
+        def return_() -> None:
+            back()
+            self._down.discard(name)
+
+        heapq.heappush(self._later, (time.monotonic() + away_s, next(self._order), return_))

@@ -1,0 +1,168 @@
+"""A local cluster on machines that each have a network, a disk and a boot id. Only inside an enclosure.
+
+Machine N runs agent N, and node N and scheduler N if there are such. All other programs are beside the
+clients. A boot is a mount namespace, in which a file covers the kernel's boot id.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from agent.host.boots import SHUTDOWN_NOTE
+from synod.chaos.disk import SmallDisk
+from synod.chaos.network import CLIENTS, ChaosImpossible, Network, address, inside, output, pids_in
+from synod.local import LocalCluster
+from synod.local.processes import ProcessRef, poll, wait_ended
+from synod.local.state import State
+
+PROGRAMS = ("agent", "scheduler", "node")
+"""Of a machine, in the order in which systemd stops them."""
+DISK_BYTES = 2 << 30
+SHUTDOWN_S = 60.0
+"""For each program. The agent may wait 30 s for balancers, and then for its tasks' stop timeouts."""
+KILL_S = 30.0
+_BOOT = 'set -e; mount --bind "$0" /proc/sys/kernel/random/boot_id; umount "$@"; echo up; exec sleep infinity'
+_LIST_TASKS = (
+    "import pathlib, sys; from synod.local.tasks import containers;"
+    " print(*(task.pid for task in containers([pathlib.Path(sys.argv[1])])))"
+)
+
+
+def programs_of(machine: int) -> list[str]:
+    """Return the names of the programs that a machine may have."""
+    return [f"{kind}-{machine}" for kind in PROGRAMS]
+
+
+def _machine_of(name: str) -> int:
+    kind, _, number = name.partition("-")
+    return int(number) if kind in PROGRAMS else CLIENTS
+
+
+class MachineCluster(LocalCluster):
+    """``build`` it before anything is started."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.disks: dict[int, SmallDisk] = {}
+        self._network = Network(())
+        self._inits: dict[int, subprocess.Popen[bytes]] = {}
+        """The process that holds each machine's namespaces."""
+        self._off: set[int] = set()
+        """Machines on which nothing can be started."""
+
+    def build(self, machines: Iterable[int]) -> None:
+        self._network.make()
+        for machine in machines:
+            self._network.join(machine)
+            self.disks[machine] = SmallDisk(self.folder / f"disk-{machine}", DISK_BYTES, has_journal=True)
+            self.disks[machine].mount()
+        for machine in self.disks:
+            self.power_on(machine)
+
+    def node_folder(self, node: int) -> Path:
+        return self.disks[node].folder / "node"
+
+    def agent_folder(self, agent: int) -> Path:
+        return self.disks[agent].folder / "agent"
+
+    def tasks_of(self, agent: int) -> list[ProcessRef]:
+        """Ask on the machine: its tasks are recorded with its boot id."""
+        pids = output(*self._enter(agent), sys.executable, "-c", _LIST_TASKS, str(self.agent_folder(agent)))
+        return [task for pid in pids.split() if (task := ProcessRef.of(int(pid)))]
+
+    def tasks(self) -> list[ProcessRef]:
+        return [task for machine in self.disks for task in self.tasks_of(machine)]
+
+    # -- links ----------------------------------------------------------------------------
+
+    def cut_link(self, machine: int) -> int:
+        """Drop all its packets; return how many connections the balancers had open to it."""
+        others = {CLIENTS, *self.disks} - {machine}
+        self._network.cut({way: 1.0 for other in others for way in ((machine, other), (other, machine))})
+        sockets = output("ss", "-Htnp", "state", "established", "dst", address(machine))
+        return sum("haproxy" in line for line in sockets.splitlines())
+
+    def repair_links(self) -> None:
+        self._network.heal()
+
+    # -- boots ----------------------------------------------------------------------------
+
+    def power_on(self, machine: int) -> None:
+        """Begin a boot, which sees no other machine's disk."""
+        self._boot_file(machine).write_text(f"{uuid.uuid4()}\n")
+        foreign = [str(disk.folder) for number, disk in self.disks.items() if number != machine]
+        boot = ["unshare", "--mount", "sh", "-c", _BOOT, str(self._boot_file(machine)), *foreign]
+        init = subprocess.Popen([*inside(machine), *boot], stdout=subprocess.PIPE, start_new_session=True)
+        assert init.stdout is not None
+        with init.stdout:
+            if not init.stdout.readline():
+                raise ChaosImpossible(f"machine {machine} did not boot")
+        self._inits[machine] = init
+        self._off.discard(machine)
+
+    def start_programs(self, machine: int) -> None:
+        if machine in self.nodes:
+            self.start_node(machine)
+        self.start_agent(machine)
+        self.start_schedulers()
+
+    def announce_shutdown(self, *machines: int) -> None:
+        """Leave the note by which an agent tells a shutdown from its own restart, and stops its tasks."""
+        for machine in machines:
+            with contextlib.suppress(FileNotFoundError):  # it has never run
+                boot = uuid.UUID(self._boot_file(machine).read_text().strip()).hex
+                (self.agent_folder(machine) / f"{SHUTDOWN_NOTE}.{boot}").touch()
+
+    def shut_down(self, machine: int) -> list[str]:
+        """Stop its programs as systemd would; return the programs and tasks that are left."""
+        self._refuse_starts(machine)
+        self.announce_shutdown(machine)
+        running = self._alive(self._file.read())
+        for name in filter(running.__contains__, programs_of(machine)):
+            running[name].signal(signal.SIGTERM)
+            if wait_ended([running[name]], self._children, SHUTDOWN_S):
+                return [name]
+        self.disks[machine].sync()
+        return [f"the task with pid {task.pid}" for task in self.tasks_of(machine)]
+
+    def power_off(self, machine: int) -> None:
+        """End its processes so that none sees another's end, and lose what they have not synced."""
+
+        def signal_all(number: signal.Signals) -> list[int]:
+            for pid in (pids := pids_in(machine)):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+            return pids
+
+        self._refuse_starts(machine)
+        processes = [process for pid in signal_all(signal.SIGSTOP) if (process := ProcessRef.of(pid))]
+        poll(lambda: signal_all(signal.SIGKILL), KILL_S)
+        wait_ended(processes, self._children, KILL_S)
+        self._inits.pop(machine).wait()
+        self.disks[machine].lose_power()
+
+    def _refuse_starts(self, machine: int) -> None:
+        with self._file.locked():  # another thread may be starting a program
+            self._off.add(machine)
+
+    def _boot_file(self, machine: int) -> Path:
+        return self.folder / f"boot-{machine}"
+
+    def _enter(self, machine: int) -> list[str]:
+        return ["nsenter", "--net", "--mount", "--target", str(self._inits[machine].pid), "--"]
+
+    def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
+        if _machine_of(name) in self._off:
+            return ProcessRef(0, "never")
+        return super()._spawn(state, name, command)
+
+    def _command(self, name: str, command: Sequence[str]) -> list[str]:
+        machine = _machine_of(name)
+        return [*(self._enter(machine) if machine != CLIENTS else ()), *super()._command(name, command)]

@@ -1,0 +1,75 @@
+"""The jobs that run on a machine while it is harmed, and what must become of them. PURE.
+
+Each has one attempt, and fits on no other machine. A *witness* runs until the fault is over. A *greedy* job
+writes without end.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskOverride
+from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
+from cluster.records.jobs import Job, Step
+from synod.chaos.machines.outages import BOOT_ENDS, Fault, Outage
+from synod.history.jobs import JobHistory
+
+MACHINE = "chaos.machine"
+"""The attribute that has an instance's number."""
+WITNESS, GREEDY = "witness", "greedy"
+EVICTIONS = {Fault.GREEDY_TASK: DISK_PRESSURE, Fault.EXCEEDED_CLAIM: DISK_LIMIT}
+CLAIM_MIB = 64
+_GROW = """
+import itertools, os, time
+with open("hoard", "wb") as file:
+    for block in itertools.count():
+        os.posix_fallocate(file.fileno(), block << 23, 1 << 23)
+        time.sleep(0.08)
+"""
+GREEDY_COMMAND = (sys.executable, "-I", "-S", "-c", _GROW)
+"""It takes 100 MiB a second. It only allocates, because all machines share one real disk."""
+
+
+def job_id(name: str, outage: int) -> str:
+    return f"{name}-{outage}"
+
+
+def witness_command(file: Path) -> list[str]:
+    """It writes to ``file`` like the other jobs' tasks, and ends once a file beside that has its job's id."""
+    script = (
+        f'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file};'
+        f' until [ -e {file.parent}/$SYNOD_JOB ]; do sleep 0.5; done; echo "done $me" >> {file}'
+    )
+    return ["sh", "-c", script]
+
+
+def job_on(machine: int, name: str, definition: str, now: float, disk_mib: int | None = None) -> Job:
+    there = PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=f"attribute:{MACHINE} == {machine}")
+    claim = TaskOverride(disk=disk_mib)
+    run = QueuedRun(task_definition=definition, count=1, placement_constraints=(there,), overrides=claim)
+    return Job(name=name, steps=(Step(name=name, run=run, preemptible=False),), submitted_at=now)
+
+
+def greedy_jobs(outages: Sequence[Outage]) -> dict[str, str]:
+    """Return how the reason of each must begin."""
+    return {
+        job_id(GREEDY, number): EVICTIONS[outage.fault]
+        for number, outage in enumerate(outages)
+        if outage.fault in EVICTIONS
+    }
+
+
+def problems(history: JobHistory, outages: Sequence[Outage]) -> Iterator[str]:
+    """A machine's end uses up no attempt, no other fault costs a witness its work, and greed is stopped."""
+    for number, outage in enumerate(outages):
+        job = job_id(WITNESS, number)
+        expected = ["LOST", "SUCCEEDED"] if outage.fault in BOOT_ENDS else ["SUCCEEDED"]
+        outcomes = [outcome for attempt, outcome in history.outcomes.items() if attempt[0] == job]
+        if outcomes != expected:
+            yield f"{outage.fault}: expected the attempts {expected} of job {job}, got {outcomes}"
+    for job, expected_reason in greedy_jobs(outages).items():
+        reason = history.attempts.get((job, GREEDY, 0, 1), {}).get("stoppedReason", "")
+        if history.states.get(job) != "FAILED" or not reason.startswith(expected_reason):
+            yield f"job {job}: expected {expected_reason}, got {history.states.get(job)}: {reason}"

@@ -1,0 +1,196 @@
+"""The checks of machines' faults excuse what cannot be helped, and find what is planted beside it."""
+
+import itertools
+import random
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from cluster.offers.tasks import stopping
+from cluster.records import LastStatus, StopCode, TaskStatus
+from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
+from cluster.state import At
+from journal.errors import JournalError
+from synod.chaos import control
+from synod.chaos.jobs import problems as job_problems
+from synod.chaos.jobs import unplanned_ends
+from synod.chaos.machines import probes
+from synod.chaos.machines.faults import require_write, schedule
+from synod.chaos.machines.outages import GRACE_S, KEEPALIVE_S, Fault, Outage, is_casualty, lost_requests
+from synod.chaos.promises import REASONS, WEB_TASKS, Broken, check_history, is_whole
+from synod.chaos.traffic import Outcome, Route
+from synod.history.jobs import JobHistory
+from synod.local import LocalClusterError
+from tests.schedulers.service_world import ServiceWorld
+
+
+def serving():
+    world = ServiceWorld(0, cluster="default")
+    for number in range(3):
+        world.add_instance(f"i{number}")
+    world.create("web", desired=WEB_TASKS)
+    world.run_until(world.steady, 30)
+    return world
+
+
+def rebooted():
+    """Return a world that has just lost a task with its machine, and that outage."""
+    world = serving()
+    task = world.running()[0]
+    end = {"stop_code": StopCode.TERMINATION_NOTICE, "stopped_reason": MACHINE_SHUT_DOWN}
+    world.report_change(task.id, last_status=LastStatus.STOPPED, stopped_at=world.now, **end)
+    return world, Outage(Fault.REBOOT, task.instance, world.now - 1, world.now + 1)
+
+
+def test_a_task_may_end_only_with_its_own_machine_and_at_that_time():
+    world, outage = rebooted()
+    check_history(world.history, [outage])
+    for other in ({"instance": "another"}, {"began": world.now + 0.5}, {"ended": world.now - 0.5}):
+        with pytest.raises(Broken, match="5 healthy tasks of web"):
+            check_history(world.history, [outage._replace(**other)])
+
+
+def test_an_update_may_not_take_a_further_task_during_an_outage():
+    world, outage = rebooted()
+    world.must(stopping(world.running()[0], StopCode.SERVICE_SCHEDULER_INITIATED, REASONS[0], world.now))
+    with pytest.raises(Broken, match="4 healthy tasks of web"):
+        check_history(world.history, [outage])
+
+
+def test_a_service_that_has_not_come_back_is_found():
+    world, _ = rebooted()
+    assert not is_whole(world.truth)
+    world.run(30)
+    assert is_whole(world.truth) and not is_whole(world.truth, without="i0")
+
+
+@pytest.fixture(scope="module")
+def task():
+    return next(task for task in serving().running() if task.instance == "i0")
+
+
+def excusing(task):
+    return {fault for fault in Fault if is_casualty(task, [Outage(fault, "i0", 100.0, 200.0)])}
+
+
+@pytest.mark.parametrize(
+    ("code", "reason", "faults"),
+    [
+        (StopCode.TERMINATION_NOTICE, MACHINE_SHUT_DOWN, {Fault.REBOOT}),
+        (StopCode.TERMINATION_NOTICE, MACHINE_RESTARTED, {Fault.POWER_CUT}),
+        (StopCode.TASK_FAILED_TO_START, "No space left on device", {Fault.FULL_DISK}),
+        (StopCode.ESSENTIAL_CONTAINER_EXITED, "Essential container in task exited", set()),
+        (StopCode.ESSENTIAL_CONTAINER_EXITED, "DiskPressureError: a neighbour of the greedy task", set()),
+    ],
+)
+def test_which_faults_excuse_an_end_that_an_agent_reports(task, code, reason, faults):
+    status = TaskStatus(last_status=LastStatus.STOPPED, stop_code=code, stopped_reason=reason, stopped_at=150)
+    assert excusing(replace(task, observed=At(status, 1))) == faults
+
+
+@pytest.mark.parametrize(
+    ("reason", "after_s", "faults"),
+    [
+        ("Container instance i0 is gone", GRACE_S, {Fault.LONG_CUT, Fault.REBOOT, Fault.POWER_CUT}),
+        ("Container instance i0 is gone", GRACE_S - 1, set()),
+        ("Task failed ELB health checks", 5, {Fault.SHORT_CUT, Fault.LONG_CUT, Fault.POWER_CUT}),
+        ("Task failed ELB health checks", 101, set()),
+    ],
+)
+def test_which_faults_excuse_a_stop_by_a_scheduler(task, reason, after_s, faults):
+    record = replace(task.task, stopped_reason=reason, stopping_at=100 + after_s)
+    assert excusing(replace(task, desired=At(record, 1))) == faults
+
+
+CUT = Outage(Fault.POWER_CUT, "i0", 100.0, 200.0, connections=1)
+HUNG = Outcome(Route("127.0.0.1", 80, "web"), 99.9, 114.9, "", "TimeoutError")
+
+
+def test_a_cut_connection_excuses_one_request():
+    assert lost_requests([HUNG, HUNG._replace(began=100.1)], [CUT]) == {HUNG}
+
+
+@pytest.mark.parametrize(
+    ("outcome", "fault"),
+    [
+        *((HUNG, fault) for fault in (Fault.REBOOT, Fault.FULL_DISK, Fault.GREEDY_TASK)),
+        (HUNG._replace(failure="status 503"), Fault.POWER_CUT),
+        (HUNG._replace(ended=99.95), Fault.POWER_CUT),
+        (HUNG._replace(began=101 + KEEPALIVE_S, ended=150.0), Fault.POWER_CUT),
+    ],
+)
+def test_no_other_request_is_excused(outcome, fault):
+    assert not lost_requests([outcome], [CUT._replace(fault=fault)])
+
+
+@pytest.mark.parametrize(
+    ("fault", "outcomes", "greedy_reason", "is_right"),
+    [
+        (Fault.REBOOT, ["LOST", "SUCCEEDED"], "", True),
+        (Fault.REBOOT, ["SUCCEEDED"], "", False),
+        (Fault.POWER_CUT, ["FAILED"], "", False),
+        (Fault.POWER_CUT, ["LOST"], "", False),
+        (Fault.LONG_CUT, ["SUCCEEDED"], "", True),
+        (Fault.LONG_CUT, ["LOST", "SUCCEEDED"], "", False),
+        (Fault.GREEDY_TASK, ["SUCCEEDED"], "DiskPressureError: ", True),
+        (Fault.GREEDY_TASK, ["FAILED"], "DiskPressureError: ", False),
+        (Fault.GREEDY_TASK, ["SUCCEEDED"], "Essential container in task exited", False),
+        (Fault.EXCEEDED_CLAIM, ["SUCCEEDED"], "DiskPressureError: ", False),
+    ],
+)
+def test_what_must_become_of_the_jobs_on_a_harmed_machine(fault, outcomes, greedy_reason, is_right):
+    history = JobHistory(
+        outcomes={("witness-0", "witness", 0, number): outcome for number, outcome in enumerate(outcomes, 1)},
+        attempts={("greedy-0", "greedy", 0, 1): {"stoppedReason": greedy_reason}},
+        states={"greedy-0": "FAILED"},
+    )
+    assert any(probes.problems(history, [CUT._replace(fault=fault)])) != is_right
+
+
+@pytest.mark.parametrize(
+    ("index", "attempt", "is_right"),
+    [
+        (1, {"outcome": "FAILED", "task": "other", "exitCode": 1}, True),
+        (1, {"outcome": "FAILED", "task": "casualty", "exitCode": 143}, False),
+        (0, {"outcome": "FAILED", "task": "casualty", "exitCode": 1}, False),
+        (0, {"outcome": "LOST", "task": "casualty"}, True),
+        (0, {"outcome": "LOST", "task": "other"}, False),
+    ],
+)
+def test_an_attempt_that_is_used_up_or_lost_for_nothing_is_found(index, attempt, is_right):
+    history = JobHistory(attempts={("j", "array", index, 1): attempt})
+    assert any(unplanned_ends(history, {"casualty"}, ())) != is_right
+
+
+def test_only_a_greedy_job_may_fail():
+    history = JobHistory(states={"greedy-0": "FAILED", "j": "FAILED"})
+    assert list(job_problems(history, [], {"greedy-0"})) == ["job j is FAILED"]
+
+
+def test_a_write_that_is_refused_is_found():
+    async def refuse(_key, _value):
+        raise JournalError("no space")
+
+    with pytest.raises(Broken, match="full disk: a write failed: no space"):
+        trio.run(require_write, SimpleNamespace(put=refuse), "full disk")
+
+
+def test_the_first_round_has_every_fault_on_a_server():
+    first = dict(itertools.islice(schedule(random.Random(0), [1], [1, 2, 3]), len(Fault)))
+    assert first == dict.fromkeys(Fault, 1)
+
+
+def test_without_root_it_says_what_is_left_out_and_goes_on(monkeypatch, capsys, tmp_path):
+    def start(chaos):
+        raise LocalClusterError(type(chaos.cluster).__name__)
+
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr(control.ControlChaos, "start", start)
+    assert control.main([]) == 2
+    assert capsys.readouterr().out.splitlines() == [
+        "without full disks, reboots, power cuts and cut links: they need root",
+        "cannot run the test: LocalCluster",
+    ]
