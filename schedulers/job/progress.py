@@ -167,7 +167,7 @@ class Progress:
             self._note(step, attempt)
         indexes = sum(1 << each.index for each in group)
         step.begun |= indexes
-        again = outcomes.following(view.id, step.step, group, now)
+        again = outcomes.following(view.id, step.step, self._but_for_cancellation(group), now)
         if is_success:
             step.succeeded |= indexes
         elif again and view.job.cancellation is None:
@@ -182,6 +182,15 @@ class Progress:
             else:
                 step.failed |= indexes
             step.blame(outcomes.described(culprit, step.step.count))
+
+    def _but_for_cancellation(self, group: Sequence[Attempt]) -> Sequence[Attempt]:
+        """A gang that would have been retried is cancelled with its job, though one of its tasks failed."""
+        if self._view.job.cancellation is None:
+            return group
+        return [
+            replace(each, outcome=Outcome.ABORTED) if each.outcome is Outcome.CANCELLED else each
+            for each in group
+        ]
 
     def _note(self, step: StepDraft, attempt: Attempt) -> None:
         task = self._task(attempt)

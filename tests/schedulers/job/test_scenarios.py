@@ -122,6 +122,15 @@ def test_every_way_to_end_gives_the_quota_back_once(old_agents):
     assert not world.running() and world.charged("a") == 0 and not world.state.charges(C)
 
 
+@pytest.mark.parametrize(("attempts", "state"), [(2, "CANCELLED"), (1, "FAILED")])
+def test_a_cancelled_gang_has_failed_only_if_it_had_no_attempt_left(attempts, state):
+    world = World(2)
+    world.submit("j", world.step(count=2, gang=True, attempts=attempts))
+    world.run(1)
+    world.finish(world.running()[0], 1), world.cancel("j")
+    assert world.complete("j") == state
+
+
 def test_gangs_start_whole_and_are_retried_whole():
     world = World(2, 2)
     world.copies = [Copy(world), Copy(world)]
