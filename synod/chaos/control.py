@@ -41,6 +41,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from concurrent import futures
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -86,12 +87,12 @@ from synod.chaos.promises import (
     moving_services,
     shown,
     steady,
-    timed,
     unfinished_jobs,
 )
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.chaos.zones import ZONE
 from synod.history.client import commit_json
+from synod.history.format import Commit as RecordedCommit
 from synod.history.format import parse_commit
 from synod.history.frameworks import FrameworkHistory
 from synod.history.jobs import JobHistory
@@ -221,8 +222,9 @@ class ControlChaos:
         self._jobs_file = folder / "jobs.log"
         self._frameworks = FrameworkLoad(self.cluster, folder / "frameworks")
         self._victims = itertools.cycle(VICTIMS)
-        self._kills = Kills(self.cluster, self._frameworks, self.rng, self.report.harm, tell)
         self._machines = self.cluster if isinstance(self.cluster, MachineCluster) else None
+        can_lose = self._machines.can_lose if self._machines else lambda _name: True
+        self._kills = Kills(self.cluster, self._frameworks, self.rng, self.report.harm, tell, can_lose)
         self._outages: list[Outage] = []
         self._services = {WEB: WEB_TASKS, WORKER: 3, DAEMON: None} | ({SETTLED: 6} if machines else {})
 
@@ -266,7 +268,11 @@ class ControlChaos:
         deadline = time.monotonic() + READY_S
         while True:
             try:
-                return getattr(self.ecs, operation)(**parameters)
+                with futures.ThreadPoolExecutor(1) as thread:
+                    call = thread.submit(getattr(self.ecs, operation), **parameters)
+                    while futures.wait([call], 0.1).not_done:  # a slow call must not prolong faults
+                        self._kills.bring_back(time.monotonic())
+                return call.result()
             except (BotoCoreError, ClientError) as error:
                 if (
                     isinstance(error, ClientError)
@@ -462,6 +468,11 @@ async def commits_of(cluster: LocalCluster) -> list[Commit]:
                 if message.last >= end:
                     break
     return commits
+
+
+def timed(commits: Sequence[Commit]) -> list[tuple[float, RecordedCommit]]:
+    """Return commits as the checkers read them, each with its time in seconds."""
+    return [(commit.time_ms / 1000, parse_commit(commit_json(commit))) for commit in commits]
 
 
 def client(endpoint: str) -> Any:

@@ -37,8 +37,9 @@ class Kills:
         rng: random.Random,
         counts: Counter[str],
         tell: Callable[[str], None],
+        can_lose: Callable[[str], bool],
     ) -> None:
-        self.tell = tell
+        self.tell, self._can_lose = tell, can_lose
         self._cluster, self._frameworks, self._rng, self._counts = cluster, frameworks, rng, counts
         self._later: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
@@ -103,8 +104,11 @@ class Kills:
             self._frameworks.kill(name)
             self._away("framework", name, lambda: self._frameworks.spawn(name), self._rng.uniform(0.2, 4.0))
 
+    def _may_harm(self, name: str) -> bool:
+        return name not in self._down and name not in self._spared and self._can_lose(name)
+
     def _kill(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
-        if name in self._down or name in self._spared:
+        if not self._may_harm(name):
             return
         try:
             self._cluster.kill(name, signal.SIGKILL)
@@ -113,7 +117,7 @@ class Kills:
         self._away(what, name, back, self._rng.uniform(0.2, away_s))
 
     def _pause(self, what: str, name: str, away_s: float) -> None:
-        if name in self._down or name in self._spared:
+        if not self._may_harm(name):
             return
         with contextlib.suppress(LocalClusterError):
             self._cluster.kill(name, signal.SIGSTOP)

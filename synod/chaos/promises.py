@@ -1,4 +1,4 @@
-"""What ``synod.chaos.control`` demands of services and their requests. PURE."""
+"""What ``synod.chaos.control`` demands of services and their requests."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from cluster import keys
 from cluster.state import ClusterState, TaskView
 from journal.commits import Commit
 from synod.chaos.machines.outages import Outage, is_casualty
-from synod.chaos.traffic import Outcome
+from synod.chaos.outcomes import Outcome
 from synod.chaos.zones import ZoneMoves
 from synod.history.client import commit_json
-from synod.history.format import Commit as RecordedCommit
 from synod.history.format import parse_commit
 from synod.history.placements import Placements
 
@@ -44,11 +43,6 @@ def moving_services(state: ClusterState) -> list[str]:
             and len(state.service_index("default", view.name)) > view.service.desired_count
         )
     ]
-
-
-def timed(commits: Sequence[Commit]) -> list[tuple[float, RecordedCommit]]:
-    """Return commits as the checkers read them, each with its time in seconds."""
-    return [(commit.time_ms / 1000, parse_commit(commit_json(commit))) for commit in commits]
 
 
 def check_requests(outcomes: Sequence[Outcome]) -> None:

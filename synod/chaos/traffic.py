@@ -13,35 +13,15 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
 
+from synod.chaos.outcomes import Outcome as Outcome
+from synod.chaos.outcomes import Route as Route
 from synod.local import LocalCluster
 from synod.local.processes import poll
 
 HANGS_S = 15.0
 EXPOSE_S = 120.0
 RATE_PER_CLIENT = 10
-
-
-class Route(NamedTuple):
-    """Where a service is asked for."""
-
-    address: str
-    port: int
-    service: str
-
-
-class Outcome(NamedTuple):
-    route: Route
-    began: float
-    ended: float
-    answer: str
-    """The service and whatever else its task says; empty where the request failed."""
-    failure: str
-
-    @property
-    def is_astray(self) -> bool:
-        return not self.failure and self.answer.partition(" ")[0] != self.route.service
 
 
 def web_command(service: str, *words: str) -> list[str]:

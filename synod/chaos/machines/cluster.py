@@ -19,6 +19,9 @@ from agent.host.boots import SHUTDOWN_NOTE
 from synod.chaos.disk import SmallDisk
 from synod.chaos.network import CLIENTS, ChaosImpossible, Network, address, inside, output, pids_in
 from synod.local import LocalCluster
+from synod.local.api import health, trusted_by
+from synod.local.commands import overridden
+from synod.local.kinds import kind_of
 from synod.local.processes import ProcessRef, poll, wait_ended
 from synod.local.state import State
 
@@ -28,6 +31,9 @@ DISK_BYTES = 2 << 30
 SHUTDOWN_S = 60.0
 """For each program. The agent may wait 30 s for balancers, and then for its tasks' stop timeouts."""
 KILL_S = 30.0
+PROBE_S = 1.0
+AGENT_PORT = 7800
+"""Where each agent serves ``/readyz``."""
 _BOOT = 'set -e; mount --bind "$0" /proc/sys/kernel/random/boot_id; umount "$@"; echo up; exec sleep infinity'
 _LIST_TASKS = (
     "import pathlib, sys; from synod.local.tasks import containers;"
@@ -79,6 +85,22 @@ class MachineCluster(LocalCluster):
 
     def tasks(self) -> list[ProcessRef]:
         return [task for machine in self.disks for task in self.tasks_of(machine)]
+
+    def can_lose(self, name: str) -> bool:
+        """Say whether killing a program now is a short fault of one process. On a busy host programs start
+        slowly, and kills in a row would add up to a lost majority, or an absence longer than the grace."""
+        match kind_of(name):
+            case "node":
+                needed = [plan.http for plan in self.plans() if plan.name != name]
+            case "agent":
+                needed = [f"{address(_machine_of(name))}:{AGENT_PORT}"]
+            case "balancer":
+                needed = [self.programs()[name]]
+            case _:
+                needed = []
+        return all(
+            health(endpoint, PROBE_S, trusted_by(self)).startswith(("ok", "degraded")) for endpoint in needed
+        )
 
     # -- links ----------------------------------------------------------------------------
 
@@ -165,4 +187,6 @@ class MachineCluster(LocalCluster):
 
     def _command(self, name: str, command: Sequence[str]) -> list[str]:
         machine = _machine_of(name)
+        if kind_of(name) == "agent":
+            command = overridden(command, ["--http-listen", f"{address(machine)}:{AGENT_PORT}"])
         return [*(self._enter(machine) if machine != CLIENTS else ()), *super()._command(name, command)]

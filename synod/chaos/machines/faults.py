@@ -81,7 +81,8 @@ class MachineFaults(Background):
 
     async def _inject(self, fault: Fault, machine: int) -> None:
         instance = self._machines.instance_of(machine) or ""
-        witness = await self._submit(WITNESS, machine, probes.witness_command(self._file))
+        command = probes.witness_command(str(self._file), str(self._file.parent))
+        witness = await self._submit(WITNESS, machine, command)
         task = keys.attempt_task(witness, WITNESS, 0, 1)
         await self._until(f"job {witness} does not start", lambda state: _is_running(state, task))
         self._kills.note(fault, self._current)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from cluster.records import StopCode
 from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import TaskView
-from synod.chaos.traffic import Outcome
+from synod.chaos.outcomes import Outcome
 
 GRACE_S = 25.0
 """The schedulers' ``--grace``."""

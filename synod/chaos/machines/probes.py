@@ -1,4 +1,4 @@
-"""The jobs that run on a machine while it is harmed, and what must become of them. PURE.
+"""The jobs that run on a machine while it is harmed, and what must become of them.
 
 Each has one attempt, and fits on no other machine. A *witness* runs until the fault is over. A *greedy* job
 writes without end.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskOverride
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
@@ -36,11 +35,11 @@ def job_id(name: str, outage: int) -> str:
     return f"{name}-{outage}"
 
 
-def witness_command(file: Path) -> list[str]:
-    """It writes to ``file`` like the other jobs' tasks, and ends once a file beside that has its job's id."""
+def witness_command(file: str, folder: str) -> list[str]:
+    """It writes to ``file`` like other jobs, and ends once a file in ``folder`` has its job's id."""
     script = (
         f'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file};'
-        f' until [ -e {file.parent}/$SYNOD_JOB ]; do sleep 0.5; done; echo "done $me" >> {file}'
+        f' until [ -e {folder}/$SYNOD_JOB ]; do sleep 0.5; done; echo "done $me" >> {file}'
     )
     return ["sh", "-c", script]
 
