@@ -199,11 +199,14 @@ class Balancing:
             and probed.passes >= (groups[place[0]].healthy_threshold_count if place in opened else 1)
         )
         wanted, held = _by_group(holds.wanted - out), _by_group(holds.held)
+        untried = {group for group, _ in holds.wanted - opened.keys() - self._probes.found.keys()}
+        untried -= {group for group, _ in out & opened.keys()}  # what is barred is closed at once
         is_changed = False
         for group, slots in self.running.slots.items():
             if group not in groups and not self._refused[0]:
                 continue  # listeners send to it until the reload that takes it away
-            after = arrange(slots, wanted[group], ready[group], held[group], is_warm=self._is_warm)
+            is_warm = self._is_warm and group not in untried
+            after = arrange(slots, wanted[group], ready[group], held[group], is_warm=is_warm)
             changes = [
                 new
                 for old, new in zip(slots, after, strict=True)

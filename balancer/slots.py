@@ -47,8 +47,8 @@ def arrange(
     What is not ``wanted`` is closed. What is ``ready`` is opened, as far as there are slots. The slot of what
     is ``held`` goes to nobody else: its sessions show when that target has drained.
 
-    Until a balancer that has just started has tried its targets (``is_warm``), it keeps the held ones rather
-    than none: a deployment may have gone on without it.
+    Until a balancer has tried the group's targets (``is_warm``), it keeps the held ones rather than none:
+    a deployment may have gone on without it.
     """
     if wanted and not (is_warm or ready or any(slot.is_open and slot.address in wanted for slot in slots)):
         wanted = held
