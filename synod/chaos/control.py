@@ -30,6 +30,7 @@ machine's clock and scheduler mix it.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import itertools
 import os
 import random
@@ -53,6 +54,7 @@ from cluster.feed import follow
 from cluster.state import ClusterState, TaskView
 from journal.client import connect
 from journal.commits import Commit
+from journal.errors import JournalError
 from synod.chaos import network
 from synod.chaos.jobs import JobLoad, problems, unplanned_ends
 from synod.chaos.kills import (
@@ -89,6 +91,7 @@ from synod.chaos.promises import (
     steady,
     unfinished_jobs,
 )
+from synod.chaos.recording import Recording
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.chaos.zones import ZONE
 from synod.history.client import commit_json
@@ -225,6 +228,7 @@ class ControlChaos:
         self._machines = self.cluster if isinstance(self.cluster, MachineCluster) else None
         can_lose = self._machines.can_lose if self._machines else lambda _name: True
         self._kills = Kills(self.cluster, self._frameworks, self.rng, self.report.harm, tell, can_lose)
+        self._recording: Recording | None = None
         self._outages: list[Outage] = []
         self._services = {WEB: WEB_TASKS, WORKER: 3, DAEMON: None} | ({SETTLED: 6} if machines else {})
 
@@ -239,6 +243,7 @@ class ControlChaos:
             cluster.set_extra(*balancer_plan(cluster.folder, number))
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
+        self._recording = Recording(cluster) if self._machines else None
         for agent in range(1, AGENTS + 1):
             attributes = {ZONE: f"zone-{ZONES[agent % len(ZONES)]}", probes.MACHINE: str(agent)}
             cluster.start_agent(agent, cpu=1024, memory=1024, attributes=attributes)
@@ -366,7 +371,9 @@ class ControlChaos:
         if wrong := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
             raise Broken(wrong[0])
         self._end_moves()
-        commits = trio.run(commits_of, self.cluster)
+        if self._recording:
+            self._recording.stop()
+        commits = self._recording.commits if self._recording else trio.run(commits_of, self.cluster)
         self.report.revisions = len(commits)
         self.report.rebalanced = check_history(commits, self._outages)
         casualties = [task for task in every_task(commits) if is_casualty(task, self._outages)]
@@ -403,6 +410,9 @@ class ControlChaos:
         requests = [each._replace(began=each.began + wall, ended=each.ended + wall) for each in outcomes]
         lost = lost_requests(requests, self._outages)
         self.report.requests, self.report.requests_lost = len(requests), len(lost)
+        for request in requests:
+            if request.failure and request not in lost:
+                self.tell(f"{time.ctime(request.began)}: {request.route}: {request.failure}")
         check_requests([request for request in requests if request not in lost])
 
     def _check_jobs(self, commits: Sequence[Commit], casualties: Sequence[TaskView]) -> None:
@@ -451,6 +461,9 @@ class ControlChaos:
         try:
             if self._jobs:
                 self._jobs.stop()
+            if self._recording:
+                with contextlib.suppress(JournalError):  # the run has failed already
+                    self._recording.stop()
         finally:
             if self._machines:
                 self._machines.announce_shutdown(*self._machines.disks)

@@ -1,0 +1,38 @@
+"""Records a cluster's commits as they come: a node that catches up by a snapshot has no earlier ones."""
+
+from __future__ import annotations
+
+import trio
+
+from cluster.feed import Feed
+from journal.client import Journal
+from journal.commits import Commit
+from synod.chaos.background import Background
+from synod.local import LocalCluster
+
+LOOK_S = 0.1
+
+
+class Recording(Background):
+    """After ``stop``, ``commits`` has every commit up to then."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self.commits: list[Commit] = []
+        self._revision = 0
+        super().__init__(cluster)
+
+    async def _work(self, journal: Journal, _feed: Feed) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow, journal)
+            while not await self._rest(1.0):
+                pass
+            end = await journal.revision()
+            while self._revision < end:  # noqa: ASYNC110  # once, at the end
+                await trio.sleep(LOOK_S)
+            nursery.cancel_scope.cancel()
+
+    async def _follow(self, journal: Journal) -> None:
+        async with journal.tail(0) as tail:
+            async for message in tail:
+                self.commits += message.commits
+                self._revision = message.last
