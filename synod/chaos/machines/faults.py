@@ -36,7 +36,7 @@ LEASE_S = 10.0
 CALM_S = (3.0, 12.0)
 """Between two faults. Only then, and while a worker is harmed, can nodes be killed."""
 OFF_S = (1.0, 15.0)
-SHORT_CUT_S = (3.0, GRACE_S - 5)
+SHORT_CUT_S = (3.0, GRACE_S / 2)
 LONG_CUT_S = LEASE_S + GRACE_S + 5
 FULL_S = (10.0, 20.0)
 LEFT_BYTES = (0, 0, 32 << 20)

@@ -14,8 +14,8 @@ from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import TaskView
 from synod.chaos.outcomes import Outcome
 
-GRACE_S = 25.0
-"""The schedulers' ``--grace``."""
+GRACE_S = 60.0
+"""The schedulers' ``--grace``. On a busy host a killed agent can take 40 s to come back."""
 KEEPALIVE_S = 20.0
 """After this long a balancer has closed its idle connections to a silent machine."""
 UNANSWERED = ("TimeoutError", "RemoteDisconnected", "ConnectionResetError", "status 502", "status 504")
