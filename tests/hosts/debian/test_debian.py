@@ -15,6 +15,7 @@ from tests.hosts.debian.workloads import IMAGE, RECOVERY_S, WEB_COUNT, Site, get
 pytestmark = [pytest.mark.system, pytest.mark.unforked, pytest.mark.timeout(7200)]
 
 ALLOCATE = "dd if=/dev/urandom of=/dev/null bs=100M count=1 iflag=fullblock"
+ONCE_READY = ("run", "--wait", "--wait-for-capacity")
 
 
 def complaints(guest: Guest) -> dict[str, str]:
@@ -84,7 +85,7 @@ def test_tasks_serve_and_resolve_while_the_agent_is_away(site: Site, verb: str) 
     with site.undisturbed():
         site.guest.ok(f"systemctl {verb} synod-agent")
         until(lambda: agent() not in (before, "0"), "another agent runs", RECOVERY_S)
-        site.synod("run", "--wait", "--", "true")
+        site.synod(*ONCE_READY, "--", "true")
 
 
 def test_tasks_serve_and_resolve_while_the_agent_is_stopped(site: Site) -> None:
@@ -92,13 +93,13 @@ def test_tasks_serve_and_resolve_while_the_agent_is_stopped(site: Site) -> None:
         site.guest.ok("systemctl stop synod-agent")
         assert {place: get(place) for place in site.pages} == site.pages
         site.guest.ok("systemctl start synod-agent")
-        site.synod("run", "--wait", "--", "true")
+        site.synod(*ONCE_READY, "--", "true")
 
 
 def test_tasks_serve_while_docker_restarts(site: Site) -> None:
     with site.undisturbed():
         site.guest.ok("systemctl restart docker")
-        site.synod("run", "--wait", "--image", IMAGE, "--", "true")
+        site.synod(*ONCE_READY, "--image", IMAGE, "--", "true")
 
 
 def test_the_network_comes_back_after_a_restart_of_the_firewall(site: Site) -> None:
