@@ -144,8 +144,8 @@ class JobDraft(Source):
     def _replacements(self, draft: StepDraft) -> Iterator[PendingRequest]:
         """Yield a request for each set of instances that its unreachable tasks avoid.
 
-        A gang asks for its unreachable tasks only: the others will give their own room back. Leases end at
-        different moments, so that includes those whose grace still runs.
+        A gang asks for its unreachable and its finished tasks: the others will give their own room back.
+        Leases end at different moments, so that includes those whose grace still runs.
         """
         step, unreachable = draft.step, [it for it in draft.unreachable if draft.ready >> it.index & 1]
         unreachable += draft.in_grace if unreachable else ()
@@ -157,11 +157,12 @@ class JobDraft(Source):
         for need in {needs[own].avoid: needs[own] for own in sorted(needs)}.values():
             attempts = self._unreachable[step.name, need.avoid]
             since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or self._now for it in attempts))
-            request = self._request(draft, need, len(attempts), since, replaces=True)
-            if step.gang:
-                request.survivors = tuple(
-                    each.instance for each in draft.running.values() if each not in attempts
-                )
+            others = [each for each in draft.running.values() if each not in attempts] if step.gang else []
+            tasks = (self._state.task(self._view.cluster, each.task) for each in others)
+            survivors = tuple(task.instance for task in tasks if task and not task.stopped)
+            finished = len(others) - len(survivors)
+            request = self._request(draft, need, len(attempts) + finished, since, replaces=True)
+            request.survivors, request.finished = survivors, finished
             yield request
 
     def _request(
@@ -244,7 +245,7 @@ class JobDraft(Source):
         self.progress.did["start"] += len(attempts)
 
     def give_up(self, request: PendingRequest) -> None:
-        self._give_up(request, request.unit)
+        self._give_up(request, request.unit - request.finished)
 
     def _give_up(self, request: PendingRequest, count: int) -> list[Attempt]:
         """Return the attempts that follow."""

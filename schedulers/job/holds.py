@@ -157,7 +157,9 @@ class Holds(Source):
 
     def free_quota(self, request: PendingRequest, source: Source) -> bool:
         """Give an unreachable task up if its quota is all that keeps its replacement from preempting."""
-        with self._ledger.bare.state.swapping(request.team, request.need.claim, request.unit):
+        with self._ledger.bare.state.swapping(
+            request.team, request.need.claim, request.unit - request.finished
+        ):
             is_possible = self._victims_for(request, self._yielding(request)) is not None
         if is_possible and request.gang:
             self.regroup(request, source, ())

@@ -211,7 +211,7 @@ class Ledger:
 
     def _with_own_quota(self, request: PendingRequest, tasks: int) -> AbstractContextManager[None]:
         return (
-            self.state.swapping(request.team, request.need.claim, tasks)
+            self.state.swapping(request.team, request.need.claim, tasks - request.finished)
             if request.replaces
             else nullcontext()
         )

@@ -56,7 +56,9 @@ class PendingRequest:
     replaces: bool = False
     """Whether its tasks take the place of unreachable ones, whose quota the placing offer gives back."""
     survivors: tuple[str, ...] = ()
-    """Of a gang that ``replaces``: the instance of each of its other tasks."""
+    """Of a gang that ``replaces``: the instance of each of its tasks that still run within reach."""
+    finished: int = 0
+    """Of such a gang: how many of ``count`` have ended, and so have no quota to give back."""
     charge: Amounts = field(init=False)
     """For one turn: of a task, or of the whole gang."""
 
@@ -109,7 +111,7 @@ class PendingRequest:
         group = need.group if need.constraints else ""
         named = tuple(sorted(need.claim.resources.items()))
         where = need.constraints, need.demands, need.volumes, need.avoid, need.pools, need.launch_type
-        return need.claim, named, group, *where, self.unit, self.may_borrow, self.replaces
+        return need.claim, named, group, *where, self.unit, self.may_borrow, self.replaces, self.finished
 
 
 def source_of(claimant: str) -> str:

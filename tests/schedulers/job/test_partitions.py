@@ -101,6 +101,27 @@ def test_a_gang_is_given_up_when_there_is_room_for_all_that_it_has_lost():
     ]
 
 
+def test_a_gang_is_not_given_up_for_the_room_that_a_finished_member_needs_again():
+    world = started(1, 1, 1, count=3, gang=True)
+    world.finish(next(task for task in world.running("j") if task.instance == "m1"))
+    world.disconnect("m0")
+    world.run(GRACE_S + 1)
+    assert not world.stopped and not world.holds()
+    world.machine(1)
+    world.run(1)
+    assert machines(world) == ["m1", "m2", "m4"]
+
+
+def test_a_gang_is_not_given_up_while_another_job_has_the_quota_of_a_finished_member():
+    world = started(1, 1, 1, count=3, gang=True, team="a", share={"maximum": {"tasks": 3}})
+    world.finish(next(task for task in world.running("j") if task.instance == "m1"))
+    world.submit("other", world.step(preemptible=False), team="a")
+    world.run(1)
+    world.disconnect("m0"), world.machine(2)
+    world.run(GRACE_S + 1)
+    assert world.running("other") and not world.stopped
+
+
 def regrouping(**fields):
     """Return a world whose gang has just been given up, and whose other tasks take 20 s to stop."""
     world = started(1, 1, 1, count=3, gang=True, **fields)
