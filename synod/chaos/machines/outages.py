@@ -18,6 +18,8 @@ GRACE_S = 60.0
 """The schedulers' ``--grace``. On a busy host a killed agent can take 40 s to come back."""
 KEEPALIVE_S = 20.0
 """After this long a balancer has closed its idle connections to a silent machine."""
+NOT_READY_S = 10.0
+"""By then schedulers know that an agent's disk is full, even if the journal's leader was on it."""
 UNANSWERED = ("TimeoutError", "RemoteDisconnected", "ConnectionResetError", "status 502", "status 504")
 """What a client sees of a request that was sent to a target. One that found no target gets 503."""
 
@@ -61,7 +63,7 @@ def _explains(outage: Outage, view: TaskView) -> bool:
         if view.is_lost_with_machine and status.stopped_reason == BOOT_ENDS.get(outage.fault):
             return True
         if outage.fault is Fault.FULL_DISK and status.stop_code is StopCode.TASK_FAILED_TO_START:
-            return True
+            return task.created_at <= outage.began + NOT_READY_S
     if task.stopping_at is None or not outage.began <= task.stopping_at <= outage.ended:
         return False
     reason = task.stopped_reason or ""

@@ -87,7 +87,9 @@ def excusing(task):
 )
 def test_which_faults_excuse_an_end_that_an_agent_reports(task, code, reason, faults):
     status = TaskStatus(last_status=LastStatus.STOPPED, stop_code=code, stopped_reason=reason, stopped_at=150)
-    assert excusing(replace(task, observed=At(status, 1))) == faults
+    for created_at, expected in ((105, faults), (115, faults - {Fault.FULL_DISK})):
+        placed = At(replace(task.task, created_at=created_at), 1)
+        assert excusing(replace(task, desired=placed, observed=At(status, 1))) == expected
 
 
 @pytest.mark.parametrize(
