@@ -300,4 +300,6 @@ def message_bytes(message: Message) -> int:
         return 96 + sum(64 + len(item.value) for item in message.entries)
     if isinstance(message, SnapshotChunk):
         return 96 + len(message.after) + len(message.records) + len(message.end)
+    if isinstance(message, HeartbeatReply):
+        return 96 + 32 * len(message.reached)
     return 96
