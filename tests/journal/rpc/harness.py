@@ -329,6 +329,9 @@ class FakeNode:
             "ok",
         )
 
+    def check_following(self) -> None:
+        """Its disk is never full."""
+
     def submit(
         self, data: bytes, reply: Callable[[list[Verdict] | JournalError], None], _caller: Any = None
     ) -> None:
