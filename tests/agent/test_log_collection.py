@@ -252,13 +252,14 @@ async def test_a_container_is_paged_while_it_writes(docker: Dockerd, tmp_path: P
         runtime = here.agent(logs=LogDefaults(LogLimits(1 << 17, 64, 1 << 23)))
         machine, found = Machine(tmp_path, local, of_engine(here.api)), list[str]()
         await started(runtime, local)
-        while found[-1:] != ["end"]:
+        while "end" not in found or "40000" not in found:
             async with machine.life() as keeper:
                 found += await machine.new(keeper)
-        numbers = [int(text) for text in found[:-3]]
-        assert [number for number in numbers if number <= 20000] == list(range(1, 20001))
-        assert [number for number in numbers if number > 20000] == list(range(20001, 40001))
-        assert found[-3:-1] == ["y" * LINE_BYTES_MAX, "y" * (300000 - LINE_BYTES_MAX)]
+        # The engine reads two pipes, so lines are in order only within each.
+        errors = dict.fromkeys(map(str, range(20001, 40001)))
+        long = ["y" * LINE_BYTES_MAX, "y" * (300000 - LINE_BYTES_MAX)]
+        assert [text for text in found if text in errors] == [*errors]
+        assert [text for text in found if text not in errors] == [*map(str, range(1, 20001)), *long, "end"]
         await ended(runtime, local)
         async with machine.life() as keeper:
             await machine.remove_task(keeper)
