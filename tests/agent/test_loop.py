@@ -232,6 +232,17 @@ async def test_warnings_and_the_tunnel_reach_the_journal(tmp_path: Path, autojum
             assert view.record.tunnel == Tunnel(link_mtu=link_mtu) and not presence.not_ready()
 
 
+async def test_refused_services_reach_the_journal(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with world(tmp_path) as here:
+        presence = (await here.start_agent(memory_runtime())).agent.presence
+        await here.until_connected()
+        for services in (("service:web web:1",), ()):
+            presence.set_refused_services(services)
+            await trio.sleep(10)
+            [view] = (await here.now()).instances(CLUSTER)
+            assert view.alive.record.refused_services == services
+
+
 async def test_tasks_outlive_their_agent(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with world(tmp_path) as here:
         runtime = memory_runtime()

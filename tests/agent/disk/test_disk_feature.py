@@ -67,10 +67,8 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
     machine, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(created, "TEMPORARY", [str(tmp_path)])
-    hog, machine.free = (
-        local_task("true", task="hog"),
-        LINES.kept,
-    )
+    hog, machine.free = local_task("true", task="hog"), LINES.kept
+    hog = replace(hog, task=replace(hog.task, group="service:web"))
     async with machine.running():
         machine.start(hog)
         with holding(big := put(tmp_path / "project" / "big"), cwd=big.parent) as pid:
@@ -82,6 +80,7 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
     assert f"it wrote to {big}" in machine.evicted["hog"] and big.exists()
     machine.agent.presence.set_trouble.assert_not_called()
     assert "has less than" in machine.agent.presence.set_warning.call_args.args[0]
+    machine.agent.presence.set_refused_services.assert_called_with(("service:web f:1",))
     retry = replace(hog, id="retry")
     other = replace(hog, id="other", task=replace(hog.task, team="other"))
     for local in (hog, retry, other):
