@@ -77,6 +77,8 @@ class Reclaimer:
         while True:
             await self._surveyed.wait()
             self._surveyed = trio.Event()
+            if self._is_quiet:
+                await trio.to_thread.run_sync(self._disk.delete_obsolete_tables)
             if not (await self._merge_removed() and await self._merge_overwritten()):
                 await self._clock.sleep_until(self._clock.now() + RETRY_S)
 
@@ -101,7 +103,9 @@ class Reclaimer:
             if since < MIB:
                 return True
             current = await trio.to_thread.run_sync(self._bytes_in, OVERWRITTEN[:1])
-            if not is_overwritten_due(since, current, is_quiet=self._is_quiet, is_low=is_low):
+            # This garbage counts in the size of a snapshot, which a resting peer fetches only if it fits.
+            is_timely = self._is_quiet or self._room.has_resting_peer
+            if not is_overwritten_due(since, current, is_quiet=is_timely, is_low=is_low):
                 return True
         if not await self._merge(OVERWRITTEN, is_empty=False):
             return False

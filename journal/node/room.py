@@ -182,6 +182,10 @@ class Room:
         return self._catch_up.cleared
 
     @property
+    def has_resting_peer(self) -> bool:
+        return any(peer.rests for peer in self._core.peers_progress.values())
+
+    @property
     def is_low(self) -> bool:
         return self.free_bytes is not None and self.free_bytes < low_bytes(self._reserve)
 

@@ -35,6 +35,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -63,6 +64,7 @@ COMPRESSION = None
 of a node's processor time under load (docs/decisions.md), and what a journal holds is bounded anyhow."""
 _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
 """The clock that file systems stamp changes with."""
+_AFTER_ALL_KEYS = b"\xff\xff\xff"
 _USED = b"leveldb.approximate-memory-usage"
 _NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
@@ -105,6 +107,7 @@ class LevelDBStorage(_Reads):
         self._path = Path(path)
         self._failed: str | None = None
         self._is_full = self._is_merging = False
+        self._live_bytes_when_tidy = -1
         self._ballast = Ballast(self._path)
         most = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
         self._buffer_bytes = _drawn_write_buffer_bytes() * most // sizing.WRITE_BUFFER_BYTES_MAX
@@ -293,10 +296,33 @@ class LevelDBStorage(_Reads):
             )
         return max(0, free + had - wanted)
 
-    def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
+    @contextmanager
+    def _merging(self) -> Iterator[None]:
         self._is_merging = True  # a merge begins another log file at once: see ``_ends_its_log``
         try:
             self._sync_logs()
+            yield
+        except (plyvel.Error, RuntimeError, OSError) as error:
+            raise self._fail(error) from error
+        finally:
+            self._is_merging = False
+
+    def delete_obsolete_tables(self) -> None:
+        """LevelDB keeps the inputs of a merge that ends while an iterator is open, and looks at them again
+        only when it next empties its write buffer. A merge of no keys makes it do that."""
+        live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
+        if live_bytes == self._live_bytes_when_tidy:
+            return
+        if self._bytes_of("*.ldb") - live_bytes < sizing.MIB:
+            self._live_bytes_when_tidy = live_bytes
+            return
+        with self._merging():
+            needed = self._bytes_of("*.log") + sizing.MIB
+            if self._borrow_from_ballast(least=needed, wanted=needed):
+                self._db.compact_range(start=_AFTER_ALL_KEYS, stop=_AFTER_ALL_KEYS)
+
+    def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
+        with self._merging():
             if not self._merge(start, stop):
                 return False
             if is_empty and self.bytes_in(start, stop) > self._table_bytes // 2:
@@ -307,25 +333,26 @@ class LevelDBStorage(_Reads):
                 self._sync_logs()
                 return self._merge(start, stop)
             return True
-        except (plyvel.Error, RuntimeError, OSError) as error:
-            raise self._fail(error) from error
-        finally:
-            self._is_merging = False
 
     def _merge(self, start: bytes, stop: bytes) -> bool:
         """Merge the tables of a range, if there is room for the largest step of that: the write buffer goes
         into level 0, and all of that into level 1."""
         buffered = self._bytes_of("*.log")
         needed = min(buffered + self._top_bytes() + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
-        free, had = self.free_bytes(), self._ballast.size
-        if free is not None:
-            if free + had < needed:
-                return False
-            # Further down a step rewrites live records, also of the neighbours of an empty range.
-            needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
-            if free < needed:
-                self._ballast.resize(max(0, had - (needed - free)))
+        # Further down a step rewrites live records, also of the neighbours of an empty range.
+        wanted = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
+        if not self._borrow_from_ballast(least=needed, wanted=wanted):
+            return False
         self._db.compact_range(start=start, stop=stop)
+        return True
+
+    def _borrow_from_ballast(self, *, least: int, wanted: int) -> bool:
+        """Make up to ``wanted`` bytes free. False: not even ``least`` can be, and the ballast stays."""
+        free, had = self.free_bytes(), self._ballast.size
+        if free is not None and free < wanted:
+            if free + had < least:
+                return False
+            self._ballast.resize(max(0, had - (wanted - free)))
         return True
 
     def close(self) -> None:

@@ -51,6 +51,10 @@ class Disk(Sized, Protocol):
         """Keep the ballast at its size; return the bytes that are free beside all of it, if known."""
         ...
 
+    def delete_obsolete_tables(self) -> None:
+        """Give back the space of files that a merge has replaced. Raises ``StorageFailed``."""
+        ...
+
     def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
         """Give the space of deleted records in a range back to the file system. False: there is no room to
         do it in. ``is_empty``: all its records are deleted. Raises ``StorageFailed``."""

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from functools import partial
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
+import trio
 
+from journal.node.reclaim import Reclaimer
+from journal.node.room import Survey
 from journal.storage.leveldb import LevelDBStorage
+from journal.storage.records import CURRENT, family_end
 from journal.storage.sizing import MIB, merge_bytes, next_ballast_bytes, step_bytes, top_bytes_max
 from journal.storage.usage import split
+from tests.support.waiting import until
 
 KEYS = [b"a%08d" % number for number in range(200)]
 
@@ -39,6 +46,37 @@ def test_garbage_that_a_view_has_kept_goes_once_the_view_does(storage):
     storage.reclaim(b"a", KEYS[-1], is_empty=True)
     assert storage.size_bytes() < MIB
     assert [key for key, _value in storage.iterate(b"a", b"b")] == KEYS[-1:]
+
+
+async def test_tables_that_an_iterator_has_kept_go_without_further_writes(storage):
+    reading = storage.iterate(b"a", b"b")
+    next(reading)
+    storage.write_now([(key, None) for key in KEYS], sync=False)
+    storage.reclaim(b"a", b"b", is_empty=True)
+    storage.delete_obsolete_tables()
+    assert len(list(reading)) == len(KEYS) - 1
+    assert storage.bytes_in(b"a", b"b") < MIB and storage.size_bytes() > 18 * MIB
+    await reclaim_until(storage, lambda: storage.size_bytes() < MIB, is_quiet=True)
+
+
+async def test_a_busy_leader_merges_what_would_hide_that_a_snapshot_fits_a_resting_peer(storage):
+    for value in (os.urandom(100_000), None):
+        storage.write_now([(CURRENT + key, value) for key in KEYS], sync=False)
+        if value:
+            storage.reclaim(b"a", b"z", is_empty=False)
+    garbage = partial(storage.bytes_in, CURRENT, family_end(CURRENT))
+    assert garbage() > 18 * MIB
+    await reclaim_until(storage, lambda: garbage() < MIB, is_quiet=False, replaced_bytes=garbage())
+
+
+async def reclaim_until(storage, holds, *, is_quiet, replaced_bytes=0):
+    room = Mock(surveyed=Survey(), is_low=False, snapshots_cleared=0, has_resting_peer=True)
+    reclaimer = Reclaimer(Mock(), storage, room, Mock(replaced_bytes=replaced_bytes))
+    reclaimer.surveyed(is_quiet=is_quiet)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reclaimer.run)
+        await trio.to_thread.run_sync(until, holds)
+        nursery.cancel_scope.cancel()
 
 
 def test_batches_around_a_merge_are_synced(storage, monkeypatch):

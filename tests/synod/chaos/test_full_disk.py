@@ -138,7 +138,7 @@ def test_a_node_that_is_full_of_compacted_history_frees_itself(tmp: Path) -> Non
     ):
         while "disk.resting" not in nodes.log(2):
             churn(journal, 8)
-        churn(journal, 8)
+        churn(journal, 64)  # more than it can store, even if a merge gives some room back
         journal.compact(journal.revision())
         until(lambda: free_mib(tmp / "node-2") > 36, "the space is back")
         until(lambda: len(chains(journal)) == 1, "node 2 has caught up")
