@@ -51,6 +51,10 @@ KEPT_PART: Final = 0.875
 PATIENCE_S: Final = 6.0
 """So long after a disk became full, clients are told to retry if the journal is bounded (it is making room)
 or a quorum has room. Less than a command's timeout, so that a command ends with the reason."""
+ABSENCE_S: Final = 600.0
+"""A node with room may be silent this long, as for a reboot, before history is given up for a low disk."""
+ABSENCE_WHEN_FULL_S: Final = 15.0
+"""The same while offers are refused for want of it: enough for a restart."""
 RETRY_AFTER_MS: Final = 200
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 """With more deleted values held back in a node's memory, deletes are refused too, until a compaction."""
@@ -215,7 +219,13 @@ class Room:
         peers = core.peers_progress.values()
         if core.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
             return 0
-        return compaction(self._alive(now), core.membership.voter_ids, compacted, self.plan(now))
+        # Lost history does not come back, but a silent node usually does.
+        absence_s = ABSENCE_WHEN_FULL_S if self.plan(now).needs_room else ABSENCE_S
+        members = {
+            node: peer for node, peer in core.peers_progress.items() if now - peer.last_heard < absence_s
+        }
+        members |= self._alive(now)
+        return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
 
     def _alive(self, now: float) -> dict[NodeId, PeerProgress]:
         core, progress = self._core, self._core.peers_progress
@@ -226,12 +236,17 @@ class Room:
 
     def plan(self, now: float) -> Plan:
         """Return what this node does about full disks. One that does not lead knows only of its own."""
-        core, node = self._core, self._config.node
+        core = self._core
         progress = core.peers_progress
         if not core.full and not any(peer.full for peer in progress.values()):
             return Plan()
-        alive = self._alive(now)
-        return plan(node, alive, core.membership.voter_ids, self._config.paxos.accept_ahead_slots_max)
+        return self._plan_with(self._alive(now))
+
+    def _plan_with(self, members: dict[NodeId, PeerProgress]) -> Plan:
+        config = self._config
+        return plan(
+            config.node, members, self._core.membership.voter_ids, config.paxos.accept_ahead_slots_max
+        )
 
     def full(self, now: float) -> SpaceFull | None:
         """Why nothing that grows the space is taken in: a full node is needed. None: it is."""

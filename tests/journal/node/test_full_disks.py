@@ -200,6 +200,25 @@ async def test_one_low_disk_compacts_nothing_and_two_do(autojump_clock: object) 
             assert leader.space.compacted == compacted
 
 
+@pytest.mark.parametrize(("free", "patience_s"), [(PLENTY, 30), (RESERVE - 1, 15)])
+async def test_a_short_absence_beside_a_low_disk_costs_no_history(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, free: int, patience_s: int
+) -> None:
+    monkeypatch.setattr("journal.node.room.ABSENCE_S", 30)
+    async with running(3, SMALL) as cluster:
+        leader = await fill(cluster)
+        await submit(leader, Offer((Put(KEY, Retention(disk_percent=10).pack()),)))
+        low, absent = followers(cluster, leader)
+        leave(storage_of(cluster, low), free)
+        room = cluster.nodes[low].parts.room
+        room.surveyed = room.surveyed._replace(compact_to=2, for_room=2)
+        await cluster.kill(absent)
+        await trio.sleep(patience_s - 2)
+        assert leader.space.compacted == 0
+        await trio.sleep(4)
+        assert leader.space.compacted == 2
+
+
 async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: object) -> None:
     async with running(3, SMALL) as cluster:
         first = await fill(cluster)

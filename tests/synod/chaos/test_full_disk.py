@@ -107,7 +107,7 @@ def fill(journal: SyncJournal, stop: Callable[[], bool], values: int = 400) -> i
 def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> None:
     with (
         small_disk(tmp / "node-2", 72) as grow,
-        started(tmp, reserve_mib=44) as nodes,
+        started(tmp, "--election-timeout-ms", "3000", reserve_mib=44) as nodes,
         connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
     ):
         journal.put(b"first", b"1")
@@ -116,7 +116,8 @@ def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> 
         fill(journal, lambda: "disk.resting" in nodes.log(2))
         assert "leader.disk_full" in nodes.log(2)
         journal.put(b"after", b"1")
-        assert any("node 2 full: the others go on" in health(journal, nodes.endpoints[n]) for n in (1, 3))
+        alarm = "node 2 full: the others go on"
+        until(lambda: any(alarm in health(journal, nodes.endpoints[n]) for n in (1, 3)))
         until(lambda: Once([nodes.endpoints[2]]).get_many([b"after"], consistency=LOCAL).records[0])
         assert not any(getattr(status, "compacted", 0) for status in journal.statuses().values())
         with connect([nodes.endpoints[2]], config=PATIENT) as through_it:
