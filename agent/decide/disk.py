@@ -17,7 +17,7 @@ else has filled costs few tasks, or none.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -45,6 +45,8 @@ MATCH_PART = 10
 """Writes alone stop a task early only if they differ from the loss by no more than this part of it."""
 CLEANUP_S = 10.0
 """What it takes until the room of a cancelled pull or fetch is back."""
+REFUSED_MAX = 100
+"""Workloads that a gauge refuses at once; the oldest is forgotten."""
 SMALL_PART = 64
 """A stopped task that holds less than this part of ``Lines.much`` is not worth its logs."""
 
@@ -129,7 +131,7 @@ class Gauge:
     free: int = 0
     is_short: bool = False
     is_watched: bool = False
-    refused: set[Workload] = field(default_factory=set)
+    refused: deque[Workload] = field(default_factory=lambda: deque(maxlen=REFUSED_MAX))
     """Those of which a task was stopped for files that stay. None of them starts while room is low."""
     _at: float | None = None
     _had_deficit: bool = False
@@ -244,8 +246,10 @@ class Gauge:
         coming = sum(use.held for use in uses.values() if self._is_to_be_freed(use))
         is_traced, now = bool(suspects), self._at or 0.0
         writers = _explaining(kept, loss) if is_traced else [] if loading else self._writing_in_step(running)
+        if self._deficit <= 0:
+            writers = self._brisk_workloads(writers, running, mark, is_traced)
         if writers and self._must_stop(writers, running, coming, is_traced):
-            self.refused.update(running[task].workload for task in writers)
+            self.refused.extend({running[task].workload for task in writers}.difference(self.refused))
             self._spares_up_to = _left_by(writers, running, is_traced)
             return writers
         if self._deficit <= 0:
@@ -259,12 +263,25 @@ class Gauge:
         spares_idle = is_freeing or now < self._spares_until
         return self._over_claims(running, suspects, self._deficit - coming, spares_idle)
 
+    def _brisk_workloads(
+        self, writers: list[str], running: dict[str, Use], since: _Mark, is_traced: bool
+    ) -> list[str]:
+        """Return the writers whose workload is brisk by itself: ten slow databases are not one greedy job."""
+        taken = Counter[Workload]()
+        for task in writers:
+            before = _left_by([task], since.uses, is_traced)
+            taken[running[task].workload] += _left_by([task], running, is_traced) - before
+        return [task for task in writers if self._is_brisk(taken[running[task].workload], since)]
+
+    def _is_brisk(self, taken: int, since: _Mark) -> bool:
+        return taken * BRISK_S >= self.lines.much * ((self._at or 0.0) - since.at)
+
     def _must_stop(self, writers: list[str], running: dict[str, Use], coming: int, is_traced: bool) -> bool:
         """Judge the writers of files that stay. ``is_traced``: not only their writes are known, but where."""
         lines, recent, before = self.lines, self._marks[0], self._before_low
         assert before is not None
         left = _left_by(writers, running, is_traced)
-        is_brisk = (recent.free - self.free) * BRISK_S >= lines.much * ((self._at or 0.0) - recent.at)
+        is_brisk = self._is_brisk(recent.free - self.free, recent)
         if self._deficit > 0:
             # Stopping others would only give a brisk one more to fill. A slow one is ranked with them.
             return is_brisk or not is_traced or all(use.held - use.claim <= left for use in running.values())

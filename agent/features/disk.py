@@ -24,6 +24,7 @@ from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
 from agent.features.directories import JobDirectories
 from agent.host.folder import VOLUMES
+from cluster.records import DesiredStatus
 
 ROUND_S = 0.1
 """How long one round measures, unless there are very many tasks."""
@@ -296,7 +297,9 @@ class Disk(Feature):
             }
 
     async def _delete_temporary(self, task: str, files: dict[str, OpenFile]) -> None:
-        if not files or task not in self._agent.local:
+        ended = self._agent.local.get(task)
+        # One that ended by itself just before has kept its result, and these files may be part of that.
+        if not files or ended is None or ended.task.desired_status is not DesiredStatus.STOPPED:
             return
         spared = {str(self.context.folder.path)}
         for local in self._agent.local.values():

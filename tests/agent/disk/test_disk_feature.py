@@ -15,7 +15,9 @@ from agent.decide.model import ContainerState, Phase
 from agent.disk import created
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
+from cluster.offers import stopped
 from cluster.records import TaskOverride
+from cluster.records.disk import EVICTED
 from tests.agent.disk.test_disk_meter import holding, put, start_time
 from tests.support.agent.processes import local_task
 
@@ -26,7 +28,7 @@ LINES = lines_of(BYTES, CAPACITY)
 class Machine:
     def __init__(self, folder, monkeypatch):
         self.folder, self.free, self.evicted, self.fetching = folder, CAPACITY, {}, set()
-        self.agent = Mock(local={}, host_of=str, evict=self.evicted.setdefault, is_emptying_trash=False)
+        self.agent = Mock(local={}, host_of=str, evict=self.evict, is_emptying_trash=False)
         self.agent.machine.containers, self.agent.has_stopped = {}, lambda _task: False
         sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
         monkeypatch.setattr(os, "statvfs", lambda _path: Mock(f_bavail=self.free, **sizes))
@@ -42,6 +44,11 @@ class Machine:
             context.feature.return_value = AsyncMock(is_fetching_for=self.fetching.__contains__)
             self.disk = Disk(context, "", "")
             yield
+
+    def evict(self, task, reason):
+        self.evicted.setdefault(task, reason)
+        local = self.agent.local[task]
+        self.agent.local[task] = replace(local, task=stopped(local.task, code=EVICTED, reason=reason, now=0))
 
     def start(self, local):
         self.disk.before_write(local)
@@ -89,7 +96,10 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
     assert "files that stay" in await machine.disk.prepare(retry)
 
 
-async def test_a_claim_holds_in_a_tmpfs_and_what_was_filled_there_is_deleted(machine, monkeypatch):
+@pytest.mark.parametrize("exits_first", [False, True])
+async def test_a_claim_holds_in_a_tmpfs_and_what_a_killed_task_filled_goes(machine, monkeypatch, exits_first):
+    if exits_first:
+        machine.agent.evict = machine.evicted.setdefault
     hog = local_task("true", task="hog")
     with TemporaryDirectory(dir="/dev/shm") as temporary:
         monkeypatch.setattr(created, "TEMPORARY", [temporary])
@@ -100,7 +110,7 @@ async def test_a_claim_holds_in_a_tmpfs_and_what_was_filled_there_is_deleted(mac
                 put(big, 2)
                 await machine.round(pid=pid)
             await machine.round()
-        assert "DiskLimitError" in machine.evicted["hog"] and not big.exists()
+        assert "DiskLimitError" in machine.evicted["hog"] and big.exists() == exits_first
 
 
 async def test_pressure_deletes_no_temporary_file_on_another_disk(machine, monkeypatch):

@@ -44,6 +44,7 @@ class Writer:
     unseen: float = 0
     overwrites: float = 0
     is_loading: bool = False
+    group: str = ""
     ends_at: float = float("inf")
 
     def use(self, now):
@@ -52,6 +53,7 @@ class Writer:
         held = 0 if now >= self.ends_at + DELETE_S else self.held + self.scratch * ran
         kept = self.kept + int(self.volume * ran)
         use = Use(int(held), self.claim, kept, int(written), self.ends_at == float("inf"))
+        use = use._replace(workload=("", self.group, ""))
         return use._replace(written=0, is_loading=True) if self.is_loading else use
 
     def taken(self, now):
@@ -150,13 +152,23 @@ def test_a_service_goes_past_a_machine_that_refuses_it():
         world.add_instance(name)
     world.create(desired=2)
     gauge.observe(0, LINES.kept, CAPACITY)
-    gauge.refused.add(("", world.service().group, world.service().task_definition))
+    gauge.refused.append(("", world.service().group, world.service().task_definition))
     alive = Alive(incarnation="1", refused_services=refused_services([gauge]))
     world.offer(Offer((Put(keys.alive(CLUSTER, "full"), alive.pack()),)))
     world.run_until(world.steady, 60)
     assert {view.instance for view in world.tasks()} == {"other"}
     gauge.observe(1, LINES.low, CAPACITY)
     assert not refused_services([gauge])
+
+
+@pytest.mark.parametrize(("groups", "stopped"), [("abcdefghij", 0), ("a" * 10, 10)])
+def test_slow_writers_add_up_only_within_a_workload(groups, stopped):
+    tasks = {str(index): Writer(volume=4 * MIB / 60, group=group) for index, group in enumerate(groups)}
+    assert len(play(LINES.low, tasks, seconds=1500)[0]) == stopped
+
+
+def test_another_program_does_not_make_a_slow_writer_brisk():
+    assert not play(LINES.low, {"db": Writer(volume=20 * MIB / 60)}, foreign=18 * MIB / 60, seconds=1500)[0]
 
 
 def test_a_modest_writer_may_use_what_a_greedy_one_has_left():

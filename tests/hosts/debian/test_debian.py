@@ -151,6 +151,7 @@ def test_a_task_that_fills_the_disk_is_stopped_and_no_other(site: Site, image: d
     site.run("job", "run", site.file("filler.yaml", job), "--wait")
     assert DISK_PRESSURE in site.json("job", "attempts", "filler")["attempts"][0]["reason"]
     site.synod("put", "still", "writable")
+    site.guest.ok("rm -f /var/tmp/fill.*")  # a process's closed files stay, and the agent warns until they go
     site.is_well()
     assert site.tasks() == before
 
