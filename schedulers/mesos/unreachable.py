@@ -1,21 +1,27 @@
 """Which of frameworks' tasks on unreachable instances to give up. PURE.
 
 Such a task may well run on. Its framework launches a replacement only after it has been told of the loss, so
-the task cannot be given up together with that launch, as a job's is. It is given up once there is room.
+the task cannot be given up together with that launch, as a job's is. It is given up once there is room
+that the framework could get.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 
-from cluster.containers.confinement import CONFINES
-from cluster.fit.demands import Demand
+from cluster.batch.sharing import Contender, may_preempt, standings
+from cluster.fit.demands import demands_of
 from cluster.fit.feasible import Judge, Need
+from cluster.kinds import Kind
 from cluster.offers.resource_offers import LIFETIME_S
-from cluster.records import Claim
-from cluster.state import ClusterState, TaskView
+from cluster.records import Claim, Task
+from cluster.records.shares import charge_of
+from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.state.planned import PlannedState
+from schedulers.job.draft import priority_of
+from schedulers.job.frameworks import PRIORITY
 from schedulers.losses import UNREACHABLE_S_MAX
 
 LOST = "Given up: its instance is lost"
@@ -38,15 +44,22 @@ def to_give_up(
     tasks = [view for instance in lost_s for view in tasks_on(state, cluster, instance)]
     if all(view.task.abandoned for view in tasks):
         return
-    room = _Room(state, cluster)
+    room = _Room(state, cluster, now - min(lost_s[view.instance] for view in tasks))
     given_up = [view for view in tasks if view.task.abandoned and view.task.stopped_reason == LOST]
     for group in _groups([view for view in given_up if now < (view.task.stopping_at or 0.0) + LIFETIME_S]):
         room.take(group)
     yield from (view for view in tasks if view.is_to_stop and not view.task.abandoned)
     ending = {view.id for view in tasks if view.is_to_stop}
     for group in _groups([view for view in tasks if not view.is_to_stop]):
-        if _host(group[0]) in ending or lost_s[group[0].instance] >= UNREACHABLE_S_MAX or room.take(group):
+        is_over = _host(group[0]) in ending or lost_s[group[0].instance] >= UNREACHABLE_S_MAX
+        if is_over or (_is_subscribed(state, group[0]) and room.take(group)):
             yield from group
+
+
+def _is_subscribed(state: ClusterState, view: TaskView) -> bool:
+    """A framework that is cut off too cannot launch a replacement."""
+    assert view.task.framework is not None
+    return view.task.framework.id in state.records(Kind.SUBSCRIPTION, view.cluster)
 
 
 def _host(view: TaskView) -> str:
@@ -64,10 +77,13 @@ def _groups(tasks: Sequence[TaskView]) -> list[list[TaskView]]:
 
 
 class _Room:
-    """What is free, or only offered."""
+    """What is free or only offered, and what a framework could win from jobs."""
 
-    def __init__(self, state: ClusterState, cluster: str) -> None:
+    def __init__(self, state: ClusterState, cluster: str, waiting_since: float) -> None:
         self._state, self._cluster = PlannedState(state, cluster), cluster
+        self._waiting_since = waiting_since
+        self._standings = standings(state, cluster)
+        self._won: set[str] = set()
         self._too_large: list[Need] = []
         for instance, holds in state.room_held(cluster).items():
             for hold in (at.record for at in holds.values() if at.record.offered_to):
@@ -81,12 +97,44 @@ class _Room:
             memory=sum(each.memory for each in claims),
             resources=sum((Counter(each.resources) for each in claims), Counter[str]()),
         )
-        need = Need(claim=claim, demands=(Demand(CONFINES, None),) if group[0].task.confined else ())
+        host = group[0].task
+        at, tenant = self._state.definition(host.task_definition), host.team if host.confined else ""
+        demands = demands_of(at.record, tenant=tenant, overrides=host.overrides) if at else ()
+        need = Need(claim=claim, demands=demands, team=host.team)
         if need in self._too_large:
             return False
-        instance = next(filter(Judge(self._state, need).room, self._state.instances(self._cluster)), None)
+        judge = Judge(self._state, need)
+        candidates = chain(self._state.instances(self._cluster), self._win_from_jobs(need))
+        instance = next(filter(judge.room, candidates), None)
         if instance is None:
             self._too_large.append(need)
         else:
             self._state.take(instance.id, claim)
         return instance is not None
+
+    def _win_from_jobs(self, need: Need) -> Iterator[InstanceView]:
+        """Count the room of one job's task after the other as free, and yield its instance."""
+        state, cluster = self._state, self._cluster
+        for instance in [view.id for view in state.instances(cluster) if view.connected]:
+            for view in state.live_tasks(cluster, instance):
+                if view.id not in self._won and self._would_give_way(view.task, need):
+                    self._won.add(view.id)
+                    team, claim = view.task.team, view.task.claim
+                    self._standings[team] = self._standings[team].plus(charge_of(claim), -1)
+                    state.take(instance, claim, -1)
+                    yield from filter(None, [state.instance(cluster, instance)])
+
+    def _would_give_way(self, task: Task, need: Need) -> bool:
+        link = task.job
+        view = self._state.job(self._cluster, link.job) if link else None
+        if link is None or view is None or not {task.team, need.team} <= self._standings.keys():
+            return False
+        # Behind a queue of jobs, room is never seen free. The framework would have had its turn at this.
+        if link.attempt == 1 and task.created_at >= self._waiting_since:
+            return True
+        if (step := view.job.step(link.step)) is None or not step.preemptible:
+            return False
+        charge = charge_of(need.claim)
+        waiting = Contender(self._standings[need.team].plus(charge, -1), charge, PRIORITY)
+        running = Contender(self._standings[task.team], charge_of(task.claim), priority_of(view.job, step))
+        return may_preempt(waiting, running, for_fairness=True)

@@ -2,18 +2,22 @@
 
 from math import inf
 
+import pytest
+
+from cluster.fit.demands import Demand
 from cluster.offers.tasks import stopping
 from cluster.records import StopCode
 from schedulers.losses import UNREACHABLE_S_MAX
 from scripts.replay.virtual import GRACE_S
 from tests.support.schedulers.frameworks import MesosWorld
+from tests.support.schedulers.jobs import SLOT
 
 
-def cut_off(tasks, *, uses_executors=False):
+def cut_off(tasks, *, uses_executors=False, **framework):
     """Return a framework whose tasks' grace is over, in a cluster without room."""
     world = MesosWorld(tasks)
     world.script = lambda _task: (100_000, 0)
-    client = world.framework("f", wanted=tasks)
+    client = world.framework("f", wanted=tasks, **framework)
     client.uses_executors = uses_executors
     world.run(1)
     client.answer_s = inf
@@ -72,3 +76,38 @@ def test_without_room_a_task_is_given_up_after_the_long_limit():
     assert client.tasks
     world.run(20)
     assert not client.tasks
+
+
+def test_no_task_is_given_up_while_its_framework_is_cut_off_too():
+    world, client = cut_off(1, failover_timeout_s=1000)
+    client.leave(), world.machine(1)
+    world.run(200)
+    assert client.tasks
+    client.subscribe()
+    world.run(10)
+    assert not client.tasks
+
+
+def test_a_machine_that_cannot_run_the_task_is_no_room(monkeypatch):
+    world, client = cut_off(1)
+    monkeypatch.setattr("schedulers.mesos.unreachable.demands_of", lambda *_, **__: (Demand("docker", None),))
+    world.machine(1)
+    world.run(30)
+    assert client.tasks
+
+
+@pytest.mark.parametrize(
+    ("preemptible", "job_task_s", "is_given_up"),
+    [(True, 9999, True), (False, 100.7, True), (False, 9999, False)],
+)
+def test_room_counts_that_the_framework_could_win_from_a_queue_of_jobs(preemptible, job_task_s, is_given_up):
+    world = MesosWorld(1)
+    world.script = lambda task: (job_task_s if task.task.job else 100_000, 0)
+    world.share("a", guaranteed={"cpu": SLOT}), world.share("b")
+    world.framework("f", team="a", wanted=1)
+    world.run(1)
+    world.machine(2), world.submit("j", world.step(count=100, preemptible=preemptible), team="b")
+    world.run(20)
+    world.disconnect("m0")
+    world.run(GRACE_S + 250)
+    assert any(view.task.framework for view in world.stopped) == is_given_up
