@@ -34,6 +34,7 @@ from cluster.records import (
     TaskOverride,
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
+from cluster.records.instances import refused_service
 from cluster.records.memberships import Membership
 from cluster.records.pins import Pinned
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
@@ -83,6 +84,8 @@ class Need:
     pools: tuple[CapacityProviderStrategyItem, ...] = ()
     launch_type: str = ""
     """Both as in ``cluster.fit.strategies.strategy_in``."""
+    service: str = ""
+    """As ``Alive.refused_services`` would name it."""
 
 
 def need_of(
@@ -121,7 +124,7 @@ def need_of(
 
 
 def need_of_service(service: Service, definition: TaskDefinition) -> Need:
-    return need_of(
+    need = need_of(
         definition,
         group=service.group,
         constraints=service.placement_constraints,
@@ -132,6 +135,7 @@ def need_of_service(service: Service, definition: TaskDefinition) -> Need:
         launch_type=service.launch_type,
         membership=service.primary.membership if service.primary else None,
     )
+    return replace(need, service=refused_service(service.group, definition.name))
 
 
 def allowance(state: ClusterState, cluster: str, need: Need) -> int:
@@ -260,7 +264,8 @@ class Judge:
         """
         if view.capacity is None or view.alive is None or view.status is not InstanceStatus.ACTIVE:
             return 0
-        if view.alive.record.trouble and self.trouble(view):
+        alive = view.alive.record
+        if (alive.trouble or alive.refused_services) and self.trouble(view):
             return 0
         left, claim = view.capacity.record, self.need.claim
         if MACHINE_ATTRIBUTE in view.attributes:
@@ -307,6 +312,8 @@ class Judge:
 
     def trouble(self, view: InstanceView) -> str:
         """Return why a connected agent cannot start such a task now; continues "instance x"."""
+        if view.alive is not None and self.need.service in view.alive.record.refused_services:
+            return "is low on disk space, because a task of this service filled it"
         if view.alive is None or not (alive := view.alive.record).trouble:
             return ""
         if not alive.takes_processes:

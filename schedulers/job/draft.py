@@ -10,10 +10,10 @@ from math import ceil
 
 from cluster import keys, offers
 from cluster.fit.demands import JOB_DIRECTORIES
-from cluster.fit.feasible import Need
+from cluster.fit.feasible import Judge, Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
-from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, TaskOverride
+from cluster.records import ContainerOverride, InstanceStatus, KeyValue, Task, TaskDefinition, TaskOverride
 from cluster.records.jobs import Attempt, Job, JobState, Step
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
@@ -144,8 +144,8 @@ class JobDraft(Source):
     def _replacements(self, draft: StepDraft) -> Iterator[PendingRequest]:
         """Yield a request for each set of instances that its unreachable tasks avoid.
 
-        A gang asks for its unreachable and its finished tasks: the others will give their own room back.
-        Leases end at different moments, so that includes those whose grace still runs.
+        A gang asks for all its tasks but those that can start again in the room that they give back.
+        Leases end at different moments, so tasks whose grace still runs count as unreachable.
         """
         step, unreachable = draft.step, [it for it in draft.unreachable if draft.ready >> it.index & 1]
         unreachable += draft.in_grace if unreachable else ()
@@ -159,11 +159,17 @@ class JobDraft(Source):
             since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or self._now for it in attempts))
             others = [each for each in draft.running.values() if each not in attempts] if step.gang else []
             tasks = (self._state.task(self._view.cluster, each.task) for each in others)
-            survivors = tuple(task.instance for task in tasks if task and not task.stopped)
-            finished = len(others) - len(survivors)
-            request = self._request(draft, need, len(attempts) + finished, since, replaces=True)
-            request.survivors, request.finished = survivors, finished
+            running = [task.instance for task in tasks if task and not task.stopped]
+            survivors = tuple(instance for instance in running if self._takes_back(need, instance))
+            count = len(attempts) + len(others) - len(survivors)
+            request = self._request(draft, need, count, since, replaces=True)
+            request.survivors, request.finished = survivors, len(others) - len(running)
             yield request
+
+    def _takes_back(self, need: Need, instance: str) -> bool:
+        """Say whether a task could start again in the room that it gives back on an instance."""
+        view, judge = self._state.instance(self._view.cluster, instance), Judge(self._state, need)
+        return view is not None and view.status is InstanceStatus.ACTIVE and not judge.trouble(view)
 
     def _request(
         self,
@@ -245,7 +251,9 @@ class JobDraft(Source):
         self.progress.did["start"] += len(attempts)
 
     def give_up(self, request: PendingRequest) -> None:
-        self._give_up(request, request.unit - request.finished)
+        self._give_up(
+            request, len(self._unreachable[request.step, request.need.avoid]) if request.gang else 1
+        )
 
     def _give_up(self, request: PendingRequest, count: int) -> list[Attempt]:
         """Return the attempts that follow."""

@@ -146,7 +146,8 @@ class Ledger:
 
     def write_off(self, request: PendingRequest) -> None:
         """Count unreachable tasks as gone in their team's share: it may get nothing out of them."""
-        self._changes.setdefault(request.team, []).append((charge_of(request.need.claim), -request.count))
+        charged = request.count - request.finished
+        self._changes.setdefault(request.team, []).append((charge_of(request.need.claim), -charged))
 
     def hold(self, held: Held, by: int = 1) -> None:
         """Count a hold or a stored resource offer; ``by`` -1 gives its room back."""

@@ -56,7 +56,7 @@ class PendingRequest:
     replaces: bool = False
     """Whether its tasks take the place of unreachable ones, whose quota the placing offer gives back."""
     survivors: tuple[str, ...] = ()
-    """Of a gang that ``replaces``: the instance of each of its tasks that still run within reach."""
+    """Of a gang that ``replaces``: the instance of each of its tasks that can start again where it runs."""
     finished: int = 0
     """Of such a gang: how many of ``count`` have ended, and so have no quota to give back."""
     charge: Amounts = field(init=False)
@@ -108,7 +108,7 @@ class PendingRequest:
     def shape(self) -> Hashable:
         """Return what requests have in common of which one finds no place if another finds none."""
         need = self.need
-        group = need.group if need.constraints else ""
+        group = need.service or (need.group if need.constraints else "")
         named = tuple(sorted(need.claim.resources.items()))
         where = need.constraints, need.demands, need.volumes, need.avoid, need.pools, need.launch_type
         return need.claim, named, group, *where, self.unit, self.may_borrow, self.replaces, self.finished

@@ -147,7 +147,7 @@ class _Reasons:
         placement, state = request.placement(self._cluster, request.unit), self._state
         if request.replaces:
             state = PlannedState(state, self._cluster)
-            state.charge(request.team, request.need.claim, -request.unit)
+            state.charge(request.team, request.need.claim, request.finished - request.unit)
         try:
             plan = place(state, placement, random.Random(0))
         except (QueryInvalid, StrategyInvalid) as error:

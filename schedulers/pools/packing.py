@@ -106,7 +106,7 @@ class Packing:
             self._census.pools[name] for name in dict.fromkeys(names.values()) if name in self._census.pools
         ]
         if request.replaces:
-            self.sketch.charge(request.team, need.claim, -request.count)
+            self.sketch.charge(request.team, need.claim, request.finished - request.count)
         count = min(request.count, allowance(self.sketch, self._cluster, need))
         count = 0 if count < request.unit else count
         if count < request.count:

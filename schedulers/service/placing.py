@@ -10,7 +10,6 @@ from cluster.fit.feasible import Judge, Need, need_of_service, over_quota
 from cluster.fit.strategies import NONE, Placed, Strategy, strategy_in
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
-from cluster.records.instances import refused_service
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.state.planned import PlannedState
@@ -53,14 +52,9 @@ def choose(
     ``leaving`` counts its tasks that are about to go, by instance: what stays is to be even.
     ``lost``: see ``Need``; ``placed`` and ``waiting``: see ``Request``.
     """
-    name = refused_service(service.group, definition.name)
-    views = state.instances(cluster)
-    refusing = frozenset(
-        view.id for view in views if view.alive and name in view.alive.record.refused_services
-    )
     request = Request(
         cluster=cluster,
-        need=replace(need_of_service(service, definition), lost=lost, avoid=refusing),
+        need=replace(need_of_service(service, definition), lost=lost),
         count=count,
         strategy=service.placement_strategy or SPREAD,
         leaving=leaving,

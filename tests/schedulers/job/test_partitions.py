@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from cluster import keys, offers
-from cluster.records import Deployment, InstanceStatus, Service, ServiceStatus
+from cluster.records import Alive, Deployment, InstanceStatus, Service, ServiceStatus
 from cluster.records.jobs import GANG_TASKS_MAX
 from journal.offers import Offer, Put
 from schedulers.job.outcomes import LOSSES_MAX
@@ -338,3 +338,42 @@ def test_a_service_of_a_team_at_its_maximum_is_replaced_if_there_is_room():
     world.machine(1)
     world.run(1)
     assert machines(world, None) == ["m2"] and world.charged("a") == 1
+
+
+def report(world, instance, **facts):
+    world.must(Offer((Put(keys.alive(C, instance), Alive(incarnation="1", **facts).pack()),)))
+
+
+@pytest.mark.parametrize("is_draining", [False, True])
+def test_a_gang_needs_new_room_for_a_member_whose_machine_takes_no_tasks(is_draining):
+    world = started(1, 1, 1, count=3, gang=True)
+    if is_draining:
+        record = replace(world.state.instance(C, "m1").record, status=InstanceStatus.DRAINING)
+        world.must(Offer((Put(keys.instance(C, "m1"), record.pack()),)))
+    else:
+        report(world, "m1", trouble="its disk is full")
+    world.disconnect("m0"), world.machine(1)
+    world.run(GRACE_S + 30)
+    assert not world.stopped
+    world.machine(1)
+    world.run(30)
+    assert sorted(machines(world)) == ["m2", "m4", "m5"]
+
+
+@pytest.mark.parametrize("has_free_machine", [False, True])
+def test_room_is_made_for_a_service_only_where_it_is_not_refused(has_free_machine):
+    world = started(1)
+    world.must(offers.create_cluster(C))
+    world.copies.append(Copy(world, ServiceController(healthy_after_s=1.0)))
+    definition = world.define()
+    report(
+        world, world.machine(1) if has_free_machine else "m0", refused_services=(f"service:web {definition}",)
+    )
+    deployment = Deployment(id="ecs-svc/1", task_definition=definition)
+    service = Service(
+        service_name="web", task_definition=definition, desired_count=1, deployments=(deployment,)
+    )
+    world.must(Offer((Put(keys.service(C, "web"), service.pack()),)))
+    world.run(120)
+    is_job = {task.instance: bool(task.task.job) for task in world.running()}
+    assert is_job == ({"m0": False, "m2": True} if has_free_machine else {"m0": True})
