@@ -122,6 +122,8 @@ class Haproxy:
         self._folder = folder
         self._written = ""
         self._admitted: dict[str, frozenset[str]] = {}
+        self._unwritten: dict[str, set[str]] = {}
+        """Lists of clients that the worker has, and the disk did not take."""
 
     def runs(self) -> bool:
         """Say whether any of its processes is left: they inherit a lock. A silent one may still serve."""
@@ -167,7 +169,8 @@ class Haproxy:
     # -- the configuration --------------------------------------------------------------------------
 
     def write(self, config: Config) -> None:
-        """Keep the file up to date, for whoever reloads HAProxy by hand."""
+        """Keep the files up to date, for whoever reloads HAProxy by hand. Raises ``OSError``."""
+        self._write_clients()
         if config.text != self._written:
             fresh = self._folder / "haproxy.new"
             fresh.write_text(config.text, "utf-8")
@@ -176,6 +179,7 @@ class Haproxy:
 
     async def serve(self, config: Config) -> None:
         """Start it, or reload it while old connections go on. Where it refuses, it goes on as it was."""
+        self._write_clients()
         servers = self._folder / "servers"
         servers.write_text(_NO_SERVERS)
         (self._folder / "haproxy.check").write_text(config.text, "utf-8")
@@ -258,14 +262,21 @@ class Haproxy:
         changed = [file for file, ranges in files.items() if self._admitted.get(file) != ranges]
         loaded = await self._ask("show acl") if changed and self.runs() else ""
         for file in changed:
-            before, fresh = self._admitted.pop(file, None), self._folder / "clients.new"
-            after = set(patterns(files[file]))
-            (self._folder / FOLDER).mkdir(exist_ok=True)
-            fresh.write_text("\n".join((*after, "")))
-            fresh.replace(self._folder / file)
+            before, after = self._admitted.pop(file, None), set(patterns(files[file]))
+            self._unwritten[file] = after
+            with suppress(OSError):  # no worker is started until it is written
+                self._write_clients()
             if f"({file})" in loaded:
                 await self._change_patterns(file, None if before is None else set(patterns(before)), after)
             self._admitted[file] = files[file]
+
+    def _write_clients(self) -> None:
+        for file, ranges in list(self._unwritten.items()):
+            (self._folder / FOLDER).mkdir(exist_ok=True)
+            fresh = self._folder / "clients.new"
+            fresh.write_text("\n".join((*ranges, "")))
+            fresh.replace(self._folder / file)
+            del self._unwritten[file]
 
     async def _change_patterns(self, file: str, before: set[str] | None, after: set[str]) -> None:
         """A client that both lists admit is never refused. ``before``: None if it is not known."""

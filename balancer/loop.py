@@ -168,7 +168,12 @@ class Balancing:
             await self._haproxy.admit(client_files(self._wanted))  # before a stricter task gets a slot
             await self._arrange()
             await self._cut_unhealthy()
-            await self._configure(troubles)
+            try:
+                await self._configure(troubles)
+            except OSError as error:  # such as a full disk: targets can still come and go in its slots
+                self._refused = (f"HAProxy's files cannot be updated: {error.strerror or error}", 0.0)
+                troubles.insert(0, self._refused[0])
+                self.running = await self._haproxy.look()
             offers = self._news(await self._drain())
         except (HaproxyError, OSError) as error:
             self.running = Running()

@@ -91,7 +91,13 @@ def awaited_check(state: ClusterState, view: ServiceView) -> str:
         return "waiting for the container's health check to pass"
     if not any(at.record.serves for at in state.balancer_processes.values()):
         return "waiting for a load balancer: none is running"
-    return f"waiting for the container to {balancer_checks(state, view)}"
+    waiting = f"waiting for the container to {balancer_checks(state, view)}"
+    troubled = [
+        name
+        for name, at in sorted(state.balancer_processes.items())
+        if at.record.serves and at.record.troubles
+    ]
+    return f"{waiting}, or for balancer {troubled[0]} (see `synod status`)" if troubled else waiting
 
 
 def balancer_checks(state: ClusterState, view: ServiceView) -> str:

@@ -10,11 +10,14 @@ import ssl
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import httpx
 import pytest
 
 from agent.supervision.boot_notes import this_boot
+from balancer.clients import FOLDER
+from balancer.haproxy import Haproxy
 from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.records.tasks import MACHINE_SHUT_DOWN
@@ -114,6 +117,40 @@ def test_a_target_drains_across_a_reload_and_a_killed_balancer(world):
             a.gate.set()
         assert slow.result() == "a"
     world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
+
+
+def test_targets_come_and_go_while_a_balancers_disk_is_full(world):
+    a, b = world.server("a"), world.server("b")
+    group = world.group(a)
+    _, port = world.listener(forward(group))
+    world.wait("target_in_service", TargetGroupArn=group)
+    folder = world.cluster.folder / "balancer-1"
+    world.cluster.kill("balancer-1")
+    written = [folder / name for name in ("haproxy.new", "clients.new")]
+    for file in written:
+        file.unlink(missing_ok=True), file.symlink_to("/dev/full")
+    try:
+        world.cluster.start_extras()
+        world.elb.register_targets(TargetGroupArn=group, Targets=[b.target])
+        world.wait("target_in_service", TargetGroupArn=group)
+        world.elb.deregister_targets(TargetGroupArn=group, Targets=[a.target])
+        world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
+        assert ask(port) == "b"
+    finally:
+        for file in written:
+            file.unlink()
+    until(lambda: f":{b.target['Port']}" in (folder / "haproxy.cfg").read_text())
+
+
+async def test_no_worker_starts_with_a_list_of_clients_that_could_not_be_written(tmp_path):
+    haproxy, file = Haproxy(tmp_path), f"{FOLDER}/list"
+    (tmp_path / "clients.new").symlink_to("/dev/full")
+    await haproxy.admit({file: frozenset({"10.0.0.1"})})
+    with pytest.raises(OSError, match="No space"):
+        await haproxy.serve(Mock(text=""))
+    (tmp_path / "clients.new").unlink()
+    haproxy.write(Mock(text=""))
+    assert "10.0.0.1" in (tmp_path / file).read_text()
 
 
 def test_what_outlasts_the_delay_is_cut_off_in_old_and_new_workers(world):
