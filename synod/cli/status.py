@@ -83,10 +83,11 @@ def status(
         from synod.machine.probes import view_machine
 
         programs = view_machine(here, timeout_s)
+    ask = _ask_members if endpoints is None else _ask_strangers
     endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         access = find_access(identity, tls)
-        look = partial(_ask_strangers, endpoints, timeout_s, access)
+        look = partial(ask, endpoints, timeout_s, access)
         views, missing = _wait_ready(look, wait_s, as_json)
         cluster_id = next((view.said.cluster for view in views if view.said), None)
     else:
@@ -121,6 +122,16 @@ def _wait_ready(
                 return views, missing
             tell(missing)
             time.sleep(POLL_S)
+
+
+def _ask_members(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
+    """Also ask the members that have joined since this machine last updated its endpoints."""
+    views = _ask_strangers(endpoints, timeout_s, access)
+    answered = {view.node for view in views}
+    newest = max((view.said for view in views if view.said), key=lambda said: said.applied, default=None)
+    members = newest.members if newest else ()
+    joined = sorted({member.endpoint for member in members if member.node not in answered} - {*endpoints})
+    return views + _ask_strangers(joined, timeout_s, access) if joined else views
 
 
 def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:

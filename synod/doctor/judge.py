@@ -140,7 +140,7 @@ def _disk(disk: Disk) -> Finding:
         return Finding("disk", Level.PROBLEM, text, "fix that, or choose another --dir")
     if disk.free_mib < FREE_MIB_MIN:
         text = f"{disk.directory} has {disk.free_mib} MiB free, expected at least {FREE_MIB_MIN}"
-        return Finding("disk", Level.PROBLEM, text, "free space, or choose another --dir")
+        return Finding("disk", Level.PROBLEM, text, "free space; for a new cluster, choose another --dir")
     median, slowest = statistics.median(disk.sync_ms), max(disk.sync_ms)
     text = f"a sync in {disk.directory} takes {median:.1f} ms (slowest of {len(disk.sync_ms)}: {slowest:.1f})"
     if median <= SYNC_MS_SLOW and slowest < SYNC_MS_STALLED:

@@ -8,6 +8,8 @@ from synod.local.programs import ProgramView, view_each
 from synod.machine.folder import MachineFolder
 from synod.machine.plan import PROBE_PORTS
 
+NO_IDENTITY = "has no identity: if `synod join` or `machine create` was interrupted, run it again"
+
 
 def view_machine(folder: MachineFolder, timeout_s: float, *, with_node: bool = False) -> list[ProgramView]:
     """Return the readiness of each program. A node's own status says more than that."""
@@ -15,7 +17,8 @@ def view_machine(folder: MachineFolder, timeout_s: float, *, with_node: bool = F
 
     def view(program: str) -> ProgramView:
         endpoint = machine.at(PROBE_PORTS[program])
-        said = health(endpoint, timeout_s, folder.identity(program) / TRUSTED)
+        trusted = folder.identity(program) / TRUSTED
+        said = health(endpoint, timeout_s, trusted) if trusted.exists() else NO_IDENTITY
         return ProgramView(program, None, endpoint, said, "https")
 
     return view_each([program for program in machine.programs if with_node or program != "node"], view)

@@ -119,7 +119,7 @@ def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     assert [(it["node"], it["roles"], it["health"]) for it in machines(m2).values()] == [
         (f"{node} (voter)", ["server", "worker", "edge"], "ok") for node in (1, 2, 3)
     ]
-    status = m3.ok("synod status --wait")
+    status = m1.ok("synod status --wait")  # it has not updated its endpoints since the others joined
     assert "TLS: require" in status.err and "alarm" not in status.err and status.out.count("voter") == 3
     assert "is part of cluster main" in m3.ok("synod join -", site.token).out
 
