@@ -76,15 +76,17 @@ class Collector:
                 teams = await self._teams_of(list(sizes))
                 ended = {job: it.ended_at or 0.0 for job, it in left.items() if it.state.has_ended}
                 holdings = [Holding(job, teams[job], sizes[job], ended.get(job, inf)) for job in sizes]
-                for each in evictions(holdings, team, size, store.used + size - store.bytes_max):
-                    self._log.warning("job.data_evicted", job=each.job, why="--keep-job-mib is used up")
+                for each in evictions(holdings, team, size, store.used + size - store.limit(size)):
+                    self._log.warning(
+                        "job.data_evicted", job=each.job, why="the room for jobs' data is used up"
+                    )
                     if each.has_ended:
                         await trio.to_thread.run_sync(store.delete_job, each.job)
                     else:
                         await trio.to_thread.run_sync(store.shrink, each.job, each.size)
         except (JournalError, OSError) as error:
             self._log.warning("job.data_not_collected", reason=str(error))
-        return store.used + size <= store.bytes_max
+        return store.used + size <= store.limit(size)
 
     async def _teams_of(self, jobs: Sequence[str]) -> dict[str, str]:
         unknown = [job for job in jobs if job not in self._teams]

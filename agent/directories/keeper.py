@@ -21,6 +21,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
+from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
 from agent.directories.archives import MIB, Invalid, TooLarge, pack
 from agent.directories.fetcher import Fetcher, Lost
@@ -52,6 +53,8 @@ SAVED = "saved.json"
 THREADS = 4
 FAILED = "ResourceInitializationError: "
 STOPPED = FAILED + "the task was stopped while its data was fetched"
+SAVE_TRIES_MAX = 20
+"""The disk's free room is only estimated, so room may be made for a save that never fits."""
 
 
 @dataclass
@@ -238,8 +241,12 @@ class DirectoryKeeper:
         if content is Content.OUTPUT and saved.failure:
             return saved
         archive = Archive(task.job, task.step, task.index, task.attempt, content)
+        claim = claim_bytes(local, [])
+        is_claim_less = content is Content.OUTPUT and 0 < claim < self.bytes_max
         try:
-            size = await self._store(archive, home / content, local.task.team)
+            size = await self._store(archive, home / content, local.task.team, claim if is_claim_less else 0)
+        except TooLarge as error:  # a short task can end before its claim is first checked
+            why = f"is over the task's disk limit of {BYTES.shown(claim)}" if is_claim_less else str(error)
         except Invalid as error:
             why = str(error)
         except (Full, OSError) as error:
@@ -249,33 +256,36 @@ class DirectoryKeeper:
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    async def _store(self, archive: Archive, directory: Path, team: str) -> int:
-        write = partial(pack, directory, bytes_max=self.bytes_max, tick=trio.from_thread.check_cancelled)
+    async def _store(self, archive: Archive, directory: Path, team: str, claim: int = 0) -> int:
+        bytes_max = claim or self.bytes_max
+        write = partial(pack, directory, bytes_max=bytes_max, tick=trio.from_thread.check_cancelled)
         if self.shared is not None:
             try:
                 return await self.shared.call(partial(self.shared.save, archive, write), self.bytes_max)
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
-        save = partial(self.store.save, archive, partial(self._pack_if_room, directory))
+        save = partial(self.store.save, archive, partial(self._pack_if_room, directory, bytes_max))
         try:
             return await self._in_thread(save)
         except Full as full:
             refusal = full
         async with self._making_room:  # or all that wait would count on the same room
-            while await self.make_room(refusal.size, team):
+            for _ in range(SAVE_TRIES_MAX):
+                if not await self.make_room(refusal.size, team):
+                    break
                 try:
                     return await self._in_thread(save)
                 except Full as full:  # a first attempt has taken it
                     refusal = full
         raise refusal
 
-    def _pack_if_room(self, directory: Path, file: IO[bytes]) -> int:
+    def _pack_if_room(self, directory: Path, bytes_max: int, file: IO[bytes]) -> int:
         """An archive is a second copy, and must not take the journal's reserve."""
         room = room_in(directory.parent)
         try:
-            return pack(directory, file, min(self.bytes_max, room), trio.from_thread.check_cancelled)
+            return pack(directory, file, min(bytes_max, room), trio.from_thread.check_cancelled)
         except TooLarge:
-            if room < self.bytes_max:
+            if room < bytes_max:
                 raise OSError(errno.ENOSPC, NEARLY_FULL) from None
             raise
 

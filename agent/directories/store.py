@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import tempfile
 import threading
 from collections import Counter
@@ -16,6 +17,7 @@ import trio
 
 from agent.directories.archives import MIB
 from agent.directories.model import Archive, Content
+from agent.directories.room import NEARLY_FULL, growth_max, spare_bytes
 from agent.host.trees import remove
 from agent.volumes.archive import PIECE_BYTES
 from cluster.kinds import NAME
@@ -29,10 +31,8 @@ _PARTIAL = ".partial-"
 class Full(Exception):
     """The store has no room for an archive of ``size`` bytes."""
 
-    def __init__(self, size: int, bytes_max: int) -> None:
-        super().__init__(
-            f"jobs' data on this machine is at {bytes_max / MIB:g} MiB (synod agent --keep-job-mib)"
-        )
+    def __init__(self, size: int, bytes_max: int, limited_by: str = "synod agent --keep-job-mib") -> None:
+        super().__init__(f"jobs' data on this machine is at {bytes_max / MIB:g} MiB ({limited_by})")
         self.size = size
 
 
@@ -111,6 +111,7 @@ class LocalStore(Store):
 
     def __init__(self, root: Path, bytes_max: int) -> None:
         super().__init__(lambda: root)
+        root.mkdir(0o700, exist_ok=True)
         self.bytes_max = bytes_max
         self.used = 0
         self._by_job: Counter[str] = Counter()
@@ -120,6 +121,16 @@ class LocalStore(Store):
                 path.unlink()
             else:
                 self._count(path.parent.parent.name, _size(path))
+        self._used_while_roomy = self.used
+
+    def limit(self, leaving: int) -> int:
+        """Return what it may hold now. ``leaving``: bytes on its disk that are about to be free."""
+        growth = growth_max(*self._disk(leaving), self.used - self._used_while_roomy)
+        return min(self.bytes_max, self.used + growth)
+
+    def _disk(self, leaving: int) -> tuple[int, int]:
+        usage = shutil.disk_usage(self._root())
+        return usage.free + leaving, usage.total
 
     def sizes(self) -> dict[str, int]:
         """Return the bytes of each job."""
@@ -138,8 +149,13 @@ class LocalStore(Store):
             more = size - _size(path)
             if self.used + more > self.bytes_max:
                 raise Full(size, self.bytes_max)
+            # Both the archive and the files that it was made from are on the disk at this moment.
+            if self.used + more > self.limit(2 * size):
+                raise Full(size, self.used, NEARLY_FULL)
             written.replace(path)
             self._count(archive.job, more)
+            if spare_bytes(*self._disk(size)) >= 0:
+                self._used_while_roomy = self.used
 
     def delete(self, archive: Archive) -> None:
         with self._counting:

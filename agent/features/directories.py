@@ -111,8 +111,7 @@ class JobDirectories(Feature):
 def _open_store(folder: Path, bytes_max: int) -> LocalStore:
     try:
         remove(folder / SCRATCH)
-        for name in (ARCHIVES, SCRATCH):
-            (folder / name).mkdir(0o700, exist_ok=True)
+        (folder / SCRATCH).mkdir(0o700, exist_ok=True)
         return LocalStore(folder / ARCHIVES, bytes_max)
     except OSError as error:
         raise FolderError(f"agent directory {folder} cannot be used: {error.strerror}") from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -23,7 +24,7 @@ from agent.directories.sources import Sources
 from agent.directories.store import LocalStore
 from agent.host import job_directories
 from agent.volumes.channel import Channel
-from cluster.records import ContainerStatus, LastStatus, TaskStatus
+from cluster.records import ContainerStatus, LastStatus, TaskOverride, TaskStatus
 from cluster.records.jobs import JobState, Outcome
 from cluster.records.tasks import JobTask
 from journal.program.logs import get_logger
@@ -174,6 +175,39 @@ async def test_tasks_that_end_together_all_get_room_in_a_full_store(tmp_path):
             await trio.Path(output, "f").write_bytes(bytes(size - 5000))
         await eventually(lambda: all([keeper.finish(local, exited) for local in tasks]))  # noqa: C419
         assert [keeper.finish(local, exited).containers[0].reason for local in tasks] == [None] * 8
+
+
+async def reason_after_saving(keeper, local, size):
+    main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=0)
+    output = job_directories.create(local, keeper.task_folder(local.id))["output"]
+    await trio.Path(output, "f").write_bytes(bytes(size))
+    finish = partial(keeper.finish, local, replace(STOPPED, containers=(main,)))
+    await eventually(lambda: finish() and not os.path.lexists(output))
+    return finish().containers[0].reason
+
+
+@pytest.mark.parametrize(("free_mib", "saved"), [(26, 6), (12.9, 3)])
+async def test_outputs_do_not_fill_a_disk_and_ended_jobs_give_way(tmp_path, monkeypatch, free_mib, saved):
+    """Of 28 MiB, the agent wants 19.25 free, and 3.5 are allowed regardless."""
+
+    def disk_usage(_path):
+        files = [*tmp_path.glob("jobs/*/*/*"), *tmp_path.glob("t*/**/f")]
+        return Mock(free=free_mib * MIB - sum(file.stat().st_size for file in files), total=28 * MIB)
+
+    monkeypatch.setattr("shutil.disk_usage", disk_usage)
+    async with keeping(tmp_path) as (journal, keeper):
+        await submit(journal, "old", state=JobState.SUCCEEDED, ended_at=1.0)
+        keeper.store.save(ARCHIVE._replace(job="old"), lambda file: file.write(bytes(MIB)))
+        reasons = [await reason_after_saving(keeper, task(index), MIB) for index in range(saved + 1)]
+        assert reasons[:-1] == [None] * saved and "disk is nearly full" in reasons[-1]
+        assert keeper.store.jobs() == ["j"]
+
+
+async def test_an_output_over_the_claim_is_not_saved(tmp_path):
+    local = replace(task(), task=replace(task().task, overrides=TaskOverride(disk=1)))
+    async with keeping(tmp_path) as (_journal, keeper):
+        reason = await reason_after_saving(replace(keeper, bytes_max=9 * MIB), local, 2 * MIB)
+        assert "over the task's disk limit of 1 MiB" in reason and not keeper.store.used
 
 
 async def test_a_checkpoint_is_not_saved_into_the_journals_reserve(tmp_path, monkeypatch):
