@@ -376,7 +376,8 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     """``elsewhere``: the path outside the task's directories that has grown most."""
     shown = gauge.resource.shown
     claim = f"its claim of {shown(use.claim)}" if use.claim else "no claim"
-    what = f"held {shown(use.held)} with {claim}" if use.held >= gauge.lines.much else "was filling it"
+    claim = f" with {claim}" if gauge.resource.is_bytes else ""
+    what = f"held {shown(use.held)}{claim}" if use.held >= gauge.lines.much else "was filling it"
     what = "was fetching its image or inputs" if use.is_loading else what
     elsewhere = "".join(filter(str.isprintable, elsewhere[:200]))  # a file's name need not be UTF-8
     where = f"; it wrote to {elsewhere}" if elsewhere and use.kept > use.held else ""

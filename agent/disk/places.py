@@ -8,7 +8,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from agent.decide.model import LocalTask
-from agent.host import job_directories, trees
+from agent.host import job_directories, temporary, trees
 from agent.host.folder import volume_directory
 from agent.mesos import sandbox
 from cluster.records.pins import pinned_volumes
@@ -47,7 +47,7 @@ def written_volumes(local: LocalTask) -> set[str]:
 
 
 def _disposable(local: LocalTask, task_folder: Path) -> list[Path]:
-    works = (task_folder / container.name / "work" for container in local.containers)
+    works = (task_folder / each.name / name for each in local.containers for name in ("work", temporary.NAME))
     return [*works, task_folder / ".volumes", sandbox.sandbox_of(task_folder)]
 
 

@@ -31,6 +31,7 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
+from agent.host import temporary
 from agent.host.cgroups import Cgroups
 from agent.host.checks import Checks
 from agent.host.confine import TENANTS_NOTE
@@ -244,11 +245,13 @@ class ProcessRuntime(Linked):
                 await trio.to_thread.run_sync(self._cgroups.make, local, container)
 
     async def remove(self, local: LocalTask) -> None:
-        """Remove its control groups. The files are the agent folder's, which removes them."""
+        """Remove its control groups and links. The files are the agent folder's, which removes them."""
         await trio.lowlevel.checkpoint()
         self._joining.pop(local.id, None)
+        names = [container.name for container in local.containers]
+        for name in names:
+            temporary.remove_link(container_folder(self._folder, local.id, name) / temporary.NAME)
         if self._cgroups is not None and self._cgroups.has(local.id):
-            names = [container.name for container in local.containers]
             await trio.to_thread.run_sync(self._cgroups.remove, local.id, names)
 
     def _attempt_folder(self, task: str, container: str) -> tuple[Path, int]:

@@ -19,7 +19,7 @@ from typing import Any
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
-from agent.host import job_directories
+from agent.host import job_directories, temporary
 from agent.host.acls import close_except_to, has_users
 from agent.host.cgroups import Group
 from agent.host.confine import unconfined_specs
@@ -93,6 +93,7 @@ def make_spec(
     if is_confined:
         environment = {
             "HOME": str(_own_folder(base / "work", user)),
+            "TMPDIR": os.environ.get("TMPDIR") or temporary.link_to(_own_folder(base / temporary.NAME, user)),
             "USER": container.user.partition(":")[0] or str(account),
             **environment,
         }

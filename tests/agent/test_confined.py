@@ -167,6 +167,13 @@ def test_an_ordinary_task_runs_and_reads_nothing_of_others(shared: Shared) -> No
     (shared.folder / "agent/tasks/pay/main/work/stop").touch()
 
 
+def test_temporary_files_are_in_the_tasks_directory_by_a_path_that_fits_a_socket(shared: Shared) -> None:
+    shared.place("spills", "mktemp", "STOPPED")
+    path = Path(shared.output("spills").strip())
+    assert len(str(path.parent)) < 40
+    assert path.resolve().parent == shared.folder / "agent/tasks/spills/main/tmp"
+
+
 def test_a_pinned_volume_is_open_to_the_families_that_mount_it_and_to_no_other(shared: Shared) -> None:
     pinned = DockerVolume(scope="shared", autoprovision=True, labels={"io.synod.pinned": "true"})
     volume = Volume(name="db", docker_volume_configuration=pinned)

@@ -15,6 +15,8 @@ from agent.decide.model import ContainerState, Phase
 from agent.disk import created
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
+from agent.host.temporary import link_to
+from agent.process import ProcessRuntime
 from cluster.offers import stopped
 from cluster.records import TaskOverride
 from cluster.records.disk import EVICTED
@@ -152,3 +154,18 @@ async def test_a_task_is_stopped_when_its_inputs_fill_the_disk(machine):
         machine.free = LINES.critical - 1
         await machine.round()
     assert "was fetching its image or inputs" in machine.evicted["hog"]
+
+
+async def test_its_own_temporary_files_count_against_a_claim_and_their_link_goes_with_it(
+    machine, monkeypatch
+):
+    monkeypatch.setattr("agent.host.temporary.LINKS", machine.folder / "links")
+    hog = local_task("true", task="hog")
+    spilled = put(machine.folder / "tasks/hog/main/tmp/spilled", 2)
+    link = link_to(spilled.parent)
+    async with machine.running():
+        machine.start(replace(hog, task=replace(hog.task, overrides=TaskOverride(disk=1))))
+        await machine.round()
+    assert "DiskLimitError" in machine.evicted["hog"]
+    await ProcessRuntime(machine.folder).remove(hog)
+    assert not await trio.Path(link).exists()

@@ -104,7 +104,7 @@ def test_a_task_is_stopped_at_its_limit(machine, runtime):
 def test_an_endless_writer_is_stopped_and_its_files_go(machine, runtime, command, unit):
     bystander = machine.run_bystander()["tasks"][0]["taskArn"]
     reason = machine.fails(command, **runtime)
-    assert "DiskPressureError" in reason and f"{unit} with no claim" in reason
+    assert "DiskPressureError" in reason and f"{unit} free, and the task held" in reason
     until(lambda: not machine.is_short())
     assert machine.ecs.stop_task(task=bystander)["task"]["lastStatus"] == "RUNNING"
     if runtime is OWN:
