@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from ipaddress import ip_network
+from pathlib import Path
 
 import pytest
 
+from agent.host.folder import read_identity
+from agent.net import tunnel
 from cluster.records.disk import DISK_PRESSURE
-from tests.hosts.debian.guest import ADDRESS, Guest, until
+from tests.hosts.debian.guest import ADDRESS, ROUTER, Guest, running, until
 from tests.hosts.debian.workloads import IMAGE, RECOVERY_S, WEB_COUNT, Site, get
 
 # Each test has a new network namespace, and a forked command would be in that of the first.
@@ -165,6 +173,39 @@ def test_busy_processes_cause_no_election_and_end_no_lease(site: Site) -> None:
     with site.undisturbed():
         site.synod("run", "--wait", "--memory", 128, "--", "sh", "-c", busy)
     assert events() == before
+
+
+@contextmanager
+def neighbour(site: Site, folder: Path) -> Iterator[None]:
+    """Run a second agent, on the guest's router. It allows no traffic outside its tunnel."""
+    synod, endpoints = (sys.executable, "-m", "synod"), ("--endpoints", f"{ADDRESS}:7401")
+    token = site.json("token", "create", "agent")["token"]
+    subprocess.run([*synod, "join", token, *endpoints, "--dir", folder / "identity"], check=True)
+    options = f"--runtime process --task-subnet auto --wireguard always --logs {ROUTER}:7701".split()
+    own = ("--dir", folder / "agent", "--identity", folder / "identity")
+    try:
+        with running(*synod, "agent", *endpoints, *own, *options):
+            yield
+    finally:
+        if identity := read_identity(folder / "agent"):
+            tunnel.remove(identity.instance, folder / "agent")
+
+
+def test_the_kernels_wireguard_carries_containers_to_another_machine(site: Site, tmp_path: Path) -> None:
+    guest, size = site.guest, 1 << 20
+    (tmp_path / "large").write_bytes(bytes(size))
+    with neighbour(site, tmp_path), running("busybox", "httpd", "-f", "-p", 8001, "-h", tmp_path):
+        route = until(lambda: guest.ok("ip route | grep 'dev sytn.*w '"), "the tunnel is routed", 300)
+        assert guest.ok("ip link show type wireguard")
+        step = {
+            "image": IMAGE,
+            "command": f"wget -T 120 -O /dev/null http://{ip_network(route.split()[0])[1]}:8001/large",
+        }
+        steps = {"bridge": step, "own-address": step | {"definition": {"networkMode": "awsvpc"}}}
+        site.synod("job", "run", site.file("across.yaml", {"name": "across", "tasks": steps}), "--wait")
+        _device, _peer, received, _sent = guest.ok("wg show all transfer").split()
+        assert int(received) > len(steps) * size
+        site.serves()
 
 
 def test_an_upgrade_keeps_the_tasks_and_the_next_reboot_is_orderly(released_site: Site) -> None:
