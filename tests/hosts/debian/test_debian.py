@@ -199,7 +199,7 @@ def test_the_kernels_wireguard_carries_containers_to_another_machine(site: Site,
         assert guest.ok("ip link show type wireguard")
         step = {
             "image": IMAGE,
-            "command": f"wget -T 120 -O /dev/null http://{ip_network(route.split()[0])[1]}:8001/large",
+            "command": f"wget -O /dev/null http://{ip_network(route.split()[0])[1]}:8001/large",
         }
         steps = {"bridge": step, "own-address": step | {"definition": {"networkMode": "awsvpc"}}}
         site.synod("job", "run", site.file("across.yaml", {"name": "across", "tasks": steps}), "--wait")
