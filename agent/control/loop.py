@@ -198,6 +198,7 @@ class Agent:
         self.machine = Machine(
             runtime,
             hooks,
+            folder=folder.path,
             attend=self._container_hooks.attend,
             under_way=self._under_way,
             wake=self._wake,

@@ -7,14 +7,18 @@ Docker) is asked again; until it answers, a container counts as STARTING: someth
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase, Signalled
+from agent.host.folder import container_folder
 from agent.runtime import Runtime, TellsStarts
 from agent.task_hooks import HookRunner
 
@@ -23,6 +27,8 @@ MACHINE_RETRY_S = 1.0
 """After the machine refused something (disk full, no more processes, Docker away)."""
 ADOPTED_AT_ONCE_MAX = 16
 """Containers that are looked at at once after the agent's start."""
+TERMINATED = "terminated"
+"""An empty file in a container's directory. Many programs take a second SIGTERM as "quit at once"."""
 WATCHED = (Phase.STARTING, Phase.RUNNING)
 
 
@@ -43,6 +49,7 @@ class Machine:
     look_at: Callable[[str], None]
     """Called when there is something new about a task that may have been settled."""
     log: FilteringBoundLogger
+    folder: Path
 
     def __post_init__(self) -> None:
         self.containers: dict[tuple[str, str], ContainerState] = {}
@@ -220,6 +227,11 @@ class Machine:
         )
 
     async def _signal(self, task: str, container: str, *, kill: bool) -> None:
+        mark = container_folder(self.folder, task, container) / TERMINATED
+        phase = self.containers.get((task, container), ContainerState()).phase
+        if not kill and phase is not Phase.REVIVED and os.access(mark, os.F_OK):
+            self.signalled.setdefault((task, container), Signalled(trio.current_time()))
+            return
         try:
             if not await self.runtime_of(task).signal(task, container, kill=kill):
                 await trio.sleep(SIGNAL_RETRY_S)
@@ -227,6 +239,10 @@ class Machine:
         except OSError as error:
             await self._refusal("signal", task, str(error))
             return
+        if not kill and phase is Phase.RUNNING:
+            with suppress(OSError):
+                mark.parent.mkdir(exist_ok=True)
+                mark.touch()
         now = trio.current_time()
         sent = self.signalled.get((task, container), Signalled(now))
         self.signalled[task, container] = replace(sent, killed_at=now) if kill else sent

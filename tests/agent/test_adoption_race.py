@@ -23,7 +23,9 @@ async def test_a_task_may_be_forgotten_while_another_is_still_being_adopted():
         return ContainerState(phase=Phase.STOPPED)
 
     quiet = dict.fromkeys(("attend", "under_way", "wake", "look_at"), lambda *_: None)
-    machine = Machine(SimpleNamespace(inspect=inspect), HookRunner(()), log=get_logger(), **quiet)
+    machine = Machine(
+        SimpleNamespace(inspect=inspect), HookRunner(()), log=get_logger(), folder=None, **quiet
+    )
     machine.expect(tasks)
     await machine.adopt()
     assert list(machine.containers) == [("slow", "c")]

@@ -83,6 +83,21 @@ async def test_a_stop_is_sigterm_then_sigkill(tmp_path: Path, autojump_clock: Mo
         assert here.left() == (1000, 1000, ())
 
 
+async def test_a_restarted_agent_sends_no_second_sigterm(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with world(tmp_path) as here:
+        runtime = memory_runtime()
+        agent = await here.start_agent(runtime)
+        await here.until_connected()
+        task = await here.run_one(await here.define())
+        runtime.ignores_term.add((task, "main"))
+        await stop_task(here.journal, await here.until_status(task, "RUNNING"), now=1.0)
+        await trio.sleep(5)
+        await agent.kill()
+        await here.start_agent(runtime)
+        await here.until_status(task, "STOPPED")
+        assert runtime.signals == [(task, "main", False), (task, "main", True)]
+
+
 async def test_what_runs_again_after_its_task_stopped_is_stopped_again(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
