@@ -59,6 +59,7 @@ def unknown(name: str, known: Collection[str], where: str) -> Unfit:
     """Return the fault of a field that there is not, with the one that may have been meant."""
     lower = {each.lower(): each for each in known}
     close = difflib.get_close_matches(name.lower(), lower, n=1, cutoff=0.7)
+    close = close or [each for each in lower if name.lower().startswith(f"{each}_")]
     meant = f"; did you mean {lower[close[0]]}?" if close else ""
     return Unfit(f"{join(where, name)}: unknown field{meant}")
 

@@ -164,6 +164,7 @@ def test_a_file_reads_the_same_however_it_was_saved(saved):
     ("old", "new", "error"),
     [
         ("[fetch]", "[fecth]", "6: tasks.crunch.after[0]: there is no task 'fecth': did you mean fetch?"),
+        ("attempts", "grace_period", "5: tasks.fetch.grace_period: unknown field; did you mean grace?"),
         ("attempts", "atempts", "5: tasks.fetch.atempts: unknown field; did you mean attempts?"),
         (
             "after: [crunch]",
