@@ -15,10 +15,12 @@ from typing import NamedTuple
 from cluster.keys import PRIORITY_MAX
 from cluster.records import InstanceStatus
 from cluster.records.common import RESOURCE_FIELD
+from cluster.records.jobs import Job, Step
 from cluster.records.shares import Amounts, Share
 from cluster.state import ClusterState
 
 OPERATOR = ""
+FRAMEWORK_PRIORITY = 0
 _OPERATORS_SHARE, _NO_SHARE = Share(priority_max=PRIORITY_MAX), Share()
 _DIGITS = 12
 """Shares that are equal on paper must compare as equal."""
@@ -87,6 +89,10 @@ class Contender(NamedTuple):
     standing: Standing
     charge: Amounts
     priority: int
+
+
+def priority_of(job: Job, step: Step) -> int:
+    return max(job.priority, step.run.priority)
 
 
 def may_preempt(waiting: Contender, running: Contender, *, for_fairness: bool) -> bool:

@@ -14,13 +14,14 @@ from typing import TypeVar
 from sortedcontainers import SortedKeyList, SortedList
 
 from cluster import keys
+from cluster.batch.sharing import priority_of
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.schedules import SOURCE
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, JobView
 from schedulers.job.appetite import Appetites
 from schedulers.job.collect import collecting
-from schedulers.job.draft import JOB, JobDraft, priority_of
+from schedulers.job.draft import JOB, JobDraft
 from schedulers.job.frameworks import FrameworkDraft
 from schedulers.job.peers import Peers, peers_of, peers_of_framework
 from schedulers.job.pending import PendingRequest, Source, source_of

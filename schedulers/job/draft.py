@@ -9,12 +9,13 @@ from itertools import islice
 from math import ceil
 
 from cluster import keys, offers
+from cluster.batch.sharing import priority_of
 from cluster.fit.demands import JOB_DIRECTORIES
 from cluster.fit.feasible import Judge, Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
 from cluster.records import ContainerOverride, InstanceStatus, KeyValue, Task, TaskDefinition, TaskOverride
-from cluster.records.jobs import Attempt, Job, JobState, Step
+from cluster.records.jobs import Attempt, JobState, Step
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
 from cluster.syntax.index_sets import members
@@ -41,10 +42,6 @@ RETRYING_MAX = 1_000
 _STARTING_OPERATIONS = 13
 """The most that starting one task takes."""
 _HOLDING_OPERATIONS = 4
-
-
-def priority_of(job: Job, step: Step) -> int:
-    return max(job.priority, step.run.priority)
 
 
 def is_regrouping(state: ClusterState, cluster: str, claimant: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from cluster.batch.sharing import FRAMEWORK_PRIORITY
 from cluster.containers.confinement import CONFINES
 from cluster.fit.demands import Demand
 from cluster.fit.feasible import Need
@@ -20,7 +21,6 @@ PATIENCE_S = 3.0
 """A framework that has no more work usually shows that within this time, and then nobody is preempted."""
 NEXT, IDLE = "next", "idle"
 """The step of its request: it wants more, or is only offered what is free."""
-PRIORITY = 0
 
 _CONFINING = (Demand(CONFINES, None),)
 
@@ -38,7 +38,7 @@ class FrameworkDraft(Source):
         self.filters = state.records(Kind.OFFER_FILTER, cluster, name)
         self.eager = self.paced = 0
         if name in state.framework_tasks(cluster):
-            self.preemptible[""] = PRIORITY
+            self.preemptible[""] = FRAMEWORK_PRIORITY
         subscription = state.records(Kind.SUBSCRIPTION, cluster).get(name)
         if subscription is None or subscription.record.suppressed or self.framework.removed_at is not None:
             return
@@ -66,7 +66,7 @@ class FrameworkDraft(Source):
             step=IDLE if appetite.wanting_since is None else NEXT,
             team=framework.team,
             owner=FRAMEWORK + self.id,
-            priority=PRIORITY,
+            priority=FRAMEWORK_PRIORITY,
             submitted_at=framework.registered_at,
             waiting_since=since,
             need=Need(claim=appetite.next_task, demands=demands, team=framework.team),

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 
-from cluster.batch.sharing import Contender, may_preempt, standings
+from cluster.batch.sharing import FRAMEWORK_PRIORITY, Contender, may_preempt, priority_of, standings
 from cluster.fit.demands import demands_of
 from cluster.fit.feasible import Judge, Need
 from cluster.kinds import Kind
@@ -20,8 +20,6 @@ from cluster.records import Claim, Task
 from cluster.records.shares import charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.state.planned import PlannedState
-from schedulers.job.draft import priority_of
-from schedulers.job.frameworks import PRIORITY
 from schedulers.losses import UNREACHABLE_S_MAX
 
 LOST = "Given up: its instance is lost"
@@ -135,6 +133,6 @@ class _Room:
         if (step := view.job.step(link.step)) is None or not step.preemptible:
             return False
         charge = charge_of(need.claim)
-        waiting = Contender(self._standings[need.team].plus(charge, -1), charge, PRIORITY)
+        waiting = Contender(self._standings[need.team].plus(charge, -1), charge, FRAMEWORK_PRIORITY)
         running = Contender(self._standings[task.team], charge_of(task.claim), priority_of(view.job, step))
         return may_preempt(waiting, running, for_fairness=True)
