@@ -8,7 +8,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
@@ -182,7 +181,7 @@ def neighbour(site: Site, folder: Path) -> Iterator[None]:
     token = site.json("token", "create", "agent")["token"]
     subprocess.run([*synod, "join", token, *endpoints, "--dir", folder / "identity"], check=True)
     options = f"--runtime process --task-subnet auto --wireguard always --logs {ROUTER}:7701".split()
-    own = ("--dir", folder / "agent", "--identity", folder / "identity")
+    own = ("--dir", folder / "agent", "--identity", folder / "identity", "--attributes", "place=router")
     try:
         with running(*synod, "agent", *endpoints, *own, *options):
             yield
@@ -192,20 +191,22 @@ def neighbour(site: Site, folder: Path) -> Iterator[None]:
 
 
 def test_the_kernels_wireguard_carries_containers_to_another_machine(site: Site, tmp_path: Path) -> None:
-    guest, size = site.guest, 1 << 20
+    guest, size, own_address = site.guest, 1 << 20, {"definition": {"networkMode": "awsvpc"}}
     (tmp_path / "large").write_bytes(bytes(size))
-    with neighbour(site, tmp_path), running("busybox", "httpd", "-f", "-p", 8001, "-h", tmp_path):
-        route = until(lambda: guest.ok("ip route | grep 'dev sytn.*w '"), "the tunnel is routed", 300)
+    serve = f"cd {tmp_path}; busybox httpd; hostname -I > address; sleep 900"
+    far = {"command": serve, "constraints": "attribute:place == router", **own_address}
+    with neighbour(site, tmp_path):
+        site.synod("job", "run", site.file("far.yaml", {"name": "far", "tasks": {"serve": far}}))
+        address, *_ = until(lambda: (tmp_path / "address").read_text().split(), "it serves", 300)
+        until(lambda: guest.ok("ip route | grep 'dev sytn.*w '"), "the tunnel is routed", 300)
         assert guest.ok("ip link show type wireguard")
-        step = {
-            "image": IMAGE,
-            "command": f"wget -O /dev/null http://{ip_network(route.split()[0])[1]}:8001/large",
-        }
-        steps = {"bridge": step, "own-address": step | {"definition": {"networkMode": "awsvpc"}}}
+        step = {"image": IMAGE, "command": f"wget -O /dev/null http://{address}/large"}
+        steps = {"bridge": step, "own-address": step | own_address}
         site.synod("job", "run", site.file("across.yaml", {"name": "across", "tasks": steps}), "--wait")
         _device, _peer, received, _sent = guest.ok("wg show all transfer").split()
         assert int(received) > len(steps) * size
-        site.serves()
+        site.synod("job", "cancel", "far")
+        until(lambda: site.attempts("far") == {"serve": ["CANCELLED"]}, "it has stopped", 300)
 
 
 def test_an_upgrade_keeps_the_tasks_and_the_next_reboot_is_orderly(released_site: Site) -> None:
