@@ -219,13 +219,18 @@ class Room:
         peers = core.peers_progress.values()
         if core.compact_to <= compacted and all(peer.compact_to <= compacted for peer in peers):
             return 0
-        # Lost history does not come back, but a silent node usually does.
-        absence_s = ABSENCE_WHEN_FULL_S if self.plan(now).needs_room else ABSENCE_S
-        members = {
-            node: peer for node, peer in core.peers_progress.items() if now - peer.last_heard < absence_s
-        }
-        members |= self._alive(now)
+        members = self._expected(now)
         return compaction(members, core.membership.voter_ids, compacted, self._plan_with(members))
+
+    def needs_room(self, now: float) -> bool:
+        """Whether offers wait for a compaction, and not merely for a node that is briefly away."""
+        return self.plan(now).needs_room and self._plan_with(self._expected(now)).needs_room
+
+    def _expected(self, now: float) -> dict[NodeId, PeerProgress]:
+        """Lost history does not come back, but a silent node usually does."""
+        absence_s = ABSENCE_WHEN_FULL_S if self.plan(now).needs_room else ABSENCE_S
+        peers = self._core.peers_progress.items()
+        return {node: peer for node, peer in peers if now - peer.last_heard < absence_s} | self._alive(now)
 
     def _alive(self, now: float) -> dict[NodeId, PeerProgress]:
         core, progress = self._core, self._core.peers_progress
@@ -267,6 +272,8 @@ class Room:
         if self._allowance.admits(batch, deletes=not self._is_overfull(now)):
             return None
         is_passing = self._history.retention.disk_percent or self.plan(now).is_passing
+        if self._history.retention.disk_percent and self.plan(now).needs_room and not self.needs_room(now):
+            self._full_since = now  # it has not begun to make room
         if is_passing and now - self._full_since < PATIENCE_S:
             return Overloaded("disk_reserve_bytes", self._reserve, RETRY_AFTER_MS)
         return full

@@ -145,7 +145,7 @@ class Upkeep:
         """Have the leader compact what the retention does not keep."""
         if may_propose and self._standing.leads:
             room = self._room
-            asked, is_full = room.compaction_asked(now), room.plan(now).needs_room
+            asked, is_full = room.compaction_asked(now), room.needs_room(now)
             self._history.propose(now, compact, asked=asked, is_full=is_full)
 
     def let_go(self, now: float) -> None:

@@ -313,13 +313,11 @@ class LevelDBStorage(_Reads):
         live_bytes = self.bytes_in(b"", _AFTER_ALL_KEYS)
         if live_bytes == self._live_bytes_when_tidy:
             return
-        if self._bytes_of("*.ldb") - live_bytes < sizing.MIB:
+        if (obsolete := self._bytes_of("*.ldb") - live_bytes) < sizing.MIB:
             self._live_bytes_when_tidy = live_bytes
             return
         with self._merging():
-            needed = self._bytes_of("*.log") + sizing.MIB
-            if self._borrow_from_ballast(least=needed, wanted=needed):
-                self._db.compact_range(start=_AFTER_ALL_KEYS, stop=_AFTER_ALL_KEYS)
+            self._merge(_AFTER_ALL_KEYS, _AFTER_ALL_KEYS, obsolete)
 
     def reclaim(self, start: bytes, stop: bytes, *, is_empty: bool) -> bool:
         with self._merging():
@@ -334,25 +332,20 @@ class LevelDBStorage(_Reads):
                 return self._merge(start, stop)
             return True
 
-    def _merge(self, start: bytes, stop: bytes) -> bool:
+    def _merge(self, start: bytes, stop: bytes, obsolete_bytes: int = 0) -> bool:
         """Merge the tables of a range, if there is room for the largest step of that: the write buffer goes
-        into level 0, and all of that into level 1."""
-        buffered = self._bytes_of("*.log")
-        needed = min(buffered + self._top_bytes() + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
-        # Further down a step rewrites live records, also of the neighbours of an empty range.
-        wanted = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
-        if not self._borrow_from_ballast(least=needed, wanted=wanted):
-            return False
-        self._db.compact_range(start=start, stop=stop)
-        return True
-
-    def _borrow_from_ballast(self, *, least: int, wanted: int) -> bool:
-        """Make up to ``wanted`` bytes free. False: not even ``least`` can be, and the ballast stays."""
+        into level 0, obsolete tables are deleted, and all of level 0 goes into level 1."""
+        buffered, top = self._bytes_of("*.log"), max(self._top_bytes() - obsolete_bytes, 0)
+        needed = min(buffered + top + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
         free, had = self.free_bytes(), self._ballast.size
-        if free is not None and free < wanted:
-            if free + had < least:
+        if free is not None:
+            if free + had < needed:
                 return False
-            self._ballast.resize(max(0, had - (wanted - free)))
+            # Further down a step rewrites live records, also of the neighbours of an empty range.
+            needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
+            if free < needed:
+                self._ballast.resize(max(0, had - (needed - free)))
+        self._db.compact_range(start=start, stop=stop)
         return True
 
     def close(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -213,7 +214,10 @@ async def test_a_short_absence_beside_a_low_disk_costs_no_history(
         room = cluster.nodes[low].parts.room
         room.surveyed = room.surveyed._replace(compact_to=2, for_room=2)
         await cluster.kill(absent)
-        await trio.sleep(patience_s - 2)
+        for _ in range(patience_s - 2):
+            await trio.sleep(1)
+            with suppress(Overloaded):  # clients retry after that, and not after SpaceFull
+                await submit(leader, put("more"))
         assert leader.space.compacted == 0
         await trio.sleep(4)
         assert leader.space.compacted == 2
