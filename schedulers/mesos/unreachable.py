@@ -37,15 +37,22 @@ def to_give_up(
 ) -> Iterator[TaskView]:
     """``lost_s``: by instance, how long ago its grace ended.
 
-    A task keeps the room that it was given up for while its framework may be answering an offer of it.
+    A task keeps the room that it was given up for while its framework may be answering an offer of it, and
+    until that has launched anything: else one unused slot would pay for any number of tasks.
     """
     tasks = [view for instance in lost_s for view in tasks_on(state, cluster, instance)]
     if all(view.task.abandoned for view in tasks):
         return
     room = _Room(state, cluster, now - min(lost_s[view.instance] for view in tasks))
     given_up = [view for view in tasks if view.task.abandoned and view.task.stopped_reason == LOST]
-    for group in _groups([view for view in given_up if now < (view.task.stopping_at or 0.0) + LIFETIME_S]):
-        room.take(group)
+    launched_at = {
+        name: max(view.task.created_at for view in state.tasks(cluster, group=name))
+        for name in {view.task.group for view in given_up}
+    }
+    for group in _groups(given_up):
+        given_up_at = group[0].task.stopping_at or 0.0
+        if now < given_up_at + LIFETIME_S or launched_at[group[0].task.group] < given_up_at:
+            room.take(group)
     yield from (view for view in tasks if view.is_to_stop and not view.task.abandoned)
     ending = {view.id for view in tasks if view.is_to_stop}
     for group in _groups([view for view in tasks if not view.is_to_stop]):
@@ -113,22 +120,23 @@ class _Room:
     def _win_from_jobs(self, need: Need) -> Iterator[InstanceView]:
         """Count the room of one job's task after the other as free, and yield its instance."""
         state, cluster = self._state, self._cluster
-        for instance in [view.id for view in state.instances(cluster) if view.connected]:
+        for machine in [view for view in state.instances(cluster) if view.connected]:
+            instance, is_old = machine.id, machine.record.registered_at < self._waiting_since
             for view in state.live_tasks(cluster, instance):
-                if view.id not in self._won and self._would_give_way(view.task, need):
+                if view.id not in self._won and self._would_give_way(view.task, need, was_full=is_old):
                     self._won.add(view.id)
                     team, claim = view.task.team, view.task.claim
                     self._standings[team] = self._standings[team].plus(charge_of(claim), -1)
                     state.take(instance, claim, -1)
                     yield from filter(None, [state.instance(cluster, instance)])
 
-    def _would_give_way(self, task: Task, need: Need) -> bool:
+    def _would_give_way(self, task: Task, need: Need, *, was_full: bool) -> bool:
         link = task.job
         view = self._state.job(self._cluster, link.job) if link else None
         if link is None or view is None or not {task.team, need.team} <= self._standings.keys():
             return False
-        # Behind a queue of jobs, room is never seen free. The framework would have had its turn at this.
-        if link.attempt == 1 and task.created_at >= self._waiting_since:
+        # Behind a queue of jobs, room is never seen free. If it changes hands, the framework gets its turn.
+        if was_full and link.attempt == 1 and task.created_at >= self._waiting_since:
             return True
         if (step := view.job.step(link.step)) is None or not step.preemptible:
             return False

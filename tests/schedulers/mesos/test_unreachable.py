@@ -111,3 +111,16 @@ def test_room_counts_that_the_framework_could_win_from_a_queue_of_jobs(preemptib
     world.disconnect("m0")
     world.run(GRACE_S + 250)
     assert any(view.task.framework for view in world.stopped) == is_given_up
+
+
+def test_one_slot_pays_for_another_task_only_after_the_framework_has_used_it():
+    world, client = cut_off(3)
+    world.machine(1)
+    world.run(400)
+    assert len(client.tasks) == 2
+    client.answer_s, client.wanted, world.script = 0.01, 3, lambda _task: (0.5, 0)
+    client.revive()
+    world.run(400, until=lambda: len(world.stopped) > 1)
+    client.wanted = 0
+    world.run(70)
+    assert len(client.tasks) < 2
