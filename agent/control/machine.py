@@ -239,7 +239,8 @@ class Machine:
         except OSError as error:
             await self._refusal("signal", task, str(error))
             return
-        if not kill and phase is Phase.RUNNING:
+        # A task inside an executor gets a message, which may not have been delivered yet.
+        if not kill and phase is Phase.RUNNING and self.runtime_of(task) is self.runtime:
             with suppress(OSError):
                 mark.parent.mkdir(exist_ok=True)
                 mark.touch()

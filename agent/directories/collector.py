@@ -61,6 +61,7 @@ class Collector:
                         await self._collect_in(job, left[job])
                         self._collected[job] = record.mod
             self._collected = {job: self._collected[job] for job in left if job in self._collected}
+            self._store.collected()
             return left
 
     async def make_room(self, size: int, team: str) -> bool:

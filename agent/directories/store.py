@@ -101,6 +101,9 @@ class Store:
     def delete_job(self, job: str) -> None:
         remove(self._root() / job)
 
+    def collected(self) -> None:
+        """Called when all that is obsolete has been deleted. Does not block."""
+
     def _path(self, archive: Archive) -> Path:
         job, step, index, number, content = archive
         return self._root() / f"{job}/{step}/{index}.{number}.{content}.tar"
@@ -127,6 +130,10 @@ class LocalStore(Store):
         """Return what it may hold now. ``leaving``: bytes on its disk that are about to be free."""
         growth = growth_max(*self._disk(leaving), self.used - self._used_while_roomy)
         return min(self.bytes_max, self.used + growth)
+
+    def collected(self) -> None:
+        """What has expired is no credit for a later shortage: others may take its room."""
+        self._used_while_roomy = min(self._used_while_roomy, self.used)
 
     def _disk(self, leaving: int) -> tuple[int, int]:
         usage = shutil.disk_usage(self._root())

@@ -167,7 +167,12 @@ def test_an_ordinary_task_runs_and_reads_nothing_of_others(shared: Shared) -> No
     (shared.folder / "agent/tasks/pay/main/work/stop").touch()
 
 
-def test_temporary_files_are_in_the_tasks_directory_by_a_path_that_fits_a_socket(shared: Shared) -> None:
+def test_temporary_files_are_in_the_tasks_directory_by_a_path_that_fits_a_socket(
+    shared: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if "TMPDIR" in os.environ:
+        monkeypatch.delenv("TMPDIR")
+        shared.start_agent("--confine")
     shared.place("spills", "mktemp", "STOPPED")
     path = Path(shared.output("spills").strip())
     assert len(str(path.parent)) < 40

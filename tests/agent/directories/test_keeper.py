@@ -231,3 +231,10 @@ async def test_inputs_are_not_copied_into_the_journals_reserve(tmp_path, mount, 
             keeper.links_inputs = False
         monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=100 * MIB, total=10_000 * MIB))
         assert "disk is nearly full" in await keeper.provide(task(inputs=("a",)))
+
+
+async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):
+    async with keeping(tmp_path) as (_journal, keeper):
+        keeper.store.save(ARCHIVE._replace(job="expired"), lambda file: file.write(bytes(5 * MIB)))
+        monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=10 * MIB, total=28 * MIB))
+        assert not await keeper.make_room(4 * MIB, "") and not keeper.store.used
