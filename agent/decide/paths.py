@@ -38,6 +38,7 @@ PROBES_MAX = 64
 NAMED_MAX = 3
 """Causes that a warning names, and machines for each."""
 REASON_CHARACTERS_MAX = 200
+CUT_OFF = "its tasks cannot reach those on"
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 
 
@@ -181,7 +182,7 @@ def warning(machines: Mapping[str, ContainerInstance], own: Tunnel, faulty: Coll
     lines = []
     for cause, hosts in sorted(by_cause.items())[:NAMED_MAX]:
         more = f" and {len(hosts) - NAMED_MAX} more" if len(hosts) > NAMED_MAX else ""
-        lines.append(f"its tasks cannot reach those on {', '.join(hosts[:NAMED_MAX])}{more}: {cause}")
+        lines.append(f"{CUT_OFF} {', '.join(hosts[:NAMED_MAX])}{more}: {cause}")
     return "; ".join(lines)
 
 

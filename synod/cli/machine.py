@@ -234,6 +234,8 @@ def leave(force: bool) -> None:
         for failure in manager.remove_users() if isinstance(manager, Systemd) else ():
             warn(failure)
     click.echo(f"{it.name} has left cluster {it.cluster}. Logs, backups and processes' volumes are in {kept}")
+    if force:
+        click.echo(f"The cluster was not told: run `sudo synod machine remove {it.name}` on a server.")
     if volumes:
         click.echo(f"These volumes stay in Docker, until `docker volume rm`: {', '.join(volumes)}")
 

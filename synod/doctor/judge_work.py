@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from agent.decide.firewall import EFFECTS
+from agent.decide.paths import CUT_OFF
 from agent.dns.wire import Code
 from synod.doctor.facts import Trial, Work
 from synod.doctor.judge import Finding, Level
@@ -29,7 +31,7 @@ def judge_work(work: Work) -> Iterator[Finding]:
             yield Finding(check, Level.UNKNOWN, f"not tried: {reason}", "run this as root, beside the agent")
     elif started:
         yield from _names(started, work.serves_dns, log)
-        yield from _reach(started)
+        yield from _reach(started, dict(work.programs).get(work.agent, ""))
     if work.no_sandbox:
         text = f"processes cannot have one: {work.no_sandbox}"
         yield Finding("sandbox", Level.WARNING, text, "if you use --sandbox, fix that and restart the agent")
@@ -64,13 +66,18 @@ def _names(trials: Sequence[Trial], serves_dns: bool, log: str) -> list[Finding]
     return findings or [Finding("names", Level.OK, f"resolved in {_count(trials)}")]
 
 
-def _reach(trials: Sequence[Trial]) -> list[Finding]:
+def _reach(trials: Sequence[Trial], agent_health: str) -> list[Finding]:
     fix = "see the check firewall, and that the agent has the machine's address: `synod instance list`"
     findings = [
         Finding("reach", Level.PROBLEM, f"{trial.kind} is not reached at {trial.unreachable}", fix)
         for trial in trials
         if trial.unreachable
     ]
+    # The trials do not leave this machine. The agent knows of the ways to the others.
+    if CUT_OFF in agent_health or EFFECTS["forward"] in agent_health:
+        text = "the agent reports that tasks' packets do not get to or from other machines"
+        level = Level.PROBLEM if CUT_OFF in agent_health else Level.WARNING  # a blocked bridge may be unused
+        findings.append(Finding("reach", level, text, "see the check programs"))
     return findings or [Finding("reach", Level.OK, f"this machine reached {_count(trials)}")]
 
 

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from agent.decide.firewall import EFFECTS
+from agent.decide.paths import CUT_OFF
 from agent.dns.wire import Code
 from synod.doctor.facts import Trial, Work
 from synod.doctor.judge_work import judge_work
@@ -35,6 +37,13 @@ def levels(work):
 )
 def test_one_trial_that_fails_is_not_ok(fault, changes):
     assert levels(replace(WORK, trials=(TRIAL, replace(TRIAL, **fault)))) == SOUND | changes
+
+
+@pytest.mark.parametrize(
+    ("why", "level"), [(CUT_OFF, "problem"), (EFFECTS["forward"], "warning"), ("disk", "ok")]
+)
+def test_tasks_are_not_reached_while_the_agent_says_that_other_machines_are_not(why, level):
+    assert levels(replace(WORK, agent="agent", programs=(("agent", f"degraded: {why}"),)))["reach"] == level
 
 
 def test_nothing_is_ok_that_was_not_tried():

@@ -279,7 +279,7 @@ def test_machines_leave_down_to_the_last_server(site: Site) -> None:
     m3.run(f"synod revoke operator/{machines(m3)['m3']['name']}")
     until(lambda: "revoked" in m3.run("synod get after").err)
     assert "cannot remove its node 102" in m3.run("synod machine leave").err
-    m3.ok(f"ls {DISK}/CURRENT && synod machine leave --force")
+    assert "synod machine remove m3" in m3.ok(f"ls {DISK}/CURRENT && synod machine leave --force").out
     assert [host.ok(f"ls -A {DISK}").out for host in (m2, m3)] == ["lost+found\n", ""]
     assert m3.run("ls /etc/systemd/system | grep synod").out == ""
 
