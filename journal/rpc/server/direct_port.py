@@ -201,7 +201,8 @@ class Listener:
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
         """End the connections of some callers, and their calls with ``error``."""
         for connection in list(self._connections):
-            if chosen(connection.caller):
+            # Nothing is done for a stranger with a certificate, and it has yet to be told why.
+            if chosen(connection.caller) and connection not in self._strangers:
                 connection.dismiss(status_of(error).value[0], str(error), trailers(error, taken_in=True))
 
     # -- what connections ask of it ---------------------------------------------------------------

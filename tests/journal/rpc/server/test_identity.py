@@ -17,7 +17,7 @@ from cluster.access.policy import Roles
 from journal.client import ClientConfig, OffersUnresolved, connect
 from journal.client.join_tokens import new_token
 from journal.client.keeper import Keeper
-from journal.errors import InvalidRequest, PermissionDenied
+from journal.errors import InvalidRequest, PermissionDenied, Unavailable
 from journal.offers import Offer, Put
 from journal.program.issued import _enter
 from journal.rpc import bridge, methods
@@ -387,6 +387,23 @@ async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_pat
         with pytest.raises(PermissionDenied, match="was revoked"):
             await refreshed(here, agent)
         assert await refreshed(here, Credentials(here.home / "operator"))
+
+
+@guest
+async def test_a_caller_that_comes_before_the_sweep_is_still_told_of_its_revocation(tmp_path, monkeypatch):
+    opened = direct_port.DirectPort.opened
+
+    def opened_and_swept(port, connection):
+        is_open = opened(port, connection)
+        port.disconnect(lambda caller: caller is connection.caller, Unavailable("swept"))
+        return is_open
+
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await here.put(revoked_key("agent/a1"), b"yes")
+        monkeypatch.setattr(direct_port.DirectPort, "opened", opened_and_swept)
+        with pytest.raises(PermissionDenied, match="was revoked"):
+            await refreshed(here, agent)
 
 
 @guest
