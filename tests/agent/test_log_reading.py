@@ -191,9 +191,8 @@ async def test_a_log_is_not_complete_before_its_container_is_adopted(
 
     nothing: Any = lambda *_: None  # noqa: E731
     runtime: Any = SimpleNamespace(inspect=inspect)
-    machine = Containers(
-        runtime, HookRunner(()), attend=nothing, under_way=nothing, wake=nothing, look_at=nothing, log=LOG
-    )
+    quiet = dict.fromkeys(("attend", "under_way", "wake", "look_at"), nothing)
+    machine = Containers(runtime, HookRunner(()), log=LOG, folder=tmp_path, **quiet)
     here.states, here.adopted = machine.containers, machine.adopted
     for text in ("first", "second"):  # without a stored stream, and with one
         wrote.write(f"{text}\n")

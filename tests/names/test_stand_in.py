@@ -42,6 +42,13 @@ def names_with(address):
     }
 
 
+def arguments_of(process):
+    try:
+        return process.cmdline()
+    except psutil.Error:  # it has exited since it was listed
+        return []
+
+
 class Machine:
     """Its agents are those parts of one that deal with a stand-in."""
 
@@ -81,8 +88,7 @@ class Machine:
         return [file.stat().st_ino for file in self.folder.glob(handover.SOCKET)]
 
     def stand_ins(self):
-        children = psutil.Process().children()
-        return [it for it in children if str(self.folder) in it.as_dict(["cmdline"], [])["cmdline"]]
+        return [child for child in psutil.Process().children() if str(self.folder) in arguments_of(child)]
 
     async def ask(self, name="web.shop.test", by="udp"):
         reply = await getattr(dns.asyncquery, by)(

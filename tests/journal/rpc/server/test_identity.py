@@ -391,7 +391,7 @@ async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_pat
 
 @guest
 async def test_a_caller_that_comes_before_the_sweep_is_still_told_of_its_revocation(tmp_path, monkeypatch):
-    opened = direct_port.DirectPort.opened
+    opened = direct_port.Listener.opened
 
     def opened_and_swept(port, connection):
         is_open = opened(port, connection)
@@ -401,7 +401,7 @@ async def test_a_caller_that_comes_before_the_sweep_is_still_told_of_its_revocat
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         await here.put(revoked_key("agent/a1"), b"yes")
-        monkeypatch.setattr(direct_port.DirectPort, "opened", opened_and_swept)
+        monkeypatch.setattr(direct_port.Listener, "opened", opened_and_swept)
         with pytest.raises(PermissionDenied, match="was revoked"):
             await refreshed(here, agent)
 
