@@ -39,7 +39,7 @@ from cluster.records import (
 from tests.dockerd import Dockerd
 from tests.registry import Registry, registry
 from tests.support.agent.docker import ended, host, of_task, started
-from tests.support.agent.processes import local_task
+from tests.support.agent.processes import PAUSE, end_pause, local_task
 from tests.support.waiting import eventually
 
 # -- what reaches a container ---------------------------------------------------------------
@@ -170,9 +170,10 @@ async def test_a_tasks_limits_are_its_group_s(docker: Dockerd, tmp_path: Path) -
     groups = Cgroups.find("i-docker", parent="synod-test-docker")
     assert isinstance(groups, Cgroups)
     async with host(docker, tmp_path) as here:
-        local = of_task(here.task("sh", "-c", "tail /dev/zero"), memory=24, cpu=512)
+        local = of_task(here.task("sh", "-c", f"{PAUSE}; exec tail /dev/zero"), memory=24, cpu=512)
         runtime = here.agent(cgroups=groups)
         await started(runtime, local)
+        await end_pause()
         state = await ended(runtime, local)
         assert (state.exit_code, state.reason) == (
             137,
@@ -189,9 +190,10 @@ async def test_a_tasks_limits_are_its_group_s(docker: Dockerd, tmp_path: Path) -
 
 async def test_without_groups_a_tasks_limits_are_its_containers(docker: Dockerd, tmp_path: Path) -> None:
     async with host(docker, tmp_path) as here:
-        local = of_task(here.task("sh", "-c", "tail /dev/zero"), memory=16, cpu=512)
+        local = of_task(here.task("sh", "-c", f"{PAUSE}; exec tail /dev/zero"), memory=16, cpu=512)
         runtime = here.agent()
         await started(runtime, local)
+        await end_pause()
         state = await ended(runtime, local)
         assert state.reason == "OutOfMemoryError: Container killed due to memory usage"
         assert (await here.found(local))["HostConfig"]["CpuQuota"] == 50_000

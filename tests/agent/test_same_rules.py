@@ -24,7 +24,7 @@ from agent.supervision.reasons import CHILD_OUT_OF_MEMORY, OUT_OF_MEMORY
 from cluster.records import LinuxParameters
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE
-from tests.support.agent.processes import DEADLINE_S, local_task
+from tests.support.agent.processes import DEADLINE_S, PAUSE, end_pause, local_task
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system
@@ -47,11 +47,13 @@ class Case(NamedTuple):
 
 
 CASES = {
-    "over its limit": Case(f"exec {HOG}", 137, OUT_OF_MEMORY),
-    "over its task's limit": Case(f"exec {HOG}", 137, OUT_OF_MEMORY, memory=None, task_memory=32),
-    "copes with a child's OOM kill": Case(f"{HOG}; {NOTICED}", 0),
-    "fails after a child's OOM kill": Case(f"{HOG}; {NOTICED}; exit 3", 3, CHILD_OUT_OF_MEMORY),
-    "is stopped after a child's OOM kill": Case(f"{HOG}; {NOTICED}; exec {READY}", 143, signal="TERM"),
+    "over its limit": Case(f"{PAUSE}; exec {HOG}", 137, OUT_OF_MEMORY),
+    "over its task's limit": Case(f"{PAUSE}; exec {HOG}", 137, OUT_OF_MEMORY, memory=None, task_memory=32),
+    "copes with a child's OOM kill": Case(f"{PAUSE}; {HOG}; {NOTICED}", 0),
+    "fails after a child's OOM kill": Case(f"{PAUSE}; {HOG}; {NOTICED}; exit 3", 3, CHILD_OUT_OF_MEMORY),
+    "is stopped after a child's OOM kill": Case(
+        f"{PAUSE}; {HOG}; {NOTICED}; exec {READY}", 143, signal="TERM"
+    ),
     "handles SIGTERM": Case(f"trap 'exit 7' TERM; {READY} & wait", 7, signal="TERM"),
     "ignores SIGTERM": Case(f"trap '' TERM; exec {READY}", 137, signal="TERM KILL"),
     "gives way to the system": Case("exit $(($(cat /proc/self/oom_score_adj) / 10))", 90),
@@ -147,6 +149,8 @@ async def test_how_a_container_ends(open_host: Open, name: str) -> None:
     case = CASES[name]
     async with open_host() as host:
         await host.runtime.start(host.local(case.script, case.memory, case.task_memory, None), "main")
+        if PAUSE in case.script:
+            await end_pause()
         for signal in case.signal.split():
             await eventually(lambda: READY in host.commands())
             assert await host.runtime.signal(host.task, "main", kill=signal == "KILL")
@@ -158,7 +162,8 @@ async def test_how_a_container_ends(open_host: Open, name: str) -> None:
 async def test_all_tasks_together_have_a_limit(open_host: Open) -> None:
     async with open_host() as host:
         host.groups.limit_all(32)
-        await host.runtime.start(host.local(f"exec {HOG}", None, None, None), "main")
+        await host.runtime.start(host.local(f"{PAUSE}; exec {HOG}", None, None, None), "main")
+        await end_pause()
         state = await host.ended()
         assert (state.exit_code, state.reason) == (137, OUT_OF_MEMORY)
 

@@ -12,6 +12,7 @@ from agent.sandbox.task import user_of
 from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import KeyValue, MountPoint, Volume
 from cluster.records.tasks import JobTask
+from tests.support.agent.processes import PAUSE, end_pause
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system
@@ -80,10 +81,16 @@ async def test_a_task_at_its_limits_succeeds(boxes):
     assert (state.exit_code, state.reason, len(output)) == (0, None, 1000)
 
 
-async def test_memory(boxes):
-    state, output = await boxes.run("dd if=/dev/zero of=/dev/null bs=400M count=1 && echo fits", memory=96)
+async def test_memory(boxes, kind):
+    pause = PAUSE if kind == "docker" else "true"
+    local = await boxes.start(
+        f"{pause}; dd if=/dev/zero of=/dev/null bs=400M count=1 && echo fits", memory=96
+    )
+    if kind == "docker":
+        await end_pause()
+    state = await boxes.ended(local)
     assert (state.exit_code, state.reason) == (137, OUT_OF_MEMORY)
-    assert "fits" not in output
+    assert "fits" not in await boxes.output(local)
 
 
 async def test_processes(boxes, kind):

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 import trio.lowlevel
@@ -19,6 +20,16 @@ from journal.types import Revision
 from tests.support.waiting import eventually
 
 DEADLINE_S = 20.0
+PAUSE = f"sleep 600.{os.getpid()}"
+"""A script waits here for ``end_pause``. Docker misses an OOM kill before its start has returned."""
+
+
+async def end_pause() -> None:
+    def pauses() -> list[psutil.Process]:
+        return [each for each in psutil.process_iter(["cmdline"]) if each.info["cmdline"] == PAUSE.split()]
+
+    [pause] = await eventually(pauses)
+    pause.kill()
 
 
 def local_task(*command: str, task: str = "t1", **fields: object) -> LocalTask:
