@@ -274,7 +274,8 @@ class DirectoryKeeper:
                 if not await self.make_room(refusal.size, team):
                     break
                 try:
-                    return await self._in_thread(save)
+                    with self.store.awaiting(refusal.size):
+                        return await self._in_thread(save)
                 except Full as full:  # a first attempt has taken it
                     refusal = full
         raise refusal

@@ -9,7 +9,7 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, TypeVar
 
@@ -125,6 +125,7 @@ class LocalStore(Store):
             else:
                 self._count(path.parent.parent.name, _size(path))
         self._used_while_roomy = self.used
+        self._awaited = 0
 
     def limit(self, leaving: int) -> int:
         """Return what it may hold now. ``leaving``: bytes on its disk that are about to be free."""
@@ -133,7 +134,16 @@ class LocalStore(Store):
 
     def collected(self) -> None:
         """What has expired is no credit for a later shortage: others may take its room."""
-        self._used_while_roomy = min(self._used_while_roomy, self.used)
+        self._used_while_roomy = min(self._used_while_roomy, self.used + self._awaited)
+
+    @contextmanager
+    def awaiting(self, size: int) -> Iterator[None]:
+        """Keep the room that was made for an archive while that is packed, or it would be made again."""
+        self._awaited += size
+        try:
+            yield
+        finally:
+            self._awaited -= size
 
     def _disk(self, leaving: int) -> tuple[int, int]:
         usage = shutil.disk_usage(self._root())

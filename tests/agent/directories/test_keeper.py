@@ -186,21 +186,37 @@ async def reason_after_saving(keeper, local, size):
     return finish().containers[0].reason
 
 
+def disk_of(folder, free_mib):
+    """Of 28 MiB, the agent wants 19.25 free, and 3.5 are allowed regardless."""
+    files = [*folder.glob("jobs/*/*/*"), *folder.glob("t*/**/f")]
+    return Mock(free=free_mib * MIB - sum(file.stat().st_size for file in files), total=28 * MIB)
+
+
 @pytest.mark.parametrize(("free_mib", "saved"), [(26, 6), (12.9, 3)])
 async def test_outputs_do_not_fill_a_disk_and_ended_jobs_give_way(tmp_path, monkeypatch, free_mib, saved):
-    """Of 28 MiB, the agent wants 19.25 free, and 3.5 are allowed regardless."""
-
-    def disk_usage(_path):
-        files = [*tmp_path.glob("jobs/*/*/*"), *tmp_path.glob("t*/**/f")]
-        return Mock(free=free_mib * MIB - sum(file.stat().st_size for file in files), total=28 * MIB)
-
-    monkeypatch.setattr("shutil.disk_usage", disk_usage)
+    monkeypatch.setattr("shutil.disk_usage", lambda _path: disk_of(tmp_path, free_mib))
     async with keeping(tmp_path) as (journal, keeper):
         await submit(journal, "old", state=JobState.SUCCEEDED, ended_at=1.0)
         keeper.store.save(ARCHIVE._replace(job="old"), lambda file: file.write(bytes(MIB)))
         reasons = [await reason_after_saving(keeper, task(index), MIB) for index in range(saved + 1)]
         assert reasons[:-1] == [None] * saved and "disk is nearly full" in reasons[-1]
         assert keeper.store.jobs() == ["j"]
+
+
+async def test_room_is_made_once_although_the_collector_passes_during_the_save(tmp_path, monkeypatch):
+    async with keeping(tmp_path) as (journal, keeper):
+        for number in range(16):
+            await submit(journal, f"old{number}", state=JobState.SUCCEEDED, ended_at=1.0 + number)
+            keeper.store.save(ARCHIVE._replace(job=f"old{number}"), lambda file: file.write(bytes(MIB // 2)))
+
+        def pack_beside_collector(*arguments):
+            keeper.store.collected()
+            return pack(*arguments)
+
+        monkeypatch.setattr("shutil.disk_usage", lambda _path: disk_of(tmp_path, 25))
+        monkeypatch.setattr("agent.directories.keeper.pack", pack_beside_collector)
+        assert await reason_after_saving(replace(keeper, bytes_max=9 * MIB), task(), 4 * MIB) is None
+        assert len({*keeper.store.jobs()} - {"j"}) == 14
 
 
 async def test_an_output_over_the_claim_is_not_saved(tmp_path):
