@@ -171,8 +171,7 @@ class Balancing:
             try:
                 await self._configure(troubles)
             except OSError as error:  # such as a full disk: targets can still come and go in its slots
-                self._refused = (f"HAProxy's files cannot be updated: {error.strerror or error}", 0.0)
-                troubles.insert(0, self._refused[0])
+                troubles.insert(0, f"HAProxy's files cannot be updated: {error.strerror or error}")
                 self.running = await self._haproxy.look()
             offers = self._news(await self._drain())
         except (HaproxyError, OSError) as error:
@@ -329,7 +328,10 @@ class Balancing:
         for place, delay_s in leaving.items():
             slot = slots.get(place)
             old = lingering[place[0], slot.name if slot else ""]
-            if old or (slot is not None and (slot.is_open or slot.sessions)):
+            if slot is not None and slot.is_open:  # it still gets requests, so its delay has not begun
+                busy.add(place)
+                self._leaving_since[place] = now
+            elif old or (slot is not None and slot.sessions):
                 busy.add(place)
                 if now >= self._leaving_since[place] + delay_s:
                     await self._haproxy.cut(place[0], slot, old)

@@ -10,6 +10,7 @@ import ssl
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from unittest.mock import Mock
 
 import httpx
@@ -119,27 +120,42 @@ def test_a_target_drains_across_a_reload_and_a_killed_balancer(world):
     world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
 
 
-def test_targets_come_and_go_while_a_balancers_disk_is_full(world):
-    a, b = world.server("a"), world.server("b")
-    group = world.group(a)
-    _, port = world.listener(forward(group))
-    world.wait("target_in_service", TargetGroupArn=group)
-    folder = world.cluster.folder / "balancer-1"
+@contextmanager
+def full_disk(world):
+    """Start the balancer again, unable to write HAProxy's files."""
     world.cluster.kill("balancer-1")
-    written = [folder / name for name in ("haproxy.new", "clients.new")]
+    written = [world.cluster.folder / "balancer-1" / name for name in ("haproxy.new", "clients.new")]
     for file in written:
         file.unlink(missing_ok=True), file.symlink_to("/dev/full")
     try:
         world.cluster.start_extras()
-        world.elb.register_targets(TargetGroupArn=group, Targets=[b.target])
-        world.wait("target_in_service", TargetGroupArn=group)
-        world.elb.deregister_targets(TargetGroupArn=group, Targets=[a.target])
-        world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
-        assert ask(port) == "b"
+        yield
     finally:
         for file in written:
             file.unlink()
-    until(lambda: f":{b.target['Port']}" in (folder / "haproxy.cfg").read_text())
+
+
+def test_targets_come_and_go_while_a_balancers_disk_is_full_and_a_switch_waits(world):
+    a, b, old = world.server("a"), world.server("b"), world.server("blue")
+    group, blue = world.group(a), world.group(old, attributes={DELAY_ATTRIBUTE: "0"})
+    (_, port), (switched, switched_port) = world.listener(forward(group)), world.listener(forward(blue))
+    for each in (group, blue):
+        world.wait("target_in_service", TargetGroupArn=each)
+    with ThreadPoolExecutor() as pool, full_disk(world):
+        slow = pool.submit(ask, switched_port, "/slow")
+        try:
+            until(old.waits.is_set)
+            green = world.group(world.server("green"))
+            world.elb.modify_listener(ListenerArn=switched, DefaultActions=forward(green))
+            world.elb.register_targets(TargetGroupArn=group, Targets=[b.target])
+            world.wait("target_in_service", TargetGroupArn=group)
+            world.elb.deregister_targets(TargetGroupArn=group, Targets=[a.target])
+            world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
+        finally:
+            old.gate.set()
+        assert (ask(port), ask(switched_port), slow.result()) == ("b", "blue", "blue")
+    until(lambda: ask(switched_port) == "green")
+    assert f":{b.target['Port']}" in (world.cluster.folder / "balancer-1/haproxy.cfg").read_text()
 
 
 async def test_no_worker_starts_with_a_list_of_clients_that_could_not_be_written(tmp_path):
