@@ -8,7 +8,7 @@ that the framework could get.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
 from cluster.batch.sharing import FRAMEWORK_PRIORITY, Contender, may_preempt, priority_of, standings
@@ -37,8 +37,9 @@ def to_give_up(
 ) -> Iterator[TaskView]:
     """``lost_s``: by instance, how long ago its grace ended.
 
-    A task keeps the room that it was given up for while its framework may be answering an offer of it, and
-    until that has launched anything: else one unused slot would pay for any number of tasks.
+    A task keeps the room that it was given up for while its framework may be answering an offer of it.
+    Then other frameworks may count on it, but its own only once that has launched anything: else one unused
+    slot would pay for any number of its tasks.
     """
     tasks = [view for instance in lost_s for view in tasks_on(state, cluster, instance)]
     if all(view.task.abandoned for view in tasks):
@@ -49,16 +50,28 @@ def to_give_up(
         name: max(view.task.created_at for view in state.tasks(cluster, group=name))
         for name in {view.task.group for view in given_up}
     }
+    unused = []
     for group in _groups(given_up):
         given_up_at = group[0].task.stopping_at or 0.0
-        if now < given_up_at + LIFETIME_S or launched_at[group[0].task.group] < given_up_at:
+        if now < given_up_at + LIFETIME_S:
             room.take(group)
+        elif launched_at[group[0].task.group] < given_up_at:
+            unused.append(group)
     yield from (view for view in tasks if view.is_to_stop and not view.task.abandoned)
     ending = {view.id for view in tasks if view.is_to_stop}
-    for group in _groups([view for view in tasks if not view.is_to_stop]):
-        is_over = _host(group[0]) in ending or lost_s[group[0].instance] >= UNREACHABLE_S_MAX
-        if is_over or (_is_subscribed(state, group[0]) and room.take(group)):
-            yield from group
+
+    def those_due(groups: Iterable[list[TaskView]]) -> Iterator[TaskView]:
+        for group in groups:
+            is_over = _host(group[0]) in ending or lost_s[group[0].instance] >= UNREACHABLE_S_MAX
+            if is_over or (_is_subscribed(state, group[0]) and room.take(group)):
+                yield from group
+
+    waiting = _groups([view for view in tasks if not view.is_to_stop])
+    idle = {group[0].task.group for group in unused}
+    yield from those_due(group for group in waiting if group[0].task.group not in idle)
+    for group in unused:
+        room.take(group)
+    yield from those_due(group for group in waiting if group[0].task.group in idle)
 
 
 def _is_subscribed(state: ClusterState, view: TaskView) -> bool:
