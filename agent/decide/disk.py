@@ -245,9 +245,11 @@ class Gauge:
         loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
         coming = sum(use.held for use in uses.values() if self._is_to_be_freed(use))
         is_traced, now = bool(suspects), self._at or 0.0
-        writers = _explaining(kept, loss) if is_traced else [] if loading else self._writing_in_step(running)
+        writers = _explaining(kept, loss) if is_traced else self._writing_in_step(running)
         if self._deficit <= 0:
             writers = self._brisk_workloads(writers, running, mark, is_traced)
+        elif loading:  # no time is left to be certain of a writer, and a pull loses least
+            writers = []
         if writers and self._must_stop(writers, running, coming, is_traced):
             self.refused.extend({running[task].workload for task in writers}.difference(self.refused))
             self._spares_up_to = _left_by(writers, running, is_traced)

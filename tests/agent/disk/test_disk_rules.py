@@ -240,8 +240,14 @@ def test_neighbours_are_spared_while_the_engine_deletes_a_cancelled_pull():
     assert measure((LINES.short, pulling), (0, pulling), (0, {}))[1:] == [["pull"], ["neighbour"]]
 
 
-def test_a_pull_is_not_blamed_for_what_a_task_writes():
-    assert play(GIB, {"pull": Writer(is_loading=True), "hog": Writer(scratch=50 * MIB)})[0] == {"hog"}
+@pytest.mark.parametrize(("where", "free"), [("scratch", GIB), ("unseen", 2 * GIB)])
+def test_a_pull_is_not_blamed_for_what_a_task_writes(where, free):
+    assert play(free, {"pull": Writer(is_loading=True), "hog": Writer(**{where: 50 * MIB})})[0] == {"hog"}
+
+
+def test_a_database_is_not_blamed_for_a_pull():
+    tasks = {"pull": Writer(unseen=30 * MIB, is_loading=True), "database": Writer(overwrites=40 * MIB)}
+    assert play(2 * GIB, tasks)[0] == {"pull"}
 
 
 def test_one_large_file_that_fits_stops_nobody():
