@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -21,6 +22,7 @@ from journal.paxos.messages import Heartbeat, HeartbeatReply
 from journal.retention import KEY, Retention
 from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.types import Ballot, NodeId, Revision, Slot
+from journal.workload import Workload
 from tests.journal.node.cluster import ByEndpoint, Cluster, barrier, endpoint_of, put, running, submit
 from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
 
@@ -221,6 +223,22 @@ async def test_a_short_absence_beside_a_low_disk_costs_no_history(
         assert leader.space.compacted == 0
         await trio.sleep(4)
         assert leader.space.compacted == 2
+
+
+async def test_a_short_absence_beside_a_low_disk_costs_no_reader_what_has_expired(
+    autojump_clock: object,
+) -> None:
+    reader = Mock(Workload, wraps=Workload(), **{"unread_after.return_value": 1})
+    async with running(3, SMALL, workload=reader) as cluster:
+        leader = await fill(cluster)
+        await submit(leader, Offer((Put(KEY, Retention(revisions=1, disk_percent=10).pack()),)))
+        low, absent = followers(cluster, leader)
+        leave(storage_of(cluster, low), RESERVE - 1)
+        await cluster.kill(absent)
+        await trio.sleep(13)
+        assert leader.space.compacted <= 1
+        await trio.sleep(4)
+        assert leader.space.compacted > 1
 
 
 async def test_a_full_leader_hands_over_and_clients_only_retry(autojump_clock: object) -> None:
