@@ -18,7 +18,7 @@ else has filled costs few tasks, or none.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
@@ -385,6 +385,20 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     where = f"; it wrote to {elsewhere}" if elsewhere and use.kept > use.held else ""
     return (
         f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free, and the task {what}{where}"
+    )
+
+
+def family_use(held: int, tasks: Collection[Use]) -> Use:
+    """Return a family's temporary files as one more task. Its claim is what its tasks leave of theirs."""
+    running = [use for use in tasks if use.is_running]
+    return Use(held, sum(max(use.claim - use.held, 0) for use in running), is_running=bool(running))
+
+
+def family_under_pressure(gauge: Gauge, path: str, use: Use) -> str:
+    shown = gauge.resource.shown
+    return (
+        f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free,"
+        f" and the task's family held {shown(use.held)} in /tmp or /var/tmp"
     )
 
 

@@ -15,8 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from agent.decide.disk import BYTES, INODES, MIB, NOTICE_S, Resource, Use
-from agent.disk import created
+from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
 from agent.disk.created import file_id, is_born_after
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
@@ -47,8 +46,6 @@ class Subject(NamedTuple):
     """By the machine's wall clock. Younger files in its volumes are growth even when they are first seen."""
     skips_kept: bool = False
     """Whether its volumes count as they were last measured."""
-    user: int | None = None
-    """One that nothing else runs as. Its young files in temporary directories are this task's."""
 
 
 @dataclass(slots=True)
@@ -153,7 +150,7 @@ class Meter:
                 continue
             is_new = kind is Kind.KEPT and place not in self._first
             since = subject.started_at if is_new else float("inf")
-            for path, facts in _entries(place, subject.places):
+            for path, facts in entries(place, subject.places):
                 opened.pop(key := (facts.st_dev, facts.st_ino), None)
                 if key not in linked:
                     tally.add(kind, place, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
@@ -163,21 +160,6 @@ class Meter:
                         linked.add(key)
                 yield
         self._add_others(subject, opened.values())
-        if subject.user is not None:
-            yield from self._add_temporary(subject)
-
-    def _add_temporary(self, subject: Subject) -> Generator[None]:
-        """Add its user's files that were never seen open, such as those of short commands in a loop."""
-        # They are measured only once room is scarce. What was there well before has not caused that.
-        tally, lately = self._next, time.time() - NOTICE_S
-        for directory in created.TEMPORARY:
-            tally.kept.setdefault(directory, Counter())
-            for path, facts in _entries(directory, subject.places, subject.user):
-                if path not in tally.kept and is_born_after(subject.started_at, path):
-                    tally.add(Kind.KEPT, directory, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
-                    if directory not in self._first and is_born_after(lately, path):
-                        tally.young[directory][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
-                yield
 
     def _add_others(self, subject: Subject, opened: Collection[OpenFile]) -> None:
         """Add the open files that no directory of the task has, and those that were open earlier."""
@@ -214,22 +196,18 @@ def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], bud
         )
 
 
-def _entries(
-    top: str, skipped: Collection[str], owner: int | None = None
-) -> Iterator[tuple[str, os.stat_result]]:
+def entries(top: str, skipped: Collection[str] = ()) -> Iterator[tuple[str, os.stat_result]]:
     """Yield what is below a directory, on its file system. What cannot be read, or has gone, is left out."""
     directories, device = [], 0
     with suppress(OSError):
         if not os.path.islink(top):  # noqa: PTH114
             directories, device = [top], os.lstat(top).st_dev
     while directories:
-        with suppress(OSError), os.scandir(directories.pop()) as entries:
-            for entry in entries:
+        with suppress(OSError), os.scandir(directories.pop()) as listing:
+            for entry in listing:
                 try:
                     facts = entry.stat(follow_symlinks=False)
                 except OSError:
-                    continue
-                if owner not in (None, facts.st_uid):
                     continue
                 if (
                     entry.is_dir(follow_symlinks=False)

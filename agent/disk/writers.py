@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
 from agent.host.size import read_or_empty
-from agent.process import accounts
 
 LOCAL = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "overlay"))
 """Files on other file systems are not looked at, unless the agent watches those: a server may not answer."""
@@ -74,15 +72,15 @@ def written_bytes(pids: Collection[int]) -> int:
     return sum(int(count[1]) - int(count[2]) for count in counts if count)
 
 
-def sole_users(leaders: Mapping[str, Collection[int]]) -> dict[str, int]:
-    """Return, by task, the user of its confined processes, unless another task has that too."""
-    tasks_of = defaultdict[int, set[str]](set)
-    for task, pids in leaders.items():
-        for pid in pids:
-            if user := _USER.search(read_or_empty(f"/proc/{pid}/status")):
-                tasks_of[int(user[1])].add(task)
-    of_families = range(accounts.FIRST, accounts.FIRST + accounts.COUNT)
-    return {tasks.pop(): user for user, tasks in tasks_of.items() if len(tasks) == 1 and user in of_families}
+def users_of(pids: Iterable[int | str]) -> set[int]:
+    users = (_USER.search(read_or_empty(f"/proc/{pid}/status")) for pid in pids)
+    return {int(user[1]) for user in users if user}
+
+
+def running_users() -> set[int]:
+    """Return the users that have a process. One that has exited, and waits for its parent, does not count."""
+    pids = (name for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
+    return users_of(pid for pid in pids if read_or_empty(f"/proc/{pid}/statm")[:2] != "0 ")
 
 
 def upper_directory(pid: int) -> str:

@@ -15,10 +15,10 @@ import trio
 from agent.decide import disk
 from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
-from agent.disk import created, places
+from agent.disk import created, families, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
-from agent.disk.writers import OpenFile, sole_users
+from agent.disk.writers import OpenFile, users_of
 from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
@@ -67,6 +67,9 @@ class Disk(Feature):
         self._filled: dict[str, dict[str, OpenFile]] = {}
         """By evicted task, until it has ended: the files that it alone has filled outside its directories."""
         self._meters: dict[str, Meter] = {}
+        self._family_files = families.FamilyFiles(context.folder.path)
+        self._users: dict[str, set[int]] = {}
+        """By task that runs processes: their users. Known only while room is scarce."""
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
         self._evicted: set[str] = set()
@@ -150,11 +153,6 @@ class Disk(Feature):
         tasks = {*self._agent.local} if is_watched else {*claims, *self._volumes_due}
         self._forget(tasks)
         subjects = dict(self._subjects(tasks, claims, is_watched))
-        if is_watched:
-            leaders = {task: subject.leaders for task, subject in subjects.items() if subject.is_process}
-            subjects |= {
-                task: subjects[task]._replace(user=user) for task, user in sole_users(leaders).items()
-            }
         ended = {task for task in subjects if self._has_ended(task)}
         if subjects:
             meters = {self._meters.setdefault(task, Meter()): subject for task, subject in subjects.items()}
@@ -163,6 +161,10 @@ class Disk(Feature):
                     advance_all, meters, self._devices, ROUND_S, abandon_on_cancel=True
                 )
             self._look()
+        if is_watched:
+            await self._measure_families(subjects)
+        else:
+            self._family_files.forget()
         self._final |= {task for task in ended if not self._meters[task].is_under_way}
         for task, claim in claims.items():
             if task in self._meters and (used := self._meters[task].claimed_bytes) > claim:
@@ -173,8 +175,16 @@ class Disk(Feature):
         for task in [task for task in self._filled if self._has_ended(task)]:
             self._caches_at = float("-inf")  # it may have left fetched inputs
             self.context.nursery.start_soon(self._delete_temporary, task, self._filled.pop(task))
-        is_measuring = any(meter.is_under_way for meter in self._meters.values())
+        is_measuring = any(meter.is_under_way for meter in (self._family_files, *self._meters.values()))
         return not (unknown or is_measuring or self._busy or self._evicted - self._final)
+
+    async def _measure_families(self, subjects: dict[str, Subject]) -> None:
+        self._users = {task: users_of(each.leaders) for task, each in subjects.items() if each.is_process}
+        meters = (meter for task, meter in self._meters.items() if not self._has_ended(task))
+        traced = {path for meter in meters for path in meter.filled()}
+        with suppress(OSError):
+            await trio.to_thread.run_sync(self._family_files.advance, traced, ROUND_S, abandon_on_cancel=True)
+        self._look()
 
     def _claims(self) -> dict[str, int]:
         """Return the limits of the tasks that have one, and have not ended."""
@@ -264,18 +274,39 @@ class Disk(Feature):
             for task, meter in self._meters.items()
             if task in self._agent.local
         }
+        users = self._add_families(uses, watch)
         now = trio.current_time()
         if gauge.is_low and now >= self._caches_at + CACHES_S and "" not in self._busy:
             self._caches_at = now
             self._start("", self._empty_caches)
         is_emptying = "" in self._busy and now < self._caches_at + CACHES_WAIT_S
         is_freeing = has_unknown or is_emptying or self._agent.is_emptying_trash
-        for task in gauge.victims(uses, is_freeing=is_freeing):
-            elsewhere = self._meters[task].grown_most(device, gauge.resource)
-            self._evict(task, disk.under_pressure(gauge, path, uses[task], elsewhere), watch)
-        for task in gauge.to_clear(uses):
-            if task not in self._busy and task in self._final:
-                self._start(task, partial(self._free, self._agent.local[task]))
+        for name in gauge.victims(uses, is_freeing=is_freeing):
+            if name in users:
+                for task in self._tasks_of(users[name]):
+                    self._evict(task, disk.family_under_pressure(gauge, path, uses[name]), watch)
+            else:
+                elsewhere = self._meters[name].grown_most(device, gauge.resource)
+                self._evict(name, disk.under_pressure(gauge, path, uses[name], elsewhere), watch)
+        for name in gauge.to_clear(uses):
+            if name in self._busy:
+                continue
+            if name in users:
+                self._start(name, partial(self._free_family, users[name], device))
+            elif name in self._final:
+                self._start(name, partial(self._free, self._agent.local[name]))
+
+    def _add_families(self, uses: dict[str, Use], watch: Watch) -> dict[str, int]:
+        """Add each family's temporary files to ``uses``, under names that no task has; return the users."""
+        users = {}
+        for user, held in self._family_files.held(watch.device, watch.gauge.resource).items():
+            tasks = [uses[task] for task in self._tasks_of(user) if task in uses]
+            if tasks or user not in self._family_files.busy:  # else the process is another agent's
+                users[f"/{user}"], uses[f"/{user}"] = user, disk.family_use(held, tasks)
+        return users
+
+    def _tasks_of(self, user: int) -> list[str]:
+        return [task for task, users in self._users.items() if user in users]
 
     def _is_loading(self, task: str) -> bool:
         docker = self.context.runtimes.docker
@@ -329,6 +360,11 @@ class Disk(Feature):
         await trio.to_thread.run_sync(places.clear, local, self._tasks / local.id, abandon_on_cancel=True)
         self.context.log.warning("task.files_deleted", task=local.id, why="the disk is nearly full")
         self._final.discard(local.id)
+
+    async def _free_family(self, user: int, device: int) -> None:
+        with suppress(OSError):
+            if count := await trio.to_thread.run_sync(families.delete, user, device, abandon_on_cancel=True):
+                self.context.log.warning("family.temporary_files_deleted", user=user, entries=count)
 
     async def _empty_caches(self) -> None:
         def is_low() -> bool:

@@ -32,6 +32,11 @@ def family_id(agent_folder: Path, family: str) -> int:
         offset += 1
 
 
+def recorded(agent_folder: Path) -> set[int]:
+    """Return the ids that this agent has given out."""
+    return {int(claim.name) for claim in agent_folder.glob("users/*") if claim.name.isdecimal()}
+
+
 def volume_group(agent_folder: Path, volume: str) -> int:
     """Return the group of the processes that mount a pinned volume. Raises ``OSError``."""
     return family_id(agent_folder, f"volume:{volume}")  # no family has a colon

@@ -1,6 +1,7 @@
 """The feature's rounds, one by one: real files and processes, a stand-in agent and an imagined disk."""
 
 import os
+import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -16,12 +17,13 @@ from agent.disk import created
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
 from agent.host.temporary import link_to
-from agent.process import ProcessRuntime
+from agent.process import ProcessRuntime, accounts
 from cluster.offers import stopped
 from cluster.records import TaskOverride
 from cluster.records.disk import EVICTED
 from tests.agent.disk.test_disk_meter import holding, put, start_time
 from tests.support.agent.processes import local_task
+from tests.support.waiting import eventually
 
 CAPACITY = 64 * MIB
 LINES = lines_of(BYTES, CAPACITY)
@@ -169,3 +171,56 @@ async def test_its_own_temporary_files_count_against_a_claim_and_their_link_goes
     assert "DiskLimitError" in machine.evicted["hog"]
     await ProcessRuntime(machine.folder).remove(hog)
     assert not await trio.Path(link).exists()
+
+
+@pytest.fixture
+def temporary(tmp_path, monkeypatch):
+    monkeypatch.setattr(created, "TEMPORARY", [str(tmp_path / "tmp")])
+    return tmp_path / "tmp"
+
+
+def put_as(user, path, mib):
+    for each in (put(path, mib), *(() if path.parent.name == "tmp" else (path.parent,))):
+        os.chown(each, user, user)
+    return path
+
+
+def process_of(user):
+    return subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=user)
+
+
+@pytest.mark.system
+async def test_a_family_that_fills_tmp_at_once_loses_its_tasks_and_then_its_files(machine, temporary):
+    greedy, modest = (accounts.family_id(machine.folder, name) for name in ("greedy", "modest"))
+    small, roots = put_as(modest, temporary / "small", 2), put(temporary / "roots", 9)
+    async with machine.running():
+        with process_of(modest) as neighbour:
+            with process_of(greedy) as one, process_of(greedy) as other:
+                for task, process in {"hog": one, "sibling": other, "neighbour": neighbour}.items():
+                    machine.start(local_task("true", task=task))
+                    state = ContainerState(phase=Phase.RUNNING, runtime_id=str(process.pid))
+                    machine.agent.machine.containers[task, "main"] = state
+                big = [put_as(greedy, temporary / name, 6) for name in ("big", "directory/big")]
+                machine.free = LINES.critical - 1
+                for _ in range(4):
+                    await machine.round(pid=one.pid)
+                await eventually(lambda: not machine.disk._busy)
+                assert {*machine.evicted} == {"hog", "sibling"} and all(map(Path.exists, big))
+            del machine.agent.machine.containers["sibling", "main"]
+            await machine.round()
+    assert "family held 13 MiB in /tmp" in machine.evicted["sibling"]
+    assert {*temporary.iterdir()} == {small, roots}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("free", "left"), [(LINES.low, 4), (LINES.low - 1, 3), (LINES.kept, 2)])
+async def test_what_ended_families_have_left_in_tmp_goes_largest_first(machine, temporary, free, left):
+    large, small, busy = (accounts.family_id(machine.folder, name) for name in "abc")
+    owners = {"of-another-agent": (accounts.FIRST, 5), "busy": (busy, 5), "small": (small, 1)}
+    files = [put_as(user, temporary / name, mib) for name, (user, mib) in owners.items()]
+    files.append(put_as(large, temporary / "large", 2))
+    machine.free = free
+    with process_of(busy):
+        async with machine.running():
+            await machine.round()
+    assert {*temporary.iterdir()} == {*files[:left]}

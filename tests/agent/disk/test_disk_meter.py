@@ -4,20 +4,16 @@ import errno
 import os
 import subprocess
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import Mock
-
-import pytest
 
 from agent.decide.disk import BYTES, INODES, MIB
 from agent.disk import created, layers, places
 from agent.disk.meter import Meter, Subject, advance_all
-from agent.disk.writers import sole_users
 from agent.docker import storage
 from agent.docker.images import Pulled, removable
 from agent.docker.notes import Notes
-from agent.process import accounts
 from cluster.records import DockerVolume, MountPoint, Volume
 from tests.support.agent.processes import local_task
 from tests.support.waiting import until
@@ -158,30 +154,3 @@ def test_a_shared_volume_of_another_container_is_no_scratch_space():
     ]
     sidecar = {"HostConfig": {"VolumesFrom": ["main"]}, "Mounts": mounts}
     assert layers._places(local, sidecar) == {"/v/a1": places.Kind.SCRATCH}
-
-
-def test_young_temporary_files_of_its_own_user_are_a_tasks_though_never_seen_open(tmp_path, monkeypatch):
-    monkeypatch.setattr(created, "TEMPORARY", (str(tmp_path),))
-    monkeypatch.setattr("agent.disk.meter.NOTICE_S", 600)
-    put(tmp_path / "old", 4)
-    started_at, device = start_time(tmp_path), tmp_path.stat().st_dev
-    put(tmp_path / "young" / "file", 2)
-    with holding(put(tmp_path / "open")) as pid:
-        meter, subject = Meter(), Subject({}, [pid], started_at=started_at, user=os.getuid())
-        assert measured(meter, subject, device) == (0, 0, 2) and not meter.filled()
-        put(tmp_path / "open")
-        assert measured(meter, subject, device) == (1, 0, 3), "none counts twice"
-        assert measured(Meter(), subject._replace(user=os.getuid() + 1), device) == (0, 0, 0)
-        monkeypatch.setattr("agent.disk.meter.NOTICE_S", 0)
-        assert measured(Meter(), subject, device) == (0, 0, 0), "what was there before is no growth"
-
-
-@pytest.mark.system
-def test_only_a_confined_tasks_user_that_no_other_task_has_is_its_own():
-    users = {"alone": accounts.FIRST, "one": accounts.FIRST + 1, "other": accounts.FIRST + 1, "root": 0}
-    with ExitStack() as stack:
-        leaders = {
-            task: [stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=user)).pid]
-            for task, user in users.items()
-        }
-        assert sole_users(leaders) == {"alone": accounts.FIRST}

@@ -1,0 +1,97 @@
+"""What confined processes keep in the machine's temporary directories. Blocks.
+
+Nothing else runs as a family's user, so the owner of a file tells whose it is, however it was written: by one
+``fallocate``, by short commands in a loop, or by a task that has long ended. It does not tell which of the
+family's tasks that was, so their files are measured, and given up, together.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter, defaultdict
+from collections.abc import Collection, Generator, Iterator
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+from agent.decide.disk import BYTES, INODES, Resource
+from agent.disk import created
+from agent.disk.meter import BLOCK_BYTES, Amounts, entries
+from agent.disk.writers import running_users
+from agent.host import trees
+from agent.process import accounts
+
+
+class FamilyFiles:
+    """A measurement in slices, like a ``Meter``'s. Nothing else may be called during ``advance``."""
+
+    def __init__(self, agent_folder: Path) -> None:
+        self._agent_folder = agent_folder
+        self._walk: Generator[None] | None = None
+        self._last: dict[int, Amounts] = {}
+        self._next = defaultdict[int, Amounts](Counter)
+        self.busy: set[int] = set()
+        """The users that had a process when the last slice ended."""
+
+    @property
+    def is_under_way(self) -> bool:
+        return self._walk is not None
+
+    def held(self, device: int, resource: Resource) -> dict[int, int]:
+        """Return the amount of each user that has any."""
+        key = device, resource
+        amounts = {
+            user: max(tally.get(user, Counter())[key] for tally in (self._last, self._next))
+            for user in {*self._last, *self._next}
+        }
+        return {user: amount for user, amount in amounts.items() if amount}
+
+    def advance(self, traced: Collection[str], budget_s: float) -> None:
+        """Go on with the measurement, or begin one. ``traced``: files that count for a single task."""
+        until = time.monotonic() + budget_s
+        self._walk = self._walk or self._measure(traced)
+        if all(time.monotonic() < until for _ in self._walk):
+            self._walk, self._last, self._next = None, self._next, defaultdict(Counter)
+        self.busy = running_users() if self._last or self._next else set()
+
+    def forget(self) -> None:
+        if self._walk is not None:
+            self._walk.close()
+        self._walk, self._last, self._next = None, {}, defaultdict(Counter)
+
+    def _measure(self, traced: Collection[str]) -> Generator[None]:
+        users = accounts.recorded(self._agent_folder)
+        for top, top_facts in _listing() if users else ():
+            yield
+            if (user := top_facts.st_uid) in users:
+                for path, facts in chain([(top, top_facts)], entries(top)):
+                    if path not in traced:
+                        self._next[user][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
+                        self._next[user][facts.st_dev, INODES] += 1
+                    yield
+
+
+def delete(user: int, device: int) -> int:
+    """Delete a user's temporary files on one device, unless it has a process; return how many entries."""
+    paths = [path for path, facts in _listing() if (facts.st_uid, facts.st_dev) == (user, device)]
+    # These directories are sticky: without a process of the owner, nobody can swap an entry for a link.
+    if user in running_users():
+        return 0
+    for path in map(Path, paths):
+        try:
+            path.unlink()
+        except IsADirectoryError:
+            trees.remove(path)
+        except OSError:
+            continue
+    return len(paths)
+
+
+def _listing() -> Iterator[tuple[str, os.stat_result]]:
+    """Yield what is directly in the temporary directories."""
+    for directory in set(map(os.path.realpath, created.TEMPORARY)):
+        with suppress(OSError), os.scandir(directory) as listing:
+            for entry in listing:
+                with suppress(OSError):
+                    yield entry.path, entry.stat(follow_symlinks=False)
