@@ -137,15 +137,18 @@ def write_whole(path: Path, data: bytes, mode: int) -> None:
     """Put a file into another one's place, durably, readable by ``mode`` from its first byte on."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        if os.geteuid() == 0:  # a renewal by sudo must not take the file from the user whose folder it is
-            owner = path.parent.stat()
-            with contextlib.suppress(OSError):
-                os.fchown(descriptor, owner.st_uid, owner.st_gid)
-        file.write(data)
-        file.flush()
-        os.fsync(descriptor)
-    fresh.replace(path)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if os.geteuid() == 0:  # a renewal by sudo must not take the file from the user whose folder it is
+                owner = path.parent.stat()
+                with contextlib.suppress(OSError):
+                    os.fchown(descriptor, owner.st_uid, owner.st_gid)
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+        fresh.replace(path)
+    finally:
+        fresh.unlink(missing_ok=True)
     sync_path(path.parent)
 
 

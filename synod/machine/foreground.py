@@ -42,6 +42,8 @@ class Foreground:
         self._children = Children()
         self._is_in_charge = False
         self._started_at: dict[str, float] = {}
+        self._unrecorded: dict[str, ProcessRef] = {}
+        """Programs that were started while the disk was full."""
         self._seen: dict[str, set[ProcessRef | None]] = {}
         self._lock = os.open(self._run / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -84,7 +86,13 @@ class Foreground:
     def supervise(self, say: Callable[[str], None]) -> None:
         """Restart what ends, until the machine has left its cluster."""
         given_up = set[ProcessRef | None]()
+
+        def tell(text: str) -> None:
+            with suppress(OSError):  # its output may go to the full disk
+                say(text)
+
         while self._folder.file.exists():
+            self._record()
             for program in sorted(file.stem for file in self._run.glob("*.command")):
                 self._shorten_log(program)
                 process = self._process(program)
@@ -95,12 +103,16 @@ class Foreground:
                     continue
                 if program == "node" and code in FINAL:
                     given_up.add(process)
-                    say(f"the node has failed, and is not started again: {self.log(program)}")
+                    tell(f"the node has failed, and is not started again: {self.log(program)}")
                     continue
                 if code and program != TEND:
-                    say(f"the {program} exited with code {code}, and is started again: {self.log(program)}")
-                with suppress(FileNotFoundError):  # it has just been removed
+                    tell(f"the {program} exited with code {code}, and is started again: {self.log(program)}")
+                try:
                     self._spawn(program)
+                except FileNotFoundError:
+                    pass  # it has just been removed
+                except OSError as error:
+                    tell(f"the {program} cannot be started now: {error}")
             time.sleep(LOOK_S)
 
     def close(self) -> None:
@@ -115,9 +127,16 @@ class Foreground:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
         environment["SYNOD_ENDPOINTS"] = ",".join(self._folder.endpoints())
         environment["SYNOD_MACHINE_DIR"] = str(self._folder.path)
-        process = self._children.spawn(command, self._logs / f"{program}.log", environment)
         self._started_at[program] = time.monotonic()
-        replace_file(self._run / f"{program}.process", json.dumps([process.pid, process.started]))
+        self._unrecorded[program] = self._children.spawn(command, self._logs / f"{program}.log", environment)
+        self._record()
+
+    def _record(self) -> None:
+        """Write down the processes that other commands do not know of yet, as far as there is room."""
+        for program, process in list(self._unrecorded.items()):
+            with suppress(OSError):
+                replace_file(self._run / f"{program}.process", json.dumps([process.pid, process.started]))
+                del self._unrecorded[program]
 
     def _exit_code(self, pid: int) -> int | None:
         """Collect a child that has ended, also one from before this process became `synod machine start`."""
@@ -129,6 +148,8 @@ class Foreground:
         return None
 
     def _process(self, program: str) -> ProcessRef | None:
+        if program in self._unrecorded:
+            return self._unrecorded[program]
         try:
             return ProcessRef(*json.loads((self._run / f"{program}.process").read_text()))
         except FileNotFoundError:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import pwd
+import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,6 +28,7 @@ from synod.machine.foreground import Foreground
 from synod.machine.managers import _MARK, Systemd
 from synod.machine.plan import Machine
 from tests.dockerd import IMAGE, Dockerd
+from tests.support.small_disk import small_disk
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
@@ -168,6 +171,34 @@ def test_a_program_that_a_supervisor_keeps_restarting_has_failed(
             finally:
                 folder.file.unlink()
     assert said.startswith("it keeps exiting") and "broken" in said
+
+
+@pytest.mark.system
+def test_a_supervisor_restarts_a_program_on_a_full_disk_and_records_it_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod.machine.foreground.SYNOD", ("sh", "-c", "exec sleep 600"))
+    monkeypatch.setattr("synod.machine.foreground.RESTART_S", 0.0)
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(disk := tmp_path / "disk"))
+    with small_disk(disk, 1) as grow, ThreadPoolExecutor() as pool:
+        (folder := MachineFolder()).write(MACHINE)
+        folder.set_endpoints(["127.0.0.1:7401"])
+        with closing(Foreground(folder)) as supervisor, closing(Foreground(folder)) as other:
+            supervisor.start("api", [])
+            first = other._process("api")
+            with pytest.raises(OSError, match="No space"):
+                (disk / "filler").write_bytes(bytes(2 << 20))
+            os.kill(first.pid, signal.SIGKILL)
+            supervising = pool.submit(supervisor.supervise, Mock(side_effect=OSError("No space")))
+            try:
+                until(lambda: supervising.done() or supervisor._process("api") != first)
+                second = supervisor._process("api")
+                assert second.alive and other._process("api") == first
+                grow(3)
+                until(lambda: other._process("api") == second)
+            finally:
+                folder.file.unlink()
+            supervising.result()
 
 
 @pytest.mark.system
