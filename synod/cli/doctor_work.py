@@ -60,7 +60,9 @@ def work_of(folder: Path, identity: Path | None) -> Work | None:
         return with_journal(target, lambda journal: _tried(journal, work, known), forever=True)
     except PermissionDenied:
         return replace(work, untried=NEEDS_OPERATOR)
-    except (JournalError, CommandFailed, FolderError) as error:
+    except JournalError as error:
+        return replace(work, journal_error=str(error))
+    except (CommandFailed, FolderError) as error:
         return replace(work, untried=(str(error), "see `synod status`"))
 
 
@@ -79,4 +81,4 @@ async def _tried(journal: Journal, work: Work, agent: Identity) -> Work:
                 serves_dns=attributes.get(DNS_ATTRIBUTE) == DnsMode.ON,
                 no_sandbox=no_sandbox if has_sandbox else "",
             )
-    return replace(work, untried=(f"timed out after {TRIALS_S_MAX:g} s", "see `synod status`"))
+    return replace(work, journal_error=f"the journal did not answer within {TRIALS_S_MAX:g} s")

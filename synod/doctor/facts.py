@@ -95,6 +95,8 @@ class Work:
     """The program that was given the trial tasks."""
     untried: tuple[str, str] | None = None
     """Why no task was tried, and the fix."""
+    journal_error: str = ""
+    """Why the journal took no trial task. Then it takes no other task either."""
     trials: tuple[Trial, ...] = ()
     serves_dns: bool = False
     no_sandbox: str = ""

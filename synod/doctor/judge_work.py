@@ -17,6 +17,8 @@ def judge_work(work: Work) -> Iterator[Finding]:
     log = _log_of(work.agent, work)
     if work.untried:
         yield Finding("tasks", Level.UNKNOWN, f"not tried: {work.untried[0]}", work.untried[1])
+    if work.journal_error:
+        yield Finding("tasks", Level.PROBLEM, f"none can start: {work.journal_error}", "see `synod status`")
     started = [trial for trial in work.trials if not (trial.not_placed or trial.not_started)]
     for trial in work.trials:
         if trial.not_placed:

@@ -43,7 +43,7 @@ from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from cluster.state import InstanceView, TaskView
 from journal.client import Journal
 from journal.endpoints import endpoint_of
-from journal.errors import JournalError
+from journal.errors import JournalError, Unavailable
 from schedulers.run_task import RunRequest, definition_of_command, run_tasks
 from synod.doctor.facts import Trial
 
@@ -63,14 +63,20 @@ async def run_trials(journal: Journal, feed: SharedFeed, instance: InstanceView,
         if time.time() - view.task.created_at > LIFE_S_MAX:
             await _stop(journal, view)
     trials: dict[tuple[str, str], Trial] = {}
+    errors: list[JournalError] = []
 
     async def try_one(runtime: str, mode: NetworkMode) -> None:
-        trials[runtime, mode] = await _Trial(journal, feed, instance, engine, runtime, mode).run()
+        try:
+            trials[runtime, mode] = await _Trial(journal, feed, instance, engine, runtime, mode).run()
+        except JournalError as error:
+            errors.append(error)
 
     async with trio.open_nursery() as nursery:
         for runtime in runtimes_of(instance.attributes):
             for mode in (NetworkMode.BRIDGE, NetworkMode.AWSVPC):
                 nursery.start_soon(try_one, runtime, mode)
+    if errors:
+        raise errors[0]
     return [trials[kind] for kind in sorted(trials)]
 
 
@@ -103,6 +109,8 @@ class _Trial:
         )
         if not result.placed:
             failure = result.failures[0]
+            if failure.code in ("UNAVAILABLE", "UNKNOWN"):
+                raise Unavailable(failure.reason)
             refusal = failure.instances.get(self._instance.id)
             return replace(
                 self._trial, not_placed=f"the instance {refusal.reason}" if refusal else failure.reason

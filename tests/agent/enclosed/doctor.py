@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -10,7 +11,8 @@ import trio
 from agent.dns.listening import ROUTED
 from cluster import keys
 from cluster.feed import follow
-from journal.client import connect
+from journal.client import Journal, OffersUnresolved, connect
+from journal.errors import SpaceFull
 from journal.offers import Offer, Put
 from synod.cli.app import run as synod
 from synod.doctor.trials import TASK_PORT
@@ -42,7 +44,7 @@ def cluster(tmp_path):
         assert not (cluster.agent_folder(1) / "dns.sock").exists()
 
 
-async def test_it_tries_tasks_of_every_kind(cluster, tmp_path, nursery, capfd):
+async def test_it_tries_tasks_of_every_kind(cluster, tmp_path, nursery, capfd, monkeypatch):
     async def doctor():
         capfd.readouterr()
         await trio.to_thread.run_sync(synod, ["doctor", "--dir", str(cluster.folder), "--json"])
@@ -57,6 +59,13 @@ async def test_it_tries_tasks_of_every_kind(cluster, tmp_path, nursery, capfd):
         findings = await doctor()
         assert [it["level"] for it in findings] == ["ok"] * 4, findings
         assert findings[1]["text"] == "4 trial tasks started"
+
+        with monkeypatch.context() as full:
+            full.setattr(
+                Journal, "offer_many", AsyncMock(side_effect=OffersUnresolved([SpaceFull(2, None, 1)]))
+            )
+            _programs, tasks = await doctor()
+        assert tasks["level"] == "problem" and tasks["text"].startswith("none can start"), tasks
 
         (tmp_path / "rules").write_text(REJECTS)
         run("nft", "-f", str(tmp_path / "rules"))
