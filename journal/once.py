@@ -136,9 +136,13 @@ class Once:
                 # From here on it is of that node's history: no other cluster may decide it as well.
                 metadata = Pin(told.history).metadata or self._metadata
             try:
-                result = self._ask(
-                    endpoint, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data), metadata, try_s
-                )
+                send = partial(self._ask, endpoint, methods.SUBMIT_ONCE)
+                try:
+                    result = send(pb.SubmitRequest(packed=data), metadata, try_s)
+                except NotLeader as error:
+                    if not error.endpoint or tries.is_reachable(error.endpoint):
+                        raise
+                    result = send(pb.SubmitRequest(packed=data, forward=True), metadata, try_s)
                 if result.HasField("error"):
                     raise unpack_error(result.error)
                 [verdict] = unpack_verdicts(result.packed)
@@ -181,6 +185,11 @@ class _Tries:
         self._ring = list(ring)
         self._timeout_s = timeout_s
         self._deadline = time.monotonic() + timeout_s
+        self._silent: set[str] = set()
+
+    def is_reachable(self, endpoint: str) -> bool:
+        """Whether it probably is. An address that only a node names may not be, as behind a load balancer."""
+        return endpoint in self._ring and endpoint not in self._silent
 
     def until_answered(self, call: Callable[[str, float], T]) -> T:
         """Return what ``call(endpoint, timeout_s)`` returns.
@@ -200,7 +209,7 @@ class _Tries:
                 try:
                     return call(endpoint, left if len(self._ring) == 1 else min(left, TRY_S))
                 except WrongCluster:
-                    self._ring.remove(endpoint)
+                    self._ring = [each for each in self._ring if each != endpoint]  # it may be a hint
                     if not self._ring:
                         raise
                 except NotLeader as error:
@@ -210,4 +219,6 @@ class _Tries:
                         waiting = [error.endpoint, *(each for each in waiting if each != error.endpoint)]
                 except (Unavailable, Overloaded) as error:
                     trouble = error
+                    if isinstance(error, Unavailable):
+                        self._silent.add(endpoint)
             time.sleep(PAUSE_S)

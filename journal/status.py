@@ -79,6 +79,7 @@ class Counters:
     reads: Counter[str] = field(default_factory=Counter)
     """By consistency."""
     leases_expired: int = 0
+    calls_forwarded: int = 0
     snapshots_installed: int = 0
     snapshot_sent_bytes: int = 0
     """Records of snapshots, packed, that others fetched from this node."""

@@ -477,7 +477,8 @@ class Journal:
 
     async def leader(self, *, timeout_s: Timeout = DEFAULT) -> int:
         """Return the number of the leader, as confirmed by that node."""
-        return (await leader_status(self._router, self._timeout(timeout_s))).node
+        status = await leader_status(self._router, self._timeout(timeout_s))
+        return status.leader or status.node
 
     async def members(self, *, timeout_s: Timeout = DEFAULT) -> tuple[NodeMember, ...]:
         """Return the members of the cluster, as its leader knows them."""

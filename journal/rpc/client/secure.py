@@ -129,7 +129,7 @@ class SecureConnection(Requests):
         self._link.close()
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
-        request = pb.SubmitRequest(packed=data)
+        request = pb.SubmitRequest(packed=data, forward=self.forwards)
         if self._turn.locked() or not self._link.is_open:
             async with self._turn:  # who calls first is sent first, also while there is no connection
                 await self._link.open()

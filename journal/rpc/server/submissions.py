@@ -24,6 +24,7 @@ from journal.security.identity import Identity
 from journal.security.policy import Caller
 
 _REPLY_OFFERS_MAX = 4_096
+_BYTES_A_WEIGHT = 128
 _RECEIPT_VALUES_BYTES_MAX = 64 * 1024
 _RANDOM = SystemRandom()
 
@@ -36,6 +37,17 @@ class Answer(NamedTuple):
     values: bool
     result: list[Verdict] | JournalError
     taken_in: bool
+
+
+def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) -> int:
+    """Return about how much of a reply a result takes, where an accepted offer counts 1."""
+    if not isinstance(result, list):
+        return 1
+    if packed or Rejected not in map(type, result):
+        return len(result)
+    # A typed receipt has its key and its winner's label twice: once more in its message.
+    size = sum(2 * (len(each.key) + len(each.label)) for each in result if isinstance(each, Rejected))
+    return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_A_WEIGHT
 
 
 def _name(batch: pb.Batch, who: Identity) -> None:
@@ -71,11 +83,14 @@ class Submissions:
         number, values = request.id, request.receipt_values
 
         def replied(result: list[Verdict] | JournalError) -> None:
-            weight = len(result) if isinstance(result, list) else 1
-            reply(Answer(number, packed, values, result, True), weight)
+            reply(Answer(number, packed, values, result, True), _weight(result, packed, values))
 
+        compare = not packed and bool(request.batch.client)
         try:
-            self._edge.node.submit(self._packed_batch(request, caller), replied, caller)
+            data = self._packed_batch(request, caller)
+            self._edge.node.submit(
+                data, replied, caller, forward=request.forward or not packed, compare=compare
+            )
         except JournalError as error:
             reply(Answer(number, packed, values, error, False), 1)
 
