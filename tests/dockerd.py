@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import shutil
+import signal
 import subprocess
 import tarfile
 import tempfile
@@ -80,6 +81,15 @@ class Dockerd:
                 self._process.kill()
                 self._process.wait()
                 self._process = None
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def make_bridge(self) -> None:
         _ip("link", "add", self.bridge, "type", "bridge")

@@ -15,17 +15,18 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.docker import spec
-from agent.docker.api import DockerApi, DockerAway, DockerError
+from agent.docker.api import DockerApi, DockerAway, DockerError, DockerTimeout
 from agent.docker.pause import Pauses
 from agent.docker.restarts import Restarts
 
 RETRY_S = 1.0
+PING_S = 10.0
 _EVENTS = ("start", "die", "destroy", "health_status")
 
 
 @dataclass(eq=False)
 class Events:
-    """``on_trouble`` hears that the engine is away; "" when it is back."""
+    """``on_trouble`` hears that the engine is away or hangs; "" when it is back."""
 
     api: DockerApi
     instance: str
@@ -58,6 +59,23 @@ class Events:
                 is_told = isinstance(error, DockerAway)
             self.restarts.on_lost()
             await trio.sleep(RETRY_S)
+
+    async def ping(self) -> None:
+        """An engine that hangs keeps the stream open, so it looks like one with nothing to tell."""
+        is_hung = False
+        while True:
+            await trio.sleep(PING_S)
+            try:
+                await self.api.ping()
+            except DockerTimeout:
+                is_hung = True
+                self.on_trouble("Docker does not answer")
+            except DockerError:
+                pass  # ``listen`` tells of that
+            else:
+                if is_hung:
+                    is_hung = False
+                    self.on_trouble("")
 
     def next_of(self, where: tuple[str, str]) -> trio.Event:
         """Return what is set when a container of a task may have changed."""

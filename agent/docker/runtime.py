@@ -146,6 +146,7 @@ class DockerRuntime(Linked):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.pauses.run)
             nursery.start_soon(self._restarts.run)
+            nursery.start_soon(self._events.ping)
             await self._events.listen()
 
     async def inspect(self, task: str, container: str) -> ContainerState:

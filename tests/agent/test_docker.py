@@ -291,6 +291,23 @@ async def test_containers_outlive_their_engine_and_nothing_is_taken_for_stopped(
             nursery.cancel_scope.cancel()
 
 
+async def test_an_engine_that_hangs_is_a_trouble_until_it_answers(
+    docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agent.docker.events.PING_S", 0.05)
+    async with host(docker, tmp_path) as here:
+        tell, troubles = trio.open_memory_channel[str](float("inf"))
+        async with tell, troubles, trio.open_nursery() as nursery:
+            nursery.start_soon(here.agent(link=replace(STANDALONE, on_trouble=tell.send_nowait)).run)
+            assert await troubles.receive() == ""
+            with docker.paused(), monkeypatch.context() as impatient:
+                impatient.setattr("agent.docker.api.CALL_S_MAX", 0.05)
+                assert await troubles.receive() == "Docker does not answer"
+            while await troubles.receive():
+                pass
+            nursery.cancel_scope.cancel()
+
+
 async def test_exit_code_255_from_an_engine_that_was_away_is_unknown(docker: Dockerd, tmp_path: Path) -> None:
     async with host(docker, tmp_path) as here:
         own, missed = (here.task("sh", "-c", "exit 255") for _ in range(2))
