@@ -166,7 +166,7 @@ _HINTS = {
     "NotLeader": SEE_STATUS,
     "TooSlowError": SEE_STATUS,
     "Overloaded": "Try again a little later.",
-    "SpaceFull": "Delete keys and compact, or give the disk more space; `synod status` shows the alarm.",
+    "SpaceFull": "Free space on the disks that `synod status` names. If the journal fills them, compact it.",
     "NotTrusted": "",
     "WrongCluster": "The endpoints belong to a different cluster than the one you named. --cluster is the"
     " journal's id; to choose an ECS cluster, use --cluster-name.",
