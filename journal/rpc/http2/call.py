@@ -1,4 +1,4 @@
-"""One call at the direct port: what came of it so far, and the way of its reply.
+"""One call to a node: what came of it so far, and the way of its reply.
 
 A connection takes it apart and writes its frames (``Carrier``); what serves it is for the port to say
 (``Acceptor``).

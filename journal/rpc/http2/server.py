@@ -1,4 +1,4 @@
-"""One client's connection to the direct port: HTTP/2 from its side, calls and replies from ours.
+"""One client's connection to a node: HTTP/2 from its side, calls and replies from ours.
 
 It takes apart what comes and hands each whole request to its ``Acceptor``; the replies that are ready in one
 turn of the loop are written together. Memory is bounded: calls and what has come of them by the acceptor,

@@ -1,8 +1,7 @@
-"""The direct port of a node: which handler serves which call, and what all connections may take together.
+"""A node's listener: which handler serves which call, and what all connections may take together.
 
-What a call is answered with is what gRPC's own server answers, status, text and trailers: both have the same
-handlers and the same table of errors. Offers come and go without a task or a future of their own: a client's
-batch goes to the node at once, and what the node answers in one turn goes out together.
+It serves the main port and the direct port alike. Offers come and go without a task or a future of their own:
+a client's batch goes to the node at once, and what the node answers in one turn goes out together.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
 
 
 class Listener:
-    """Serves the direct port of one node. ``Acceptor`` to its connections."""
+    """Serves the ports of one node. ``Acceptor`` to its connections."""
 
     def __init__(
         self,
@@ -109,7 +108,7 @@ class Listener:
         self._peers = peers
         self._door = door
         self._strangers = Strangers()
-        self._counted = Connections(edge.limits.direct_connections_max)
+        self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
         self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
@@ -270,9 +269,6 @@ class Listener:
     def _route_of_peer(self, metadata: Mapping[str, str]) -> _Route:
         invitation = metadata.get(methods.MD_INVITATION)
         if invitation is None:
-            if self._door is None:
-                where = self._edge.node.config.endpoint
-                return _refused(_UNIMPLEMENTED, f"this port accepts invited peers only: call {where}")
             return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
         invited = self._peers.invited(invitation)
         if invited is None:

@@ -6,7 +6,6 @@ the present values of the keys that it lost.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from random import SystemRandom
@@ -19,7 +18,7 @@ from journal.rpc.codec import pack_typed_batch, pack_verdict
 from journal.rpc.errors import pack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
-from journal.rpc.server.edge import Conversation, Edge, TakenIn
+from journal.rpc.server.edge import Conversation, Edge
 from journal.security.identity import Identity
 from journal.security.policy import Caller
 
@@ -81,20 +80,6 @@ class Submissions:
 
     def _pack(self, answers: list[Answer]) -> pb.SubmitReply:
         return pb.SubmitReply(results=[self.result(answer) for answer in answers])
-
-    async def once(self, request: pb.SubmitRequest, caller: Caller) -> pb.SubmitResult:
-        """Serve one SubmitOnce of gRPC's server. The direct port has ``take`` and ``result``."""
-        answered: asyncio.Future[Answer] = self._edge.loop.create_future()
-
-        def reply(answer: Answer, _weight: int) -> None:
-            if not answered.done():  # done: the caller was cancelled
-                answered.set_result(answer)
-
-        self.take(request, reply, caller)
-        answer = await answered
-        if isinstance(answer.result, JournalError):
-            raise TakenIn(answer.result) if answer.taken_in else answer.result
-        return self.result(answer)
 
     def _packed_batch(self, request: pb.SubmitRequest, caller: Caller) -> bytes:
         form = request.WhichOneof("form")

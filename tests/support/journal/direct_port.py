@@ -15,8 +15,8 @@ SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
 
 
 def listener_of(server: Server) -> Listener:
-    assert server._direct is not None
-    return server._direct
+    assert server._listener is not None
+    return server._listener
 
 
 def is_idle(server: Server) -> bool:

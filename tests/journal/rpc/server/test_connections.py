@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import grpc
 import grpc.aio
 
 from journal.rpc import bridge, channels, methods
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import grpc_crowding
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_WATCH
 from journal.security.access import Access
@@ -86,27 +83,11 @@ def test_peers_and_operators_have_places_that_clients_cannot_take(tmp_path):
     run()
 
 
-def test_grpc_s_own_port_closes_idle_connections_so_that_others_get_in(monkeypatch):
-    monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", 1_000)
-    monkeypatch.setattr(grpc_crowding, "INTERVAL_S", 0.05)
-    log, watch_port = Mock(), grpc_crowding.watch
-    monkeypatch.setattr(grpc_crowding, "watch", lambda port, most, _: watch_port(port, most, log))
-
-    @guest
-    async def run():
-        async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
-            first, second = plain(here.endpoint), plain(here.endpoint)
-            watch = await keep_busy(first)
-            assert (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).code() is grpc.StatusCode.UNAVAILABLE
-            await eventually(lambda: log.warning.called)
-            assert "grpc_connections_max=1 is reached" in log.warning.call_args.kwargs["reason"]
-
-            async def after_the_first_is_idle():
-                watch.cancel()
-                await second.channel_ready()
-
-            await bridge.host().run(after_the_first_is_idle)
-            assert (await call(second, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await close(first, second)
-
-    run()
+@guest
+async def test_the_main_port_without_tls_has_the_same_limit_under_its_own_name():
+    async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
+        first, second = plain(here.endpoint), plain(here.endpoint)
+        watch = await keep_busy(first)
+        assert "connections_max=1 is reached" in (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).details()
+        assert not watch.done()
+        await close(first, second)
