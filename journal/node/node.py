@@ -57,7 +57,7 @@ from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
 from journal.storage.usage import Disk
-from journal.types import NodeId, Revision
+from journal.types import Ballot, NodeId, Revision
 from journal.witness import Witness, check_mark
 
 
@@ -437,6 +437,11 @@ class Node(Turns):
     @property
     def leader_endpoint(self) -> tuple[NodeId | None, str | None]:
         return self._standing.leader_endpoint
+
+    @property
+    def ballot(self) -> Ballot:
+        """The one that this node has promised."""
+        return self._core.ballot
 
     @property
     def newest_members(self) -> tuple[NodeMember, ...]:
