@@ -1,6 +1,6 @@
 """A node's ports: which handler serves which method, and how they start and stop.
 
-The project's own HTTP/2 server (``direct_port``) serves the main port and the direct one, with or without TLS.
+The project's own HTTP/2 server (``direct_port``) serves both of its ports, with or without TLS.
 
 Beside the journal's own services it serves ``grpc.health.v1`` and reflection, so that
 generic tools (grpcurl, load balancers) find their way. Health: ``""`` says that the node
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -29,6 +29,7 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server import generic
+from journal.rpc.server.dialect import Dialect, Http1
 from journal.rpc.server.direct_port import DuplexHandler, Handler, Listener, StreamHandler
 from journal.rpc.server.door import Door
 from journal.rpc.server.edge import Edge, EdgeLimits
@@ -101,8 +102,14 @@ class Server:
         self._health = Health(("", methods.JOURNAL, methods.ADMIN), self._health_of)
         self._direct_listen = direct_listen
         self._listener: Listener | None = None
+        self._http1: Http1 | None = None
         self.port = 0
         self.direct_port = 0
+
+    def speak(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
+        """Serve another API as well, from ``start`` on. Return the task of trio that serves its HTTP/1.1."""
+        self._http1 = Http1(dialect, self._log)
+        return self._http1.run
 
     async def start(self) -> None:
         """Begin to serve. Raises ``ListenFailed``, and ``CredentialsUnusable``."""
@@ -143,6 +150,7 @@ class Server:
             health=self._health_of,
             peers=peers,
             door=self._door(),
+            http1=self._http1,
         )
         _check_listen(self._listen)
         if self._direct_listen:

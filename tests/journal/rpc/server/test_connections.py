@@ -14,7 +14,7 @@ from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import SUBMIT, listener_of
+from tests.support.journal.direct_port import SUBMIT, at_direct_port
 from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
 
@@ -47,7 +47,7 @@ async def test_a_call_past_the_limit_replaces_an_idle_connection():
         first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
         for each in (first, second):
             assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await eventually(lambda: len(listener_of(here.server)._connections) == 1)
+            await eventually(lambda: len(at_direct_port(here.server)) == 1)
         assert here.node.counters.limits_hit["direct_connections_max"] >= 1
         await close(first, second)
 
@@ -88,6 +88,8 @@ async def test_the_main_port_without_tls_has_the_same_limit_under_its_own_name()
     async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
         first, second = plain(here.endpoint), plain(here.endpoint)
         watch = await keep_busy(first)
-        assert "connections_max=1 is reached" in (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).details()
+        assert (
+            "connections_max=1 is reached" in (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).details()
+        )
         assert not watch.done()
         await close(first, second)
