@@ -77,7 +77,8 @@ test-hosts: needs-root ## Run the tests of whole machines, which are too slow fo
 	@$(BIN)/python -m tests.hosts.debian.images
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
-conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
+conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
+	@sh scripts/setup-tests $(STAMP) conformance
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
