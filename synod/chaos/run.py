@@ -38,7 +38,7 @@ EXIT_MISUSE = 64
 PROCESSES = (
     ("one", ("mixed", "register", "readers")),
     ("two", ("bank", "lists", "recipes", "recipes")),
-    ("three", ("counters", "sets", "schedulers")),
+    ("three", ("counters", "sets", "schedulers", "etcd")),
     ("four", ("leases", "leases", "tails")),
 )
 """Client processes, and the kinds of clients in each."""
