@@ -237,8 +237,11 @@ def test_patroni_fails_postgresql_over(stage):
                 "initdb": ["no-sync", {"auth": "trust"}],
             },
             "postgresql": {
-                "listen": database, "connect_address": database, "bin_dir": str(programs),
-                "data_dir": str(home / name), "pgpass": str(home / f"{name}.pgpass"),
+                "listen": database,
+                "connect_address": database,
+                "bin_dir": str(programs),
+                "data_dir": str(home / name),
+                "pgpass": str(home / f"{name}.pgpass"),
                 "authentication": {
                     "superuser": {"username": "postgres"},
                     "replication": {"username": "postgres"},

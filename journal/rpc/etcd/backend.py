@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from journal.errors import JournalError
-from journal.intake.admission import Reply
+from journal.errors import JournalError, Overloaded
+from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.offers import Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
 from journal.rpc import methods
@@ -30,6 +30,8 @@ RETRY_S: Final = 7.0
 """How long a request is decided again while others change what it depends on."""
 LONG_READS_MAX: Final = 4
 """Reads of more than one step that run at once, each with up to a whole response in memory."""
+LONG_READS_BEGUN_MAX: Final = 256
+"""With those that wait for their turn, each with one step's keys in memory."""
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
 """This API stops short of the journal's limits: the cluster's own processes must still get leases."""
@@ -48,6 +50,7 @@ class Backend:
         self.node = edge.node
         self._offers = Offers(edge)
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
+        self._long_reads_begun = 0
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
@@ -97,14 +100,25 @@ class Backend:
         """Take all steps, and let the node work in between."""
         try:
             _take_some(steps)
-            async with self._long_reads:
-                while True:
-                    await asyncio.sleep(0)
-                    self.node.check_readable()
-                    _take_some(steps)
+            with self._counted_as_long():
+                async with self._long_reads:
+                    while True:
+                        await asyncio.sleep(0)
+                        self.node.check_readable()
+                        _take_some(steps)
         except StopIteration as end:
             result: T = end.value
             return result
+
+    @contextmanager
+    def _counted_as_long(self) -> Iterator[None]:
+        if self._long_reads_begun >= LONG_READS_BEGUN_MAX:
+            raise Overloaded("etcd_long_reads_max", LONG_READS_BEGUN_MAX, RETRY_AFTER_MS)
+        self._long_reads_begun += 1
+        try:
+            yield
+        finally:
+            self._long_reads_begun -= 1
 
     # -- writes -----------------------------------------------------------------------------------
 

@@ -198,8 +198,8 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
                 raise TypeError(f"expected an object, got {type(fields).__name__}")
             messages.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
             at = _SPACES.match(source, at).end()  # type: ignore[union-attr]  # it matches the empty string
-    except (json_format.ParseError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]}") from None
+    except Exception as error:  # protobuf has no one class for bad input: a lone surrogate is a SystemError
+        raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]!a}") from None
     if at < len(source):
         raise invalid(f"a body may hold {STREAM_REQUESTS_MAX} requests")
     return messages

@@ -339,7 +339,11 @@ class FakeNode:
         """Its disk is never full."""
 
     def submit(
-        self, data: bytes, reply: Callable[[list[Verdict] | JournalError], None], _caller: Any = None
+        self,
+        data: bytes,
+        reply: Callable[[list[Verdict] | JournalError], None],
+        _caller: Any = None,
+        **_how: Any,
     ) -> None:
         if self.refuse is not None:
             raise self.refuse

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import ssl
 
 import grpc
@@ -18,7 +17,7 @@ from journal.security.audit import Audit
 from journal.security.authority import Authority
 from journal.security.credentials import OWN, TRUSTED, Tls, host_name_of
 from journal.security.identity import Role, owner_of
-from journal.security.records import REVOKED
+from journal.security.records import REVOKED, pack_revoked
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.journal.rpc.harness import CLUSTER
 from tests.journal.rpc.secure import made
@@ -127,7 +126,7 @@ def test_a_revocation_ends_a_json_watch(secured):
         with secured.http("reader") as http, http.stream("POST", "/v3/watch", json=watch) as reply:
             lines = reply.iter_lines()
             next(lines)
-            node.offer(Put(REVOKED + b"reader/x", json.dumps({"below": "f" * 40}).encode()))
+            node.offer(Put(REVOKED + b"reader/x", pack_revoked(2**160)))
             with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):
                 next(lines)
             assert "was revoked" in http.post("/v3/kv/range", json={"key": "YQ=="}).text

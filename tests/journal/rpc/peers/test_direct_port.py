@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -370,11 +370,8 @@ async def test_a_peer_that_leaves_the_direct_stream_has_left_altogether() -> Non
             assert await status_of(client) == "none"
             await client.send(frames.reset(1, Code.CANCEL))
 
-            async def read() -> None:
-                await asyncio.get_running_loop().create_future()
-
             with pytest.raises(Unavailable, match="node 2 has closed its stream"):
-                await bridge.host().run(incoming.receive, read)
+                await bridge.host().run(incoming.receive_by, Mock(), ())
 
 
 @guest
