@@ -6,14 +6,23 @@ import pytest
 
 from journal import sync
 from journal.client import at_least
+from journal.endpoints import host_port
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.types import NodeId
+from synod.local.state import HTTP_PORT_ABOVE
 from tests.released.conftest import READY_S
 from tests.support.journal.etcd import Client
+from tests.support.metrics import families, fetch, value
 from tests.support.mixed_cluster import Mixed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
+
+
+def first_slot(cluster, node):
+    host, port = host_port(cluster.endpoint(node))
+    return value(families(fetch(f"{host}:{port + HTTP_PORT_ABOVE}", "/metrics")[1]), "synod_log_first_slot")
 
 
 @pytest.mark.parametrize("release", ["released", "second", "third"])
@@ -27,10 +36,12 @@ def test_an_old_node_folds_the_largest_put_and_receives_it_in_a_snapshot(release
         with sync.connect(cluster.endpoints) as journal, Client(cluster.endpoints[0]) as etcd:
             journal.transfer_leadership(NodeId(1))
             cluster.kill_node(3)
+            behind = max(view.status.chosen for view in cluster.status() if view.status)
             lease = etcd(pb.LeaseGrantRequest(TTL=600)).ID
             etcd.put(b"a", largest)
             revision = [etcd.put(b"b", lease=lease) for _ in range(5)][-1]
             journal.compact(revision)
+            until(lambda: all(first_slot(cluster, node) > behind + 2 for node in (1, 2)))
             cluster.start_node(3)
             cluster.wait_ready(READY_S)
         assert "snapshot.fetching" in cluster.log("node-3").read_text()

@@ -195,11 +195,11 @@ class Calls:
         rng, pair = self.rng, self.pair
         if self.chance(0.03):
             pair.journal.put(rng.choice([b"etcd", b"etcd0", b"cluster/x"]), b"of another program")
-        elif self.chance(0.02):
+        elif self.chance(0.04):
             revision = self.revision()
             if pair.call(pb.CompactionRequest(revision=revision)):
                 pair.compacted = revision
-        elif self.chance(0.03):
+        elif self.chance(0.05):
             start = min(self.revision(), pair.revision)
             # etcd 3.4 loses the deletions of the very revision that it compacts to.
             start += start == pair.compacted

@@ -100,6 +100,16 @@ def test_a_revision_is_split_only_into_fragments(node, monkeypatch):
 
 
 @on_a_node
+def test_what_compact_has_hidden_cannot_be_watched(node):
+    first, second = node.etcd.put(b"a"), node.etcd.put(b"a")
+    node.etcd(pb.CompactionRequest(revision=second))
+    for start, expected in ((first, (second, [])), (second, (0, [b"a"]))):
+        with node.etcd.watch(key=b"a", start_revision=start) as stream:
+            _created, response = next(stream), next(stream)
+            assert (response.compact_revision, keys_of(response)) == expected
+
+
+@on_a_node
 def test_after_the_journals_own_compaction_the_named_revision_can_be_watched(node):
     revisions = [node.etcd.put(b"a") for _ in range(4)]
     trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=revisions[2]))
