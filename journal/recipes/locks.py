@@ -13,6 +13,7 @@ from journal.recipes.alike import block, call
 from journal.recipes.places import (
     Held,
     Line,
+    bind,
     changed,
     claim,
     entries,
@@ -129,7 +130,7 @@ async def _line_up_agreeing(journal: Journal, name: bytes, permits: int, lease: 
                 raise InvalidRequest("permits", f"{name!r} is in use with {other} permits, not {permits}")
         try:
             offer = Offer(puts, ranges=((start, below), (above, end)), at=revision)
-            return Held(place, await journal.offer(offer), lease)
+            return await bind(journal, place, lease, offer)
         except OfferRejected as rejected:
             if rejected.receipt.reason not in RETRIED:
                 raise

@@ -27,7 +27,7 @@ import trio
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import JournalError, RevisionCompacted
-from journal.offers import Delete, Mutation, Offer, Put, prefix_range
+from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 
 if TYPE_CHECKING:
@@ -79,7 +79,17 @@ def place_key(name: bytes, kind: Line, lease: Lease) -> bytes:
 async def line_up(journal: Journal, name: bytes, kind: Line, lease: Lease, value: bytes = b"") -> Held:
     """Take the last place in a line of ``name``."""
     key = place_key(name, kind, lease)
-    return Held(key, await journal.put(key, value, lease=lease.id), lease)
+    return await bind(journal, key, lease, Offer((Put(key, value, lease.id),)))
+
+
+async def bind(journal: Journal, key: bytes, lease: Lease, offer: Offer) -> Held:
+    """Commit an offer that binds ``key`` to ``lease``. Raises ``LeaseLost`` if that has ended meanwhile."""
+    try:
+        return Held(key, await journal.offer(offer), lease)
+    except OfferRejected as rejected:
+        if rejected.receipt.reason is Reason.LEASE:
+            raise LeaseLost(lease.id) from rejected
+        raise
 
 
 async def entries(
@@ -132,7 +142,7 @@ async def claim(
     """Exchange the first place of a line for ``key``. Raises ``LeaseLost`` if the place is gone."""
     offer = Offer((Put(key, value, place.lease.id), Delete(place.key)), expect=(place.fence, condition))
     try:
-        held = Held(key, await journal.offer(offer), place.lease)
+        held = await bind(journal, key, place.lease, offer)
     except OfferRejected as rejected:
         if rejected.receipt.key == place.key:
             raise lost(place) from rejected

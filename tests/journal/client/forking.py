@@ -12,6 +12,7 @@ import warnings
 import trio
 
 from journal import aio, client, recipes, sync
+from journal.client import portal
 from journal.connection import NotSent
 from journal.errors import RevisionInFuture
 from journal.offers import Put
@@ -54,6 +55,21 @@ gc.enable()
 in_child(own)
 in_child(own_under_trio)
 
+
+# Open under trio, in another thread.
+async def stay_open():
+    async with client.connect(ENDPOINTS) as journal:
+        await journal.revision()
+        is_open.set()
+        await trio.to_thread.run_sync(may_close.wait)
+
+
+is_open, may_close = threading.Event(), threading.Event()
+threading.Thread(target=trio.run, args=(stay_open,), daemon=True).start()
+is_open.wait()
+in_child(own_under_trio)
+may_close.set()
+
 journal, awaited = sync.connect(ENDPOINTS, rng=random.Random(PREFIX)), aio.connect(ENDPOINTS)
 asyncio.run(awaited.put(PREFIX + b"aio", b""))
 with recipes.lock(journal, PREFIX + b"lock") as held, journal.tail(keys=[PREFIX + b"id"]) as tail:
@@ -76,28 +92,39 @@ with recipes.lock(journal, PREFIX + b"lock") as held, journal.tail(keys=[PREFIX 
         journal.close()
 
     in_child(inherited)
+    in_child(lambda: journal.put(PREFIX + b"id", b"sibling"))
     in_child(own)
     in_child(journal.close)
     if not (pid := os.fork()):
         sys.exit(0)  # through the ends of both blocks, and of the interpreter
     assert os.waitpid(pid, 0)[1] == 0
 
-    commits = [next(tail.commits()) for _ in range(3)]
-    assert len({commit.client for commit in commits}) == 3
+    commits = [next(tail.commits()) for _ in range(4)]
+    assert len({commit.client for commit in commits}) == 4
     journal.offer(held.fenced(Put(PREFIX + b"fenced", b"")))
     assert journal.counters.tail_resumptions == 0, "the parent's connections are unharmed"
 
+recipes.enqueue(journal, PREFIX + b"queue", b"item")
+with recipes.take(journal, PREFIX + b"queue") as job:
+    if pid := os.fork():
+        assert os.waitpid(pid, 0)[1] == 0
+        assert journal.get(job.held.key) is not None
+if not pid:  # it has left the block without an error
+    os._exit(0)
+
 # While the client's thread holds a lock that the child needs.
-lock, is_holding, is_forking = threading.Lock(), threading.Event(), threading.Event()
+lock, is_holding, has_forked = threading.Lock(), threading.Event(), threading.Event()
+portal.FORK_TIMEOUT_S = 60
 
 
 async def busy(_journal):
     with lock:
         is_holding.set()
-        is_forking.wait()
+        while not trio.lowlevel.current_statistics().run_sync_soon_queue_size and not has_forked.is_set():
+            pass  # until it is asked to stand still
 
 
-os.register_at_fork(before=is_forking.set)
+os.register_at_fork(after_in_parent=has_forked.set)
 caller = threading.Thread(target=journal.call, args=(busy,))
 caller.start()
 is_holding.wait()

@@ -18,7 +18,7 @@ from cluster import keys
 from cluster.feed import follow, share
 from cluster.records import Cluster
 from journal import recipes
-from journal.client import LeaseLost, OfferUnknown, SnapshotPage, Unavailable
+from journal.client import Lease, LeaseLost, OfferUnknown, SnapshotPage, Unavailable
 from journal.offers import Delete, LeaseRevoke, Offer, Put
 from tests.sim import determinism
 
@@ -305,3 +305,42 @@ def run(scenario, step, pause_s):
 def test_at_every_step(scenario, pause_s):
     steps = next(step for step in itertools.count() if not run(scenario, step, pause_s))
     assert steps > 20
+
+
+@pytest.mark.parametrize("late", ["submit", "lease_keep_alive"])
+async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
+    autojump_clock, monkeypatch, late
+):
+    """The pause comes between a response and the client's reading it."""
+    call = getattr(Expiring, late)
+
+    async def pausing(*arguments):
+        monkeypatch.undo()
+        result = await call(*arguments)
+        autojump_clock.jump(0.9 * TTL_S)
+        return result
+
+    monkeypatch.setattr(Expiring, late, pausing)
+    async with client(Nodes()) as journal, journal.lease(TTL_S):
+        await trio.sleep(3 * TTL_S)
+
+
+async def test_a_lease_that_expires_before_its_place_is_taken_is_lost(autojump_clock, monkeypatch):
+    async def never(_lease, _cancel_on_loss):
+        nodes.journal.leases.clear()
+
+    monkeypatch.setattr(Lease, "keep", never)
+    async with client(nodes := Nodes()) as journal:
+        for recipe in (recipes.lock(journal, b"job"), recipes.semaphore(journal, b"job", 1)):
+            with pytest.raises(LeaseLost):
+                async with recipe:
+                    raise AssertionError
+
+
+async def test_a_holder_that_never_waits_is_told_at_the_end_that_it_was_paused(autojump_clock):
+    async with client(nodes := Nodes()) as journal:
+        with pytest.raises(LeaseLost, match="no node renewed it"):
+            async with recipes.lock(journal, b"job", ttl_s=TTL_S):
+                autojump_clock.jump(LONG)
+                for node in nodes.nodes.values():
+                    node.up = False
