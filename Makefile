@@ -185,6 +185,8 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/prefect.lock
 	printf 'celery[sqs]\nwatchtower\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/libraries.lock
+	printf 'fastapi\ngunicorn\nuvicorn\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/web.lock
 
 clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
 	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info

@@ -58,7 +58,8 @@ class _AsyncioPortal(Portal):
 
 
 class AsyncJournal(Facade, Awaiting):
-    """``journal.client.Journal`` under asyncio. Any number of tasks and event loops may share it."""
+    """``journal.client.Journal`` under asyncio: it has every method and property of that class. Any number
+    of tasks and event loops may share it."""
 
     async def close(self) -> None:
         """Close the client: cancel its calls and release what it holds. Idempotent."""

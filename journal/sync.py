@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from journal.client import Journal, Lease, SnapshotPage, Transaction
@@ -50,7 +50,8 @@ class _BlockingPortal(Portal):
 
 
 class SyncJournal(Facade, Blocking):
-    """``journal.client.Journal``, each call waiting for its result. Any number of threads may share it."""
+    """``journal.client.Journal``, each call waiting for its result: it has every method and property of that
+    class. Any number of threads may share it."""
 
     def close(self) -> None:
         """Close the client: cancel its calls and release what it holds. Idempotent."""
@@ -146,17 +147,18 @@ class SyncJournal(Facade, Blocking):
         self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = DEFAULT
     ) -> Iterator[SyncReplica]:
         """Keep a copy of the keys under ``prefixes``, and of single ``keys``. Its listeners run in the
-        client's thread, and must not block."""
+        client's thread, and must neither block nor call the client."""
         with self.hold(Journal.replica, *prefixes, keys=keys, timeout_s=timeout_s) as replica:
             yield SyncReplica(replica, self._portal)
 
+    @contextmanager
     def lease(
         self, ttl_s: float, *, cancel_on_loss: bool = False, revoke: bool = True, timeout_s: Timeout = DEFAULT
-    ) -> AbstractContextManager[Lease]:
+    ) -> Iterator[Lease]:
         """Hold a lease. Its loss only sets ``lease.is_lost``, unless ``cancel_on_loss``: see ``hold``."""
-        return self.hold(
-            Journal.lease, ttl_s, cancel_on_loss=cancel_on_loss, revoke=revoke, timeout_s=timeout_s
-        )
+        terms = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
+        with self.hold(Journal.lease, ttl_s, **terms) as lease:
+            yield lease
 
 
 class SyncTail(TailFacade[Any], Blocking):
