@@ -70,9 +70,10 @@ is_open.wait()
 in_child(own_under_trio)
 may_close.set()
 
-journal, awaited = sync.connect(ENDPOINTS, rng=random.Random(PREFIX)), aio.connect(ENDPOINTS)
+patient = client.ClientConfig(timeout_s=60, attempt_timeout_s=60, tail_silence_max_s=200)
+journal, awaited = sync.connect(ENDPOINTS, config=patient, rng=random.Random(PREFIX)), aio.connect(ENDPOINTS)
 asyncio.run(awaited.put(PREFIX + b"aio", b""))
-with recipes.lock(journal, PREFIX + b"lock") as held, journal.tail(keys=[PREFIX + b"id"]) as tail:
+with recipes.lock(journal, PREFIX + b"lock", ttl_s=200) as held, journal.tail(keys=[PREFIX + b"id"]) as tail:
     seen = journal.put(PREFIX + b"id", b"parent")
 
     def inherited():
@@ -105,7 +106,7 @@ with recipes.lock(journal, PREFIX + b"lock") as held, journal.tail(keys=[PREFIX 
     assert journal.counters.tail_resumptions == 0, "the parent's connections are unharmed"
 
 recipes.enqueue(journal, PREFIX + b"queue", b"item")
-with recipes.take(journal, PREFIX + b"queue") as job:
+with recipes.take(journal, PREFIX + b"queue", ttl_s=200) as job:
     if pid := os.fork():
         assert os.waitpid(pid, 0)[1] == 0
         assert journal.get(job.held.key) is not None

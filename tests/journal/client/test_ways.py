@@ -329,7 +329,7 @@ async def test_an_offer_in_flight_at_close_is_unknown(way, cluster):
         until(lambda: cluster.journal.revision == 1, "the commit")
         way.run(lambda: done(journal.close()))
 
-    cluster.faults.script = [Fate.SILENT_REPLY]
+    cluster.faults.script = [Fate.SILENT_REPLY] * 100
     async with opened(way, cluster) as journal:
         closer = threading.Thread(target=close)
         closer.start()
