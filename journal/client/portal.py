@@ -17,7 +17,7 @@ import os
 import threading
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -164,11 +164,15 @@ def _process() -> tuple[int, int]:
     return os.getpid(), _forks
 
 
+def _stop_all(threads: Iterable[ClientThread]) -> None:
+    for thread in threads:
+        thread.stop()
+
+
 @atexit.register
 def _end_the_forgotten() -> None:
     threads = list(_running)
-    for thread in threads:
-        thread.stop()
+    _stop_all(threads)
     for thread in threads:
         with suppress(Exception):
             thread.join(CLOSE_TIMEOUT_S)
@@ -208,7 +212,7 @@ class Portal(ABC):
         self._settings = settings
         self._latest = ClientThread(endpoints, settings)
         self._threads = threads = {self._latest.process: self._latest}
-        weakref.finalize(self, lambda: [thread.stop() for thread in threads.values()]).atexit = False
+        weakref.finalize(self, _stop_all, threads.values()).atexit = False
 
     @abstractmethod
     def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
