@@ -388,10 +388,11 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     )
 
 
-def family_use(held: int, tasks: Collection[Use]) -> Use:
+def family_use(held: int, tasks: Collection[Use], *, is_complete: bool) -> Use:
     """Return a family's temporary files as one more task. Its claim is what its tasks leave of theirs."""
     running = [use for use in tasks if use.is_running]
-    return Use(held, sum(max(use.claim - use.held, 0) for use in running), is_running=bool(running))
+    claim = sum(max(use.claim - use.held, 0) for use in running)
+    return Use(held, claim, is_running=bool(running), is_complete=is_complete)
 
 
 def family_under_pressure(gauge: Gauge, path: str, use: Use) -> str:

@@ -8,6 +8,7 @@ family's tasks that was, so their files are measured, and given up, together.
 from __future__ import annotations
 
 import os
+import subprocess
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterator
@@ -19,8 +20,9 @@ from agent.decide.disk import BYTES, INODES, Resource
 from agent.disk import created
 from agent.disk.meter import BLOCK_BYTES, Amounts, entries
 from agent.disk.writers import running_users
-from agent.host import trees
 from agent.process import accounts
+
+_PATHS_AT_ONCE = 1_000
 
 
 class FamilyFiles:
@@ -31,6 +33,10 @@ class FamilyFiles:
         self._walk: Generator[None] | None = None
         self._last: dict[int, Amounts] = {}
         self._next = defaultdict[int, Amounts](Counter)
+        self.is_complete = False
+        """Whether a measurement has ended since room is scarce."""
+        self.names: dict[int, str] = {}
+        """Of the families, by user."""
         self.busy: set[int] = set()
         """The users that had a process when the last slice ended."""
 
@@ -47,51 +53,62 @@ class FamilyFiles:
         }
         return {user: amount for user, amount in amounts.items() if amount}
 
-    def advance(self, traced: Collection[str], budget_s: float) -> None:
-        """Go on with the measurement, or begin one. ``traced``: files that count for a single task."""
+    def advance(self, traced: Collection[str], spared: Collection[str], budget_s: float) -> None:
+        """Go on with the measurement, or begin one.
+
+        ``traced``: files that count for a single task. ``spared``: volumes, which may be in such a directory.
+        """
         until = time.monotonic() + budget_s
-        self._walk = self._walk or self._measure(traced)
+        self._walk = self._walk or self._measure(traced, spared)
         if all(time.monotonic() < until for _ in self._walk):
-            self._walk, self._last, self._next = None, self._next, defaultdict(Counter)
+            self._walk, self._last, self._next, self.is_complete = (
+                None,
+                self._next,
+                defaultdict(Counter),
+                True,
+            )
         self.busy = running_users() if self._last or self._next else set()
 
     def forget(self) -> None:
         if self._walk is not None:
             self._walk.close()
-        self._walk, self._last, self._next = None, {}, defaultdict(Counter)
+        self._walk, self._last, self._next, self.is_complete = None, {}, defaultdict(Counter), False
 
-    def _measure(self, traced: Collection[str]) -> Generator[None]:
-        users = accounts.recorded(self._agent_folder)
-        for top, top_facts in _listing() if users else ():
+    def _measure(self, traced: Collection[str], spared: Collection[str]) -> Generator[None]:
+        self.names = accounts.recorded(self._agent_folder)
+        for top, top_facts in _listing(spared) if self.names else ():
             yield
-            if (user := top_facts.st_uid) in users:
+            if (user := top_facts.st_uid) in self.names:
                 for path, facts in chain([(top, top_facts)], entries(top)):
-                    if path not in traced:
+                    if facts.st_uid == user and path not in traced:
                         self._next[user][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
                         self._next[user][facts.st_dev, INODES] += 1
                     yield
 
 
-def delete(user: int, device: int) -> int:
+def delete(user: int, device: int, spared: Collection[str]) -> int:
     """Delete a user's temporary files on one device, unless it has a process; return how many entries."""
-    paths = [path for path, facts in _listing() if (facts.st_uid, facts.st_dev) == (user, device)]
+    paths = [path for path, facts in _listing(spared) if (facts.st_uid, facts.st_dev) == (user, device)]
     # These directories are sticky: without a process of the owner, nobody can swap an entry for a link.
     if user in running_users():
         return 0
-    for path in map(Path, paths):
-        try:
-            path.unlink()
-        except IsADirectoryError:
-            trees.remove(path)
-        except OSError:
-            continue
+    for start in range(0, len(paths), _PATHS_AT_ONCE):
+        # Others may have files in its directories, and change them meanwhile: find follows no link.
+        own = "-xdev", "-user", str(user), "-delete"
+        subprocess.run(
+            ["find", *paths[start : start + _PATHS_AT_ONCE], *own], capture_output=True, check=False
+        )
     return len(paths)
 
 
-def _listing() -> Iterator[tuple[str, os.stat_result]]:
-    """Yield what is directly in the temporary directories."""
+def _listing(spared: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield what is directly in the temporary directories, unless it holds something spared."""
+    kept = {
+        str(above) for each in spared for path in [Path(each).resolve()] for above in (path, *path.parents)
+    }
     for directory in set(map(os.path.realpath, created.TEMPORARY)):
         with suppress(OSError), os.scandir(directory) as listing:
             for entry in listing:
                 with suppress(OSError):
-                    yield entry.path, entry.stat(follow_symlinks=False)
+                    if entry.path not in kept:
+                        yield entry.path, entry.stat(follow_symlinks=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -72,15 +72,12 @@ def written_bytes(pids: Collection[int]) -> int:
     return sum(int(count[1]) - int(count[2]) for count in counts if count)
 
 
-def users_of(pids: Iterable[int | str]) -> set[int]:
-    users = (_USER.search(read_or_empty(f"/proc/{pid}/status")) for pid in pids)
-    return {int(user[1]) for user in users if user}
-
-
 def running_users() -> set[int]:
     """Return the users that have a process. One that has exited, and waits for its parent, does not count."""
     pids = (name for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
-    return users_of(pid for pid in pids if read_or_empty(f"/proc/{pid}/statm")[:2] != "0 ")
+    alive = (pid for pid in pids if read_or_empty(f"/proc/{pid}/statm")[:2] != "0 ")
+    users = (_USER.search(read_or_empty(f"/proc/{pid}/status")) for pid in alive)
+    return {int(user[1]) for user in users if user}
 
 
 def upper_directory(pid: int) -> str:

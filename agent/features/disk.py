@@ -18,7 +18,7 @@ from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
 from agent.disk import created, families, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
-from agent.disk.writers import OpenFile, users_of
+from agent.disk.writers import OpenFile
 from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
@@ -65,11 +65,9 @@ class Disk(Feature):
         """By the clock that dates files. An adopted task counts from the agent's start."""
         self._refusals: dict[str, str] = {}
         self._filled: dict[str, dict[str, OpenFile]] = {}
-        """By evicted task, until it has ended: the files that it alone has filled outside its directories."""
+        """By evicted task: the files that it alone has filled outside its directories, until they go."""
         self._meters: dict[str, Meter] = {}
         self._family_files = families.FamilyFiles(context.folder.path)
-        self._users: dict[str, set[int]] = {}
-        """By task that runs processes: their users. Known only while room is scarce."""
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
         self._evicted: set[str] = set()
@@ -162,7 +160,7 @@ class Disk(Feature):
                 )
             self._look()
         if is_watched:
-            await self._measure_families(subjects)
+            await self._measure_families()
         else:
             self._family_files.forget()
         self._final |= {task for task in ended if not self._meters[task].is_under_way}
@@ -172,18 +170,18 @@ class Disk(Feature):
         unknown = {task for task in tasks - self._final if self._has_ended(task)}
         for watch in self._watches:
             self._relieve(watch, claims, has_unknown=bool(unknown))
-        for task in [task for task in self._filled if self._has_ended(task)]:
+        for task in [task for task in self._filled if self._has_ended(task) and task not in self._busy]:
             self._caches_at = float("-inf")  # it may have left fetched inputs
-            self.context.nursery.start_soon(self._delete_temporary, task, self._filled.pop(task))
+            self._start(task, partial(self._delete_temporary, task))
         is_measuring = any(meter.is_under_way for meter in (self._family_files, *self._meters.values()))
         return not (unknown or is_measuring or self._busy or self._evicted - self._final)
 
-    async def _measure_families(self, subjects: dict[str, Subject]) -> None:
-        self._users = {task: users_of(each.leaders) for task, each in subjects.items() if each.is_process}
-        meters = (meter for task, meter in self._meters.items() if not self._has_ended(task))
-        traced = {path for meter in meters for path in meter.filled()}
+    async def _measure_families(self) -> None:
+        filled = [meter.filled() for task, meter in self._meters.items() if not self._has_ended(task)]
+        traced = {path for files in (*filled, *self._filled.values()) for path in files}
+        advance = partial(self._family_files.advance, traced, self._spared(), ROUND_S)
         with suppress(OSError):
-            await trio.to_thread.run_sync(self._family_files.advance, traced, ROUND_S, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(advance, abandon_on_cancel=True)
         self._look()
 
     def _claims(self) -> dict[str, int]:
@@ -298,15 +296,31 @@ class Disk(Feature):
 
     def _add_families(self, uses: dict[str, Use], watch: Watch) -> dict[str, int]:
         """Add each family's temporary files to ``uses``, under names that no task has; return the users."""
-        users = {}
-        for user, held in self._family_files.held(watch.device, watch.gauge.resource).items():
-            tasks = [uses[task] for task in self._tasks_of(user) if task in uses]
-            if tasks or user not in self._family_files.busy:  # else the process is another agent's
-                users[f"/{user}"], uses[f"/{user}"] = user, disk.family_use(held, tasks)
+        users, files = {}, self._family_files
+        for user, held in files.held(watch.device, watch.gauge.resource).items():
+            tasks = [uses.get(task, Use()) for task in self._tasks_of(user)]
+            if tasks or user not in files.busy:  # else the process is another agent's
+                users[f"/{user}"] = user
+                uses[f"/{user}"] = disk.family_use(held, tasks, is_complete=files.is_complete)
         return users
 
     def _tasks_of(self, user: int) -> list[str]:
-        return [task for task, users in self._users.items() if user in users]
+        """Return those that have not ended, also between two of their containers."""
+        family = self._family_files.names.get(user)
+        return [
+            local.id
+            for local in self._agent.local.values()
+            if local.definition.family == family
+            and not (self._is_container(local) or self._has_ended(local.id))
+        ]
+
+    def _is_container(self, local: LocalTask) -> bool:
+        return self._layers is not None and not local.is_process
+
+    def _spared(self) -> set[str]:
+        """Return the directories whose files stay even inside a temporary directory."""
+        volumes = (path for local in self._agent.local.values() for path in self._volumes(local))
+        return {str(self.context.folder.path), *self.context.options.task_file_systems.values(), *volumes}
 
     def _is_loading(self, task: str) -> bool:
         docker = self.context.runtimes.docker
@@ -327,18 +341,15 @@ class Disk(Feature):
                 if short is None or (short.gauge.resource, short.device) == (BYTES, files[path].facts.st_dev)
             }
 
-    async def _delete_temporary(self, task: str, files: dict[str, OpenFile]) -> None:
-        ended = self._agent.local.get(task)
+    async def _delete_temporary(self, task: str) -> None:
+        ended, files = self._agent.local.get(task), self._filled[task]
         # One that ended by itself just before has kept its result, and these files may be part of that.
-        if not files or ended is None or ended.task.desired_status is not DesiredStatus.STOPPED:
-            return
-        spared = {str(self.context.folder.path)}
-        for local in self._agent.local.values():
-            spared.update(self._volumes(local))
-        delete = partial(created.delete_temporary, files, self._start_of(task), spared)
-        with suppress(OSError):
-            if paths := await trio.to_thread.run_sync(delete, abandon_on_cancel=True):
-                self.context.log.warning("task.temporary_files_deleted", task=task, paths=paths)
+        if files and ended is not None and ended.task.desired_status is DesiredStatus.STOPPED:
+            delete = partial(created.delete_temporary, files, self._start_of(task), self._spared())
+            with suppress(OSError):
+                if paths := await trio.to_thread.run_sync(delete, abandon_on_cancel=True):
+                    self.context.log.warning("task.temporary_files_deleted", task=task, paths=paths)
+        del self._filled[task]  # only now: until then they must not count for its family
 
     def _start(self, task: str, act: Callable[[], Awaitable[None]]) -> None:
         """Free room in the background. ``task`` "": that of caches."""
@@ -362,8 +373,9 @@ class Disk(Feature):
         self._final.discard(local.id)
 
     async def _free_family(self, user: int, device: int) -> None:
+        delete = partial(families.delete, user, device, self._spared())
         with suppress(OSError):
-            if count := await trio.to_thread.run_sync(families.delete, user, device, abandon_on_cancel=True):
+            if count := await trio.to_thread.run_sync(delete, abandon_on_cancel=True):
                 self.context.log.warning("family.temporary_files_deleted", user=user, entries=count)
 
     async def _empty_caches(self) -> None:

@@ -126,7 +126,8 @@ def _number(text: str) -> int:
 
 
 def read_or_empty(path: str | Path) -> str:
+    """A process chooses its own name, so /proc need not be UTF-8."""
     try:
-        return Path(path).read_text()
+        return os.fsdecode(Path(path).read_bytes())
     except OSError:
         return ""

@@ -32,9 +32,9 @@ def family_id(agent_folder: Path, family: str) -> int:
         offset += 1
 
 
-def recorded(agent_folder: Path) -> set[int]:
-    """Return the ids that this agent has given out."""
-    return {int(claim.name) for claim in agent_folder.glob("users/*") if claim.name.isdecimal()}
+def recorded(agent_folder: Path) -> dict[int, str]:
+    """Return the ids that this agent has given out, each with its family. Raises ``OSError``."""
+    return {int(claim.name): claim.readlink().name for claim in agent_folder.glob("users/[0-9]*")}
 
 
 def volume_group(agent_folder: Path, volume: str) -> int:

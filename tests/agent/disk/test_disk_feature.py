@@ -185,8 +185,13 @@ def put_as(user, path, mib):
     return path
 
 
-def process_of(user):
-    return subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=user)
+def of_family(family, task):
+    local = local_task("true", task=task)
+    return replace(local, definition=replace(local.definition, family=family))
+
+
+def process_of(user, program="cat", **more):
+    return subprocess.Popen([program], stdin=subprocess.PIPE, user=user, **more)
 
 
 @pytest.mark.system
@@ -197,7 +202,7 @@ async def test_a_family_that_fills_tmp_at_once_loses_its_tasks_and_then_its_file
         with process_of(modest) as neighbour:
             with process_of(greedy) as one, process_of(greedy) as other:
                 for task, process in {"hog": one, "sibling": other, "neighbour": neighbour}.items():
-                    machine.start(local_task("true", task=task))
+                    machine.start(of_family("modest" if process is neighbour else "greedy", task))
                     state = ContainerState(phase=Phase.RUNNING, runtime_id=str(process.pid))
                     machine.agent.machine.containers[task, "main"] = state
                 big = [put_as(greedy, temporary / name, 6) for name in ("big", "directory/big")]
@@ -224,3 +229,39 @@ async def test_what_ended_families_have_left_in_tmp_goes_largest_first(machine, 
         async with machine.running():
             await machine.round()
     assert {*temporary.iterdir()} == {*files[:left]}
+
+
+@pytest.mark.system
+async def test_an_ended_familys_directory_keeps_what_others_have_there_and_a_volume_stays(machine, temporary):
+    ended, between = (accounts.family_id(machine.folder, name) for name in ("ended", "between"))
+    stays = [put_as(between, temporary / "shared/others", 1), put(temporary / "shared/roots")]
+    goes = put_as(ended, temporary / "shared/own", 2)
+    stays += [put_as(ended, temporary / "volume/data", 2), put_as(between, temporary / "for-the-next", 3)]
+    machine.free = LINES.kept
+    (program := machine.folder / os.fsdecode(b"not-utf-8-\xff")).symlink_to("/bin/cat")
+    with process_of(0, program):
+        async with machine.running():
+            machine.disk.context.options.task_file_systems = {"fs": str(temporary / "volume")}
+            machine.start(of_family("between", "has-no-process-now"))
+            await machine.round()
+    assert all(map(Path.exists, stays)) and not goes.exists()
+
+
+@pytest.mark.system
+async def test_a_file_that_is_traced_to_one_task_costs_its_sibling_nothing(machine, temporary):
+    user, machine.free = accounts.family_id(machine.folder, "f"), LINES.kept
+    async with machine.running():
+        for task in ("hog", "sibling"):
+            machine.start(local_task("true", task=task))
+        big = put_as(user, temporary / "big", 1)
+        with (
+            big.open("ab") as file,
+            process_of(user, stdout=file) as hog,
+        ):
+            await machine.round(pid=hog.pid)
+            put(big, 17)
+            machine.free = LINES.critical - 1
+            await machine.round(pid=hog.pid)
+        for _ in range(3):
+            await machine.round()
+    assert [*machine.evicted] == ["hog"] and not big.exists()

@@ -11,6 +11,7 @@ from agent.decide.disk import (
     Gauge,
     Use,
     claim_bytes,
+    family_use,
     lines_of,
     refused_services,
     under_pressure,
@@ -248,6 +249,14 @@ def test_a_pull_is_not_blamed_for_what_a_task_writes(where, free):
 def test_a_database_is_not_blamed_for_a_pull():
     tasks = {"pull": Writer(unseen=30 * MIB, is_loading=True), "database": Writer(overwrites=40 * MIB)}
     assert play(2 * GIB, tasks)[0] == {"pull"}
+
+
+def test_a_familys_old_files_are_no_growth_while_they_are_first_counted():
+    def counted(held):
+        return {"/family": family_use(held, [Use(claim=9 * GIB)], is_complete=False)}
+
+    steps = [(LINES.short - number * 200 * MIB, counted(number * 200 * MIB)) for number in range(1, 4)]
+    assert ["/family"] not in measure((LINES.short, counted(1)), *steps)
 
 
 def test_one_large_file_that_fits_stops_nobody():
