@@ -136,13 +136,14 @@ class Once:
                 # From here on it is of that node's history: no other cluster may decide it as well.
                 metadata = Pin(told.history).metadata or self._metadata
             try:
-                send = partial(self._ask, endpoint, methods.SUBMIT_ONCE)
+                send, ends_at = partial(self._ask, endpoint, methods.SUBMIT_ONCE), time.monotonic() + try_s
                 try:
                     result = send(pb.SubmitRequest(packed=data), metadata, try_s)
                 except NotLeader as error:
-                    if not error.endpoint or tries.is_reachable(error.endpoint):
+                    left_s = ends_at - time.monotonic()
+                    if not error.endpoint or tries.is_reachable(error.endpoint) or left_s <= 0:
                         raise
-                    result = send(pb.SubmitRequest(packed=data, forward=True), metadata, try_s)
+                    result = send(pb.SubmitRequest(packed=data, forward=True), metadata, left_s)
                 if result.HasField("error"):
                     raise unpack_error(result.error)
                 [verdict] = unpack_verdicts(result.packed)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
@@ -49,6 +49,7 @@ ELECTION_S = 5.0
 ANSWER_S, CHANGE_S = 10.0, 120.0
 """How long a call waits in all; and a change of the members, which has several steps."""
 RESEND_S = 2.0
+"""It doubles each time: the leader may only be slow."""
 LAST_WORDS_S = 1.0
 """How long a replaced leader's answer is waited for, where the call cannot be sent again."""
 STARTS_MAX = 1_000
@@ -58,7 +59,7 @@ Serve = Callable[[Call], None]
 """Serves a call at this node, or raises ``JournalError``."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Pending:
     call: Call
     argument: bytes
@@ -66,6 +67,9 @@ class _Pending:
     deadline: float
     is_repeatable: bool
     sent_at: float = inf
+    number: int = 0
+    earlier: list[int] = field(default_factory=list)
+    """The numbers of its messages that went unanswered."""
     refused_by: Ballot | None = None
     is_in_doubt: bool = False
     """Whether an earlier message of it may have been served."""
@@ -89,6 +93,8 @@ class Forwarder:
         self._number = self._bytes = self._count = 0
         self._unsent: deque[_Pending] = deque()
         self._sent: dict[int, _Pending] = {}
+        self._earlier: dict[int, _Pending] = {}
+        """A late result counts as well, or a slow leader could never answer in time."""
         self._answered: deque[tuple[Slot, float, _Pending, Any]] = deque()
         """Results, each with the slot that it waits for, and for how long."""
 
@@ -142,7 +148,9 @@ class Forwarder:
                     self._send(pending, leader, now)
         answered = self._answered
         while answered and (answered[0][0] <= self._space.applied or answered[0][1] <= now):
-            _slot, _deadline, pending, result = answered.popleft()
+            slot, _deadline, pending, result = answered.popleft()
+            if slot > self._space.applied and pending.call.kind in (Kind.COMPACT, Kind.CHANGE_MEMBERS):
+                result = Unavailable("it is done, but this node lags and cannot say what came of it")
             self._finish(pending, result)
 
     def _leave_target(self, now: float) -> None:
@@ -154,12 +162,17 @@ class Forwarder:
 
     def _take_back(self, number: int) -> None:
         pending = self._sent.pop(number)
-        pending.is_in_doubt = True
+        pending.is_in_doubt, self._earlier[number] = True, pending
+        pending.earlier.append(number)
         self._unsent.append(pending)
+
+    def _forget_earlier(self, pending: _Pending) -> None:
+        while pending.earlier:
+            del self._earlier[pending.earlier.pop()]
 
     def _send(self, pending: _Pending, leader: Ballot, now: float) -> None:
         self._number += 1
-        self._sent[self._number], pending.sent_at = pending, now
+        self._sent[self._number], pending.number, pending.sent_at = pending, self._number, now
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
@@ -170,6 +183,7 @@ class Forwarder:
         def reply(result: Any) -> None:
             self._finish(pending, result)
 
+        self._forget_earlier(pending)
         try:
             serve(pending.call._replace(reply=reply))
         except JournalError as error:
@@ -177,12 +191,14 @@ class Forwarder:
 
     def step(self, message: Forwarded, now: float) -> None:
         """Take in a leader's answer. Raises ``ProtocolViolation``."""
-        pending = self._sent.get(message.number) if message.start == self._start else None
+        late = self._earlier.get(message.number) if message.error is None else None
+        pending = self._sent.get(message.number, late) if message.start == self._start else None
         if pending is None:
             return
         kind, error = pending.call.kind, message.error
         result = leader_calls.unpack_result(kind, message.result) if error is None else error
-        del self._sent[message.number]
+        if self._sent.pop(pending.number, None) is None:
+            self._unsent.remove(pending)
         is_unknown = type(error) is Unavailable and kind in SUBMITS and pending.is_repeatable
         if isinstance(error, NotLeader) or is_unknown:
             pending.refused_by, pending.is_in_doubt = message.ballot, pending.is_in_doubt or is_unknown
@@ -190,6 +206,7 @@ class Forwarder:
         elif error is not None or kind in ABOUT_LEASES:
             self._finish(pending, result)
         else:
+            self._forget_earlier(pending)
             self._answered.append((message.applied, now + self._fold_s, pending, result))
 
     def tick(self, now: float) -> None:
@@ -197,7 +214,7 @@ class Forwarder:
             if now >= pending.deadline:
                 del self._sent[number]
                 self._finish(pending, Unavailable(_unknown(pending.call, "the leader did not answer")))
-            elif pending.is_repeatable and now >= pending.sent_at + RESEND_S:
+            elif pending.is_repeatable and now >= pending.sent_at + RESEND_S * 2 ** len(pending.earlier):
                 self._take_back(number)
         if self._standing.leads:
             return
@@ -221,6 +238,7 @@ class Forwarder:
             self._finish(pending, result)
 
     def _finish(self, pending: _Pending, result: Any) -> None:
+        self._forget_earlier(pending)
         self._count, self._bytes = self._count - 1, self._bytes - len(pending.argument)
         if pending.is_in_doubt and pending.call.kind in SUBMITS:
             if isinstance(result, list) and EXPIRED in result:  # its caller knows of one try only

@@ -8,7 +8,8 @@ may be called from the node's own OS thread in or outside of trio (grpc.aio's ha
 there in guest mode). Callbacks run inside a turn: they must not block nor raise.
 
 What only a leader can serve takes ``forward``. With it, another node passes the call on (``forwarding``)
-instead of raising ``NotLeader``, and whatever the leader would raise goes to the callback.
+instead of raising ``NotLeader``, and whatever the leader would raise goes to the callback. The ``caller``
+travels along.
 """
 
 from __future__ import annotations
@@ -270,7 +271,7 @@ class Node(Turns):
             self.wake()
 
     def _reply_compared(self, data: bytes, reply: Reply, result: list[Verdict] | JournalError) -> None:
-        reply(result if isinstance(result, JournalError) else compared(data, result, self.tails.offer_at))
+        reply(result if isinstance(result, JournalError) else compared(data, result, self.tails.offers_at))
 
     def _admit(self, batch: RawBatch, reply: Reply) -> None:
         """Take in a batch that is checked. Raises as ``submit`` does."""
@@ -364,13 +365,18 @@ class Node(Turns):
     # -- leases -----------------------------------------------------------------------
 
     def keep_alive(
-        self, lease: int, reply: Callable[[int | JournalError], None], *, forward: bool = False
+        self,
+        lease: int,
+        reply: Callable[[int | JournalError], None],
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
     ) -> None:
         """Give ``lease`` a new term from now; ``reply`` gets its length in ms.
 
         Raises ``NotLeader``, ``LeaseNotFound`` (if no later fold can bring it), ``Overloaded``.
         """
-        self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply), forward)
+        self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
 
     def lease_left(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
         """``reply`` gets the ms that ``lease`` has left by the leader's clock. Errors as ``keep_alive``."""
@@ -379,7 +385,13 @@ class Node(Turns):
     # -- history ----------------------------------------------------------------------
 
     def compact(
-        self, revision: Revision, reply: CommandReply, *, force: bool = False, forward: bool = False
+        self,
+        revision: Revision,
+        reply: CommandReply,
+        *,
+        force: bool = False,
+        caller: Caller | None = None,
+        forward: bool = False,
     ) -> None:
         """Forget history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
 
@@ -388,12 +400,17 @@ class Node(Turns):
         if self._standing.leads:
             self._compact(revision, reply, force=force)
         else:
-            self._pass_on(Call(Kind.COMPACT, (revision, force), reply), forward)
+            self._pass_on(Call(Kind.COMPACT, (revision, force), reply, caller), forward)
 
     # -- leadership and members -------------------------------------------------------
 
     def transfer_leadership(
-        self, to: NodeId | None, reply: Callable[[NodeId | JournalError], None], *, forward: bool = False
+        self,
+        to: NodeId | None,
+        reply: Callable[[NodeId | JournalError], None],
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
     ) -> None:
         """Hand the leadership to ``to`` (None: to the peer that knows most).
 
@@ -401,12 +418,19 @@ class Node(Turns):
         Raises ``NotLeader``; ``Unavailable`` where ``to`` cannot lead, with the reason.
         """
         if not self._standing.leads:
-            self._pass_on(Call(Kind.TRANSFER, to, reply), forward)
+            self._pass_on(Call(Kind.TRANSFER, to, reply, caller), forward)
             return
         self._members.transfer(to, reply)
         self.wake()
 
-    def change_members(self, change: MemberChange, reply: CommandReply, *, forward: bool = False) -> None:
+    def change_members(
+        self,
+        change: MemberChange,
+        reply: CommandReply,
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
+    ) -> None:
         """Add, promote or remove one node. ``reply`` is called when the change rules and those who have left
         are needed no more (``pending_change.is_settled``), or with ``ChangeRefused`` where it would do harm
         as things are: the learner lags, the majority would be lost. A leader that is asked to remove itself
@@ -416,7 +440,7 @@ class Node(Turns):
         one is under way).
         """
         if not self._standing.leads or self._stopping:
-            self._pass_on(Call(Kind.CHANGE_MEMBERS, change, reply), forward)
+            self._pass_on(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
             return
         if self._writer.is_holding_back:  # the change would not become durable, and keep all others waiting
             raise ChangeRefused("the leader's disk is full: run `synod compact` first")

@@ -7,24 +7,27 @@ must decide alike. So the verdict is checked against the log before it leaves th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from journal.errors import InvalidRequest
+from journal.errors import InvalidRequest, JournalError, Unavailable
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers
-from journal.types import Revision
 
-OfferAt = Callable[[Revision], Any | None]
-"""Returns the raw offer that made a revision; None where the log does not reach back."""
+OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
+"""Returns the raw offers that made some revisions, as far as the log has them. Raises ``Unavailable``."""
 
 
-def compared(data: bytes, verdicts: list[Verdict], offer_at: OfferAt) -> list[Verdict] | InvalidRequest:
+def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[Verdict] | JournalError:
     """Return the verdicts of a checked batch, or the error if one of them belongs to another offer."""
+    try:
+        firsts = offers_at(verdict for verdict in verdicts if isinstance(verdict, int))
+    except Unavailable as error:
+        return error
     checked = list(verdicts)
     for index, (offer, verdict) in enumerate(zip(raw_offers(data), verdicts, strict=True)):
         if not isinstance(verdict, int) or _is_withdrawal(offer):
             continue
-        if (first := offer_at(Revision(verdict))) is None:
+        if (first := firsts.get(verdict)) is None:
             checked[index] = EXPIRED
         elif first != offer:
             others = ". The batch's other offers were decided: Outcome says how" if len(verdicts) > 1 else ""

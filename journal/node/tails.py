@@ -12,12 +12,12 @@ by ``journal.commits.commits`` from the entry and from what the fold recorded ab
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
-from journal.errors import Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
+from journal.errors import Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture, Unavailable
 from journal.limits import Limits
 from journal.node.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
@@ -30,6 +30,9 @@ LABELS_MAX = 50_000
 
 LABEL_WORK = 10
 """What it costs to read a slot for the label of an offer, beside its commits (``journal.work``)."""
+
+OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
+"""Of the entries that are decoded to compare one batch with the log, and what each costs beside its size."""
 
 
 class TailChunk(NamedTuple):
@@ -66,7 +69,7 @@ class TailHub:
         self._flushed = space.applied
         self._labels: dict[int, str] = {}
         self._offers: tuple[int, list[Any]] = 0, []
-        """Those of the slot that ``offer_at`` has read last, behind the revision before it."""
+        """Those of the slot that ``offers_at`` has read last, behind the revision before it."""
         self.label_work = 0
         """What the labels of receipts have cost since the last tick (``journal.work``)."""
         self._waiters: dict[object, Callable[[], None]] = {}
@@ -180,21 +183,32 @@ class TailHub:
             label = self._labels.get(revision, "")
         return label
 
-    def offer_at(self, revision: Revision) -> Any | None:
-        """Return the raw offer that made ``revision``; None where the log has it no more."""
-        before, offers = self._offers
-        if not before < revision <= before + len(offers):
-            if (stored := self._slot_of(revision)) is None:
-                return None
-            before, offers = self._offers = outcome_head(stored[1]).before, accepted_offers(*stored)
-        return offers[revision - before - 1]
+    def offers_at(self, revisions: Iterable[int]) -> dict[int, Any]:
+        """Return the raw offers that made some revisions, as far as the log has them.
+
+        Raises ``Unavailable`` if that would hold the node up.
+        """
+        by_revision, room = {}, OFFERS_READ_BYTES_MAX
+        for revision in sorted(revisions):
+            before, offers = self._offers
+            if not before < revision <= before + len(offers):
+                if room < 0:
+                    raise Unavailable(
+                        "the offers' ids were decided in too many slots to compare: ask Outcome"
+                    )
+                if (stored := self._slot_of(Revision(revision))) is None:
+                    continue
+                room -= len(stored[0]) + SLOT_READ_BYTES
+                before, offers = self._offers = outcome_head(stored[1]).before, accepted_offers(*stored)
+            by_revision[revision] = offers[revision - before - 1]
+        return by_revision
 
     def _slot_of(self, revision: Revision) -> tuple[bytes, bytes] | None:
         """Return the entry and the outcome."""
         if self._recent and self._recent[0].first <= revision:
             recent = self._recent[self._position_of(revision)]
             return recent.entry, recent.outcome
-        if revision <= self._space.compacted:
+        if revision <= self._space.slots.oldest_tail:
             return None
         try:
             slot = self._space.slots.of_revision(revision)

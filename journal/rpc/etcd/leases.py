@@ -106,7 +106,9 @@ class Leases:
         native = journal_pb2.LeaseKeepAliveRequest(lease=max(lease, 0))
         self._edge.check_allowed(caller, methods.LEASE_KEEP_ALIVE, native)
         if await self._granted_at(lease):
-            response.TTL = await self._seconds(partial(node.keep_alive, forward=True), lease, otherwise=0)
+            response.TTL = await self._seconds(
+                partial(node.keep_alive, caller=caller, forward=True), lease, otherwise=0
+            )
         self._backend.sign(response.header, node.space.revision)
         return response
 

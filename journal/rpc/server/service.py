@@ -243,7 +243,7 @@ class Service:
 
             try:
                 self._edge.check_allowed(context.caller, methods.LEASE_KEEP_ALIVE, request)
-                self._node.keep_alive(lease, replied, forward=not request.leader_only)
+                self._node.keep_alive(lease, replied, caller=context.caller, forward=not request.leader_only)
             except JournalError as error:
                 replied(error)
 
@@ -289,27 +289,29 @@ class Service:
         )
 
     async def transfer_leadership(
-        self, request: admin_pb2.TransferLeadershipRequest, _caller: Caller
+        self, request: admin_pb2.TransferLeadershipRequest, caller: Caller
     ) -> admin_pb2.TransferLeadershipReply:
         to = NodeId(request.to) if request.to else None
         if to is not None and to not in {member.node for member in self._node.status().members}:
             raise InvalidRequest("to", f"node {to} is not a member of this cluster")
         leader: NodeId = await self._edge.answer(
-            lambda reply: self._node.transfer_leadership(to, reply, forward=True)
+            lambda reply: self._node.transfer_leadership(to, reply, caller=caller, forward=True)
         )
         return admin_pb2.TransferLeadershipReply(leader=leader)
 
-    async def compact(self, request: admin_pb2.CompactRequest, _caller: Caller) -> admin_pb2.CompactReply:
+    async def compact(self, request: admin_pb2.CompactRequest, caller: Caller) -> admin_pb2.CompactReply:
         if not request.revision:  # an empty message must not cost anybody their history
             raise InvalidRequest("revision", "must be given, and above 0")
         revision = Revision(request.revision)
         _at: Revision = await self._edge.answer(
-            lambda reply: self._node.compact(revision, reply, force=request.force, forward=True)
+            lambda reply: self._node.compact(
+                revision, reply, force=request.force, caller=caller, forward=True
+            )
         )
         return admin_pb2.CompactReply(compacted=self._node.space.compacted)
 
     async def change_members(
-        self, request: admin_pb2.ChangeMembersRequest, _caller: Caller
+        self, request: admin_pb2.ChangeMembersRequest, caller: Caller
     ) -> admin_pb2.ChangeMembersReply:
         kind = request.WhichOneof("change")
         change: MemberChange
@@ -324,7 +326,7 @@ class Service:
         else:
             raise InvalidRequest("change", "must be add, promote, remove or move")
         _at: Revision = await self._edge.answer(
-            lambda reply: self._node.change_members(change, reply, forward=True)
+            lambda reply: self._node.change_members(change, reply, caller=caller, forward=True)
         )
         members = self._node.newest_members
         return admin_pb2.ChangeMembersReply(

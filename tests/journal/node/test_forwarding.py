@@ -29,6 +29,7 @@ from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from tests.journal.node.cluster import put, running, submit
+from tests.journal.node.test_snapshots import SMALL, compact, load
 
 AGENT = Caller(identity("test", "agent", "a1"), "10.0.0.9:5", True, 1 << 100)
 
@@ -70,9 +71,9 @@ class World:
     async def offer(self, *offers, **options):
         return await self.result(self.begin(*offers, **options))
 
-    async def call(self, method, *arguments):
+    async def call(self, method, *arguments, **more):
         results = []
-        method(*arguments, results.append, forward=True)
+        method(*arguments, results.append, forward=True, **more)
         return await self.result(results)
 
 
@@ -102,6 +103,22 @@ async def test_a_follower_that_cannot_fold_still_tells_the_verdict(autojump_cloc
     async with forwarded() as world:
         world.lose(Accept, Learned, to=world.follower)
         assert await world.offer(put("a")) == [1] and world.follower.space.revision == 0
+        assert "it is done" in str(await world.call(world.follower.compact, 1))
+
+
+async def test_a_slow_leaders_first_answer_counts_and_it_is_not_flooded(autojump_clock):
+    def delayed(envelope):
+        return late.append(envelope) or [] if isinstance(envelope.message, Forwarded) else [envelope]
+
+    async with forwarded() as world:
+        late, world.change = [], delayed
+        results = world.begin(put("a"), client=b"me")
+        await trio.sleep(9)
+        world.post(late[:1])
+        assert await world.result(results) == [1] and len(world.sent) == 3
+        world.post(late)
+        await trio.sleep(1)
+        assert results == [[1]] and not world.follower.parts.forwarder._earlier
 
 
 async def test_leases_compactions_members_and_the_leadership(autojump_clock):
@@ -140,6 +157,15 @@ async def test_the_leader_judges_the_caller_and_knows_of_its_revocation(autojump
         assert callers == [AGENT, stranger]
         await submit(world.leader, Offer((Put(revoked_key("agent/a1"), pack_revoked(1 << 101)),)))
         assert "was revoked" in str(await world.offer(put("c"), caller=AGENT))
+        node = world.follower
+        calls = {
+            node.keep_alive: 7,
+            node.compact: 1,
+            node.transfer_leadership: None,
+            node.change_members: Remove(3),
+        }
+        for method, argument in calls.items():
+            assert isinstance(await world.call(method, argument, caller=AGENT), PermissionDenied)
         assert isinstance(await world.offer(put("")), OfferInvalid)
 
 
@@ -316,3 +342,35 @@ async def test_it_is_told_from_the_log_and_is_expired_where_that_has_gone(autoju
         await world.offer(put("c"), first=2, **again)
         await world.call(node.compact, 2)
         assert await world.offer(put("b"), **again) == [EXPIRED]
+
+
+async def test_a_leader_that_came_by_a_snapshot_cannot_compare_and_says_so(autojump_clock):
+    async with running(3, SMALL) as cluster:
+        leader = await cluster.leader()
+        await cluster.kill(late := leader.config.node % 3 + 1)
+        await load(cluster, 120)
+        data, results = pack_batch(b"me", 0, 120, [pack_offer(1, put("a"))]), []
+        leader.submit(data, results.append, compare=True)
+        await compact(cluster, 100)
+        await trio.sleep(10)
+        await cluster.start(late)
+        await cluster.converge()
+        leader.transfer_leadership(late, lambda _result: None)
+        node = await cluster.leader(other_than=leader.config.node)
+        assert node.space.compacted < 121 <= node.space.slots.base
+        node.submit(data, results.append, compare=True)
+        await cluster.until(lambda: len(results) == 2)
+        assert results == [[121], [EXPIRED]]
+
+
+async def test_a_batch_is_compared_with_each_slot_once_and_with_only_so_many(autojump_clock, monkeypatch):
+    monkeypatch.setattr("journal.node.tails.OFFERS_READ_BYTES_MAX", 5000)
+    async with forwarded() as world:
+        for numbers in ((1, 3, 5), (2, 4, 6), (7,)):
+            data, results = pack_batch(b"me", 0, 0, [pack_offer(each, put("a")) for each in numbers]), []
+            world.leader.submit(data, results.append)
+            await world.result(results)
+        assert await world.offer(*[put("a")] * 6, client=b"me", compare=True) == [1, 4, 2, 5, 3, 6]
+        assert "too many slots" in str(
+            await world.offer(*[put("a")] * 7, client=b"me", compare=True, node=world.leader)
+        )
