@@ -173,7 +173,9 @@ class Disk(Feature):
         for task in [task for task in self._filled if self._has_ended(task) and task not in self._busy]:
             self._caches_at = float("-inf")  # it may have left fetched inputs
             self._start(task, partial(self._delete_temporary, task))
-        is_measuring = any(meter.is_under_way for meter in (self._family_files, *self._meters.values()))
+        is_measuring = self._family_files.is_under_way or any(
+            each.is_under_way for each in self._meters.values()
+        )
         return not (unknown or is_measuring or self._busy or self._evicted - self._final)
 
     async def _measure_families(self) -> None:
