@@ -5,6 +5,7 @@ import gc
 import multiprocessing
 import os
 import random
+import signal
 import sys
 import threading
 import warnings
@@ -20,6 +21,7 @@ from journal.offers import Put
 warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
 ENDPOINTS, PREFIX = sys.argv[1], sys.argv[2].encode()
 FORK = multiprocessing.get_context("fork")
+os.register_at_fork(after_in_child=lambda: signal.alarm(120))  # a child that hangs does not outlive the test
 
 
 def in_child(function):

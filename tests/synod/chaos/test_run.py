@@ -28,9 +28,9 @@ from tests.support.history_page import the_page_is_enough
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5
-SHORT_SEED = 48594
-"""Draws a loss of power of all nodes, a node that is put back from an old copy while a client is paused, a
-failing disk and a one-way link."""
+SHORT_SEED = 839819
+"""Draws a failing disk while a client is paused, a node that is put back from an old copy, a loss of power of
+all nodes, and links that lose packets."""
 BOUND_S = 30.0
 
 
