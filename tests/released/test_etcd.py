@@ -36,7 +36,7 @@ def test_an_old_node_folds_the_largest_put_and_receives_it_in_a_snapshot(release
         with sync.connect(cluster.endpoints) as journal, Client(cluster.endpoints[0]) as etcd:
             journal.transfer_leadership(NodeId(1))
             cluster.kill_node(3)
-            behind = max(view.status.chosen for view in cluster.status() if view.status)
+            behind = max(view.said.applied for view in cluster.status() if view.said)
             lease = etcd(pb.LeaseGrantRequest(TTL=600)).ID
             etcd.put(b"a", largest)
             revision = [etcd.put(b"b", lease=lease) for _ in range(5)][-1]

@@ -71,6 +71,7 @@ class Plan:
         self._splits = splits
         self._mutations: list[Mutation] = []
         self._expect: dict[bytes, int] = {}
+        self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
 
     @property
@@ -83,6 +84,13 @@ class Plan:
 
     def decide(self, request: Operation) -> Steps[Action]:
         """Raises ``CallFailed``, which is the response only if the view is current."""
+        action = yield from self._decide(request)
+        for revision in self._past_revisions:  # etcd reports what is wrong with the puts first
+            self._read(keys.COMPACTED)
+            self._view.check_readable(revision)
+        return action
+
+    def _decide(self, request: Operation) -> Steps[Action]:
         if isinstance(request, pb.PutRequest):
             write = Write(self._put(request), request.prev_kv)
             self._mutations.append(write.put)
@@ -93,14 +101,13 @@ class Plan:
                 succeeded = succeeded and (yield from self._holds(compare))
             actions = []
             for operation in operations(request.success if succeeded else request.failure):
-                actions.append((yield from self.decide(operation)))
+                actions.append((yield from self._decide(operation)))
                 yield 1
             return Branch(succeeded, actions)
         if isinstance(request, pb.DeleteRangeRequest):
             yield from self._delete(keys.span(request.key, request.range_end))
         elif request.revision > 0:
-            self._read(keys.COMPACTED)
-            self._view.check_readable(request.revision)
+            self._past_revisions.append(request.revision)
         return request
 
     def _read(self, key: bytes) -> Record | None:
