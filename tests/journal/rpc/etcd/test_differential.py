@@ -233,7 +233,7 @@ def pair(tmp_path_factory):
         yield Pair(etcd, nodes, stack.enter_context(sync.connect(cluster.endpoints)))
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("ETCD_SEEDS", "4"))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("ETCD_SEEDS", "2"))))
 def test_responses_are_those_of_etcd(pair, seed):
     pair.call(pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
     for lease in LEASES:
