@@ -79,7 +79,6 @@ class Counters:
     reads: Counter[str] = field(default_factory=Counter)
     """By consistency."""
     leases_expired: int = 0
-    calls_forwarded: int = 0
     snapshots_installed: int = 0
     snapshot_sent_bytes: int = 0
     """Records of snapshots, packed, that others fetched from this node."""
@@ -94,6 +93,7 @@ class Counters:
     """A synced write of the log, as the node waits for it."""
     fold_s: Histogram = field(default_factory=_latencies)
     """Of one entry."""
+    calls_forwarded: int = 0
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
         """Count the rejections among the verdicts of an entry that has some."""
