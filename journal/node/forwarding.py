@@ -24,6 +24,7 @@ from journal.errors import (
     InvalidRequest,
     JournalError,
     NotLeader,
+    OfferInvalid,
     Overloaded,
     PermissionDenied,
     ProtocolViolation,
@@ -82,7 +83,7 @@ class Forwarder:
         """``start``: a random number of this run of the node."""
         self.outbox: list[Envelope] = []
         self._node, self._clock, self._counters = env.config.node, env.clock, env.counters
-        self._fold_s = env.config.read_timeout_s
+        self._fold_s, self._batch_bytes_max = env.config.read_timeout_s, env.config.limits.batch_bytes_max
         self._core, self._space, self._standing, self._start = core, space, standing, start
         self._heard = Ballot.ZERO
         """That of the newest leader whose heartbeat came."""
@@ -102,11 +103,15 @@ class Forwarder:
         return self._count
 
     def add(self, call: Call) -> None:
-        """Take a call. Raises ``NotLeader`` or ``Overloaded``; else its ``reply`` is called."""
+        """Take a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
         is_unled = self._leader is None and call.kind not in SUBMITS
         if is_unled or self._is_led_by_older:
             raise self._standing.leader_error()
         argument = leader_calls.pack_argument(call)
+        if len(argument) > self._batch_bytes_max:
+            raise OfferInvalid(
+                "batch", f"{len(argument)} bytes is over batch_bytes_max={self._batch_bytes_max}"
+            )
         if self._count >= CALLS_MAX:
             raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
         if self._count and self._bytes + len(argument) > BYTES_MAX:

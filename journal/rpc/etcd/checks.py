@@ -14,6 +14,8 @@ from journal.rpc.pb import etcd_pb2 as pb
 REQUEST_BYTES_MAX: Final = 1536 * 1024
 OPERATIONS_MAX: Final = 128
 """Compares, and operations of each branch. A nested transaction has what its parent leaves."""
+NESTED_MAX: Final = 1_024
+"""All of them together, of both branches. It bounds the time that these checks take."""
 
 Operation = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest
 
@@ -26,11 +28,23 @@ def operations(branch: Sequence[pb.RequestOp]) -> list[Operation]:
 
 
 def check(request: Operation) -> None:
+    if isinstance(request, pb.TxnRequest):
+        _check_count(request)
     _check(request, OPERATIONS_MAX)
     if isinstance(request, pb.TxnRequest):
         _written([request])
     if not isinstance(request, pb.RangeRequest) and request.ByteSize() > REQUEST_BYTES_MAX:
         raise Error.TOO_LARGE.failure()
+
+
+def _check_count(request: pb.TxnRequest) -> None:
+    unseen, count = [request], 0
+    while unseen:
+        txn = unseen.pop()
+        count += len(txn.compare) + len(txn.success) + len(txn.failure)
+        if count > NESTED_MAX:
+            raise Error.TOO_MANY_OPERATIONS.failure()
+        unseen += [each.request_txn for each in (*txn.success, *txn.failure) if each.HasField("request_txn")]
 
 
 def _check(request: Operation, operations_max: int) -> None:

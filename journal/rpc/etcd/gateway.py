@@ -21,13 +21,14 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from journal.http import Reply, Request, json_reply, text
-from journal.rpc import bridge
+from journal.rpc import bridge, methods
 from journal.rpc.errors import Status
 from journal.rpc.etcd.api import METHODS, Api, refusal
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.etcd.errors import Error, invalid
 from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
 from journal.rpc.http2.call import CallFailed
+from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
 T = TypeVar("T")
@@ -39,6 +40,8 @@ FIRST_RESPONSE_S: Final = 20.0
 """A stream whose requests get no response ends after this long: nobody sees its client leave before."""
 INLINE_BYTES_MAX: Final = 16 * 1024
 """Larger messages are converted in a thread: protobuf does that in Python, and the node must not wait."""
+UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Of such responses, from before their conversion until they are sent. JSON takes several times that."""
 
 _PATH: Final = re.compile(r"/v3(?:beta|alpha)?/(.*)")
 _NAMES: Final = {
@@ -79,6 +82,10 @@ class Etcd(Api):
 
     body_bytes_max = BODY_BYTES_MAX
 
+    def __init__(self, edge: Edge) -> None:
+        super().__init__(edge)
+        self._unsent: dict[_Pieces, int] = {}
+
     def oversized(self, _head: Request, _why: str) -> Reply:
         return _failure(Error.TOO_LARGE.failure())
 
@@ -108,22 +115,62 @@ class Etcd(Api):
         if name not in METHODS:
             raise refusal(name)
         method, needs_leader = METHODS[name], request.headers.get("grpc-metadata-hasleader") == "true"
+        with self.backend.translating():  # before the body is parsed, which is slow
+            if name.startswith(("Cluster/", "Maintenance/")):
+                self.backend.edge.check_allowed(request.caller, methods.STATUS, None)
+            else:
+                self.backend.check_may_read(request.caller)
         requests = await _converted(len(request.body), partial(parse, request.body, method.request))
         if method.client_streams:
-            stream = _Stream(requests, request.caller)
+            stream = _Stream(requests, request.caller, self._unsent)
             first = await stream.open(partial(self.converse, name, needs_leader))
             return Reply(first, content_type="application/json", stream=stream)
         if len(requests) > 1:
             raise invalid(f"expected one JSON object, got {len(requests)}")
         message = requests[0] if requests else method.request()
         response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
-        return Reply(await _json(response, "%s"), content_type="application/json")
+        if response.ByteSize() <= INLINE_BYTES_MAX:
+            return Reply(await _json(response, "%s"), content_type="application/json")
+        pieces = _Pieces(self._unsent)
+        try:
+            # Only after a timeout does a client expect that its write may have happened.
+            pieces.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
+            return Reply(await _json(response, "%s"), content_type="application/json", stream=pieces)
+        except BaseException:
+            pieces.release()
+            raise
 
 
-class _Stream:
+class _Pieces:
+    """What follows the first piece of a reply: here, nothing. Its last piece counts as unsent meanwhile."""
+
+    def __init__(self, unsent: dict[_Pieces, int]) -> None:
+        self._unsent = unsent
+
+    def hold(self, response: Message, otherwise: Error) -> None:
+        if (size := response.ByteSize()) > INLINE_BYTES_MAX:
+            if sum(self._unsent.values()) + size > UNSENT_BYTES_MAX:
+                raise otherwise.failure()
+            self._unsent[self] = size
+
+    def release(self) -> None:
+        self._unsent.pop(self, None)
+
+    def __aiter__(self) -> _Pieces:
+        return self
+
+    async def __anext__(self) -> bytes:
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        self.release()
+
+
+class _Stream(_Pieces):
     """A ``Conversation`` to its handler, and the pieces of a reply to the HTTP server."""
 
-    def __init__(self, requests: list[Message], caller: Caller) -> None:
+    def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
+        super().__init__(unsent)
         self.caller = caller
         self._requests = deque(requests)
         self._responses: asyncio.Queue[Message | Exception | None] = asyncio.Queue(1)
@@ -156,21 +203,22 @@ class _Stream:
             with trio.move_on_after(FIRST_RESPONSE_S):
                 return await self._line()
         except BaseException:
-            self._serving.cancel()
+            await self.aclose()
             raise
-        self._serving.cancel()
+        await self.aclose()
         raise Error.TIMED_OUT.failure()
 
     async def _line(self) -> bytes:
         """Return the next line; empty at the end."""
+        self.release()
         response = await bridge.host().run(self._responses.get)
         self._has_ended = not isinstance(response, Message)
         if isinstance(response, Exception):
             raise response
-        return b"" if response is None else await _json(response, '{"result":%s}\n')
-
-    def __aiter__(self) -> _Stream:
-        return self
+        if response is None:
+            return b""
+        self.hold(response, Error.TOO_MANY_REQUESTS)
+        return await _json(response, '{"result":%s}\n')
 
     async def __anext__(self) -> bytes:
         if self._has_ended:
@@ -178,11 +226,13 @@ class _Stream:
         try:
             return await self._line()
         except CallFailed as failure:
+            self._has_ended = True  # or a watch would go on past the events that it has dropped
             status = _http_status(failure)
             error = {"grpc_code": failure.status, "http_code": status, "message": failure.text}
             return json.dumps({"error": {**error, "http_status": status.phrase}}).encode() + b"\n"
 
     async def aclose(self) -> None:
+        self.release()
         self._serving.cancel()
 
 

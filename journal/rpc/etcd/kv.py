@@ -33,8 +33,8 @@ class Kv:
     async def serve(self, request: Operation, caller: Caller) -> Any:
         """Serve Range, Put, DeleteRange or Txn."""
         backend = self._backend
-        check(request)
         backend.check_may_read(caller)
+        check(request)
         began, splits = backend.edge.loop.time(), False
         # What writes is decided on a view that may be stale: the fold checks it. Anything else must wait
         # for a current one.

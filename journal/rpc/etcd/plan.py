@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
 from journal.offers import Delete, DeleteRange, Mutation, Offer, Put
 from journal.rpc.etcd import keys
-from journal.rpc.etcd.checks import Operation, operations
+from journal.rpc.etcd.checks import REQUEST_BYTES_MAX, Operation, operations
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.view import PAGE_KEYS, View, work_of
 from journal.rpc.pb import etcd_pb2 as pb
@@ -70,6 +70,7 @@ class Plan:
         self._view = view
         self._splits = splits
         self._mutations: list[Mutation] = []
+        self._put_bytes = 0
         self._expect: dict[bytes, int] = {}
         self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
@@ -127,6 +128,9 @@ class Plan:
             granted_at = self._expect[keys.lease_key(lease)] = self._view.lease_granted_at(lease)
             if not granted_at:
                 raise Error.NO_LEASE.failure()
+        self._put_bytes += len(value)  # with ``ignore_value`` more than the request has
+        if self._put_bytes > REQUEST_BYTES_MAX:
+            raise Error.TOO_LARGE.failure()
         return Put(key, value, lease)
 
     def _holds(self, compare: pb.Compare) -> Steps[bool]:

@@ -167,6 +167,8 @@ async def test_the_leader_judges_the_caller_and_knows_of_its_revocation(autojump
         for method, argument in calls.items():
             assert isinstance(await world.call(method, argument, caller=AGENT), PermissionDenied)
         assert isinstance(await world.offer(put("")), OfferInvalid)
+        with pytest.raises(OfferInvalid, match="batch_bytes_max"):
+            world.begin(*[put("a", "v" * 500_000)] * 5)
 
 
 async def test_a_message_that_the_network_repeats_is_served_once_even_by_a_later_leadership(autojump_clock):

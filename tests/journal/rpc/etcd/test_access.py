@@ -132,3 +132,12 @@ def test_a_revocation_ends_a_json_watch(secured):
             assert "was revoked" in http.post("/v3/kv/range", json={"key": "YQ=="}).text
 
     secured.run(test, Tls.LOCAL)
+
+
+def test_a_stranger_is_refused_before_its_request_is_looked_at(secured):
+    def test(_node):
+        with secured.grpc(None) as etcd, secured.http(None) as http:
+            assert etcd.outcome(pb.PutRequest()) == DENIED
+            assert http.post("/v3/kv/txn", content=b"not JSON").status_code == 403
+
+    secured.run(test)

@@ -13,8 +13,10 @@ import pytest
 from journal.rpc.etcd import gateway
 from journal.rpc.etcd.api import METHODS
 from journal.rpc.http2.call import CallFailed
+from journal.rpc.pb import etcd_pb2 as pb
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.support.journal.direct_port import listener_of
+from tests.support.journal.etcd import txn
 from tests.support.waiting import DEADLINE_S, until
 
 
@@ -129,3 +131,33 @@ def test_any_body_is_parsed_or_refused(name):
             assert all(isinstance(each, kind) for each in gateway.parse(body, kind))
         except CallFailed as failure:
             failure.text.encode()
+
+
+@on_a_node
+def test_large_responses_that_nobody_reads_are_bounded(node):
+    body = b'{"key":"YQ==","range_end":"Yg=="}'
+    with pytest.MonkeyPatch.context() as patch, http_of(node) as http, socket.socket() as idle:
+        patch.setattr(gateway, "UNSENT_BYTES_MAX", 12_000_000)
+        for number in range(7):
+            node.etcd(pb.PutRequest(key=b"a%d" % number, value=bytes(1_500_000)))
+        idle.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        idle.connect(("127.0.0.1", int(node.here.endpoint.rpartition(":")[2])))
+        idle.sendall(
+            b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+        )
+        assert b"200" in idle.recv(20)
+        assert http.post("/v3/kv/range", content=body).status_code == 429
+        assert http.post("/v3/kv/range", json={"key": "YQ=="}).status_code == 200
+        idle.close()
+        assert len(until(lambda: http.post("/v3/kv/range", content=body).json().get("kvs"))) == 7
+
+
+@on_a_node
+def test_nesting_and_kept_values_do_not_make_a_request_larger_than_its_limits(node):
+    reads = txn(success=[pb.RangeRequest(key=b"a")] * 40)
+    assert "too many operations" in node.etcd.outcome(txn(success=[reads] * 40))[1]
+    keys = b"a", b"b"
+    for key in keys:
+        node.etcd(pb.PutRequest(key=key, value=bytes(800_000)))
+    kept = txn(success=[pb.PutRequest(key=key, ignore_value=True) for key in keys])
+    assert "request is too large" in node.etcd.outcome(kept)[1]
