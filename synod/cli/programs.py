@@ -87,7 +87,7 @@ from synod.cli.providers import providers_option
 )
 @address_option(
     "--direct-listen",
-    help="A second address, to which nodes and Synod's clients without TLS send with less CPU. They "
+    help="Another address, to which nodes and Synod's clients without TLS send with less CPU. They "
     "discover it, on the host of --listen.  [default: everything uses --listen]",
 )
 @own_identity_options

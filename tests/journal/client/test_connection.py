@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from journal.connection import LINEARIZABLE, LOCAL, Connection, Connector, NotSent, at_least
+from journal.connection import LINEARIZABLE, LOCAL, CanForward, Connection, Connector, NotSent, at_least
 from journal.connection_local import LocalConnector
 from journal.errors import (
     LeaseNotFound,
@@ -214,15 +214,16 @@ async def test_operations(kind: str, clock: object, processes: LocalCluster) -> 
         status = await w.leader.status()
         assert status.role == "leader"
         assert status.endpoint == w.leader.endpoint
-        w.follower.forwards = True
-        with pytest.raises(RevisionInFuture):
+        if forwards := isinstance(w.follower, CanForward):
+            w.follower.forwards = True
+        with pytest.raises(RevisionInFuture if forwards else NotLeader):
             await w.follower.compact(Revision(10**9))
         with pytest.raises(RevisionInFuture):
             await w.leader.compact(Revision(10**9))
         await w.leader.compact(Revision(revision))
         with pytest.raises(RevisionCompacted):
             await w.leader.get([w.prefix + b"a"], at=Revision(revision - 1), consistency=LOCAL)
-        await w.follower.transfer_leadership(status.node)
+        await (w.follower if forwards else w.leader).transfer_leadership(status.node)
         assert (await w.leader.status()).role == "leader"
 
 
