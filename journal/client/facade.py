@@ -204,9 +204,7 @@ class TailFacade(Generic[E]):
                 return None
 
     async def _arrival(self, timeout_s: float) -> bool:
-        if self._tail.has_message:
-            return True
-        with trio.move_on_after(timeout_s):
+        with trio.move_on_after(float("inf") if self._tail.has_message else timeout_s):
             async with self._waiting:
                 await self._tail.arrival()
             return True
