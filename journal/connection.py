@@ -45,6 +45,10 @@ if TYPE_CHECKING:
 
 _REVISION_NONE = Revision(0)
 
+OUT_OF_REACH_S = 2.0
+"""A leader that is still named after it has not answered for this long is out of reach. Earlier it may
+have died: to have an offer forwarded then would only turn a certain "not committed" into "unknown"."""
+
 
 class NotSent(Unavailable):
     """The request certainly never reached the node (refused connection, closed client).

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply, Level, NotSent
+from journal.connection import LINEARIZABLE, LOCAL, OUT_OF_REACH_S, Consistency, GetReply, Level, NotSent
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull, Unavailable, WrongCluster
 from journal.rpc import methods
 from journal.rpc.client.ask import ask
@@ -186,11 +186,12 @@ class _Tries:
         self._ring = list(ring)
         self._timeout_s = timeout_s
         self._deadline = time.monotonic() + timeout_s
-        self._silent: set[str] = set()
+        self._silent_since: dict[str, float] = {}
 
     def is_reachable(self, endpoint: str) -> bool:
         """Whether it probably is. An address that only a node names may not be, as behind a load balancer."""
-        return endpoint in self._ring and endpoint not in self._silent
+        now = time.monotonic()
+        return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
 
     def until_answered(self, call: Callable[[str, float], T]) -> T:
         """Return what ``call(endpoint, timeout_s)`` returns.
@@ -207,6 +208,7 @@ class _Tries:
                     why = f"no answer within {self._timeout_s:g} s; last error: {trouble}"
                     raise Unavailable(why)
                 asked.add(endpoint)
+                began = self._deadline - left
                 try:
                     return call(endpoint, left if len(self._ring) == 1 else min(left, TRY_S))
                 except WrongCluster:
@@ -221,5 +223,5 @@ class _Tries:
                 except (Unavailable, Overloaded) as error:
                     trouble = error
                     if isinstance(error, Unavailable):
-                        self._silent.add(endpoint)
+                        self._silent_since.setdefault(endpoint, began)
             time.sleep(PAUSE_S)

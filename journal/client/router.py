@@ -8,7 +8,7 @@ moved, a node is dead) helps all, and so that a cluster in trouble sees few call
   waits, with jitter, up to ``backoff_max_s``. A report about a leader that has been
   replaced meanwhile is ignored, so a burst of failures moves the client on once.
 * The leader may be out of the client's reach, as behind a load balancer or a tunnel. So a node that names
-  a leader which has never answered, or not last time, is asked to forward instead. Meanwhile the leader is
+  a leader which has never answered, or not for a while, is asked to forward instead. Meanwhile the leader is
   tried in the background (``follow_members``), and the client moves there as soon as it answers.
 * Reads and tails stay with one node until it fails, and then all move on together.
 * Nodes come and go: once in a while a node is asked who the members are (``learn_members``). Members
@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.connection import CanForward, Connection, Connector, NotSent, NotTrusted
+from journal.connection import OUT_OF_REACH_S, CanForward, Connection, Connector, NotSent, NotTrusted
 from journal.errors import (
     InvalidRequest,
     JournalError,
@@ -143,7 +143,7 @@ class Router:
         self._wrong: dict[str, WrongCluster] = {}
         self._ours: set[str] = set()  # where a node of the client's cluster has answered
         self._silent_since = math.inf
-        self._silent: set[str] = set()  # where the last try for the leader has failed
+        self._silent: dict[str, float] = {}  # since when the tries for the leader have failed there
         self._out_of_reach: set[str] = set()  # members that have never answered, although they were asked
         self._forwarder: CanForward | None = None
         self.began_forwarding = trio.Event()
@@ -229,7 +229,7 @@ class Router:
         self.reached.set()
         self._ours.add(endpoint)
         self._wrong.pop(endpoint, None)
-        self._silent.discard(endpoint)
+        self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
         self._silent_since = math.inf
 
@@ -309,7 +309,7 @@ class Router:
         """
         if not is_urgent:
             await self._turn()
-        endpoint, epoch = self._leader, self._epoch
+        endpoint, epoch, began = self._leader, self._epoch, trio.current_time()
         try:
             with trio.move_on_after(timeout_s):
                 result = await call(await self.connection(endpoint))
@@ -323,7 +323,7 @@ class Router:
                 self._move_on(epoch, error, error.endpoint)
             raise
         except Unavailable as error:
-            self._silent.add(endpoint)
+            self._silent.setdefault(endpoint, began)
             self._move_on(epoch, error, None)
             self.check_replaced()
             raise
@@ -331,7 +331,7 @@ class Router:
             self._move_on(epoch, error, None)
             raise Unavailable(f"{endpoint}: {error}") from error
         except WrongCluster as error:
-            self._silent.add(endpoint)
+            self._silent.setdefault(endpoint, began)
             self._move_on(epoch, error, None)
             self.refuse_cluster(endpoint, error)
             raise Unavailable(str(error)) from error
@@ -352,7 +352,10 @@ class Router:
         hint, connection = error.endpoint, self._connections.get(endpoint)
         if epoch != self._epoch or self.is_forwarding or not isinstance(connection, CanForward):
             return False
-        if hint is None or not (hint in self._silent or self._is_unheard(hint)):
+        if hint is None:
+            return False
+        silent_s = trio.current_time() - self._silent.get(hint, math.inf)
+        if silent_s < OUT_OF_REACH_S and not self._is_unheard(hint):
             return False
         log.debug("%s: %s; it is asked to forward", endpoint, error)
         self._forwarder, connection.forwards = connection, True
