@@ -44,7 +44,6 @@ class Requests(ABC):
     there for what each method promises."""
 
     _endpoint: str
-    forwards = False
 
     @property
     def endpoint(self) -> str:
@@ -147,7 +146,7 @@ class Requests(ABC):
     # -- leases ---------------------------------------------------------------------------
 
     async def lease_keep_alive(self, lease: int) -> int:
-        request = pb.LeaseKeepAliveRequest(lease=lease, leader_only=not self.forwards)
+        request = pb.LeaseKeepAliveRequest(lease=lease)
         reply: pb.LeaseKeepAliveReply = await self._call_stream(methods.LEASE_KEEP_ALIVE, request)
         if reply.HasField("error"):
             raise unpack_error(reply.error)

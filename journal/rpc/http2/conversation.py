@@ -1,4 +1,4 @@
-"""The streams of a call as its handler sees them."""
+"""The streams of a call as its handler sees them: what gRPC's context is at the other port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What tools ask that know any gRPC server, such as grpcurl and load balancers: health, and reflection."""
+"""What tools ask that know any gRPC server, such as grpcurl and load balancers: health, and reflection.
+
+gRPC's own server has both from gRPC's packages. These are the same for the direct port.
+"""
 
 from __future__ import annotations
 
