@@ -33,6 +33,7 @@ from journal.types import Revision
 
 BACKOFF_S_MIN = 0.2
 BACKOFF_S_MAX = 5.0
+FILLERS_MAX = 100
 
 
 class AgentError(Exception):
@@ -68,6 +69,10 @@ class SubnetTaken(AgentError):
     """Another machine has addresses of the subnet that this agent was told."""
 
 
+def _newest(*workloads: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(workloads))[-FILLERS_MAX:]
+
+
 @dataclass(eq=False)
 class Presence:
     """The registration and the lease of one instance."""
@@ -99,7 +104,9 @@ class Presence:
         """By source: the reason, and whether processes can still start."""
         self._warnings: dict[str, str] = {}
         self._trouble_changed = trio.Event()
-        self._tunnel_changed = trio.Event()
+        self._fillers: tuple[str, ...] | None = None
+        """To add to ``ContainerInstance.filled_by``. None: the disks have room, so that is to be empty."""
+        self._registration_changed, self._registration_told = trio.Event(), trio.Event()
 
     def set_trouble(self, why: str, *, source: str = "engine", takes_processes: bool = False) -> None:
         """Have no task placed here, or only processes, for this reason; "": ``source`` has none any more.
@@ -137,7 +144,24 @@ class Presence:
         """Have this in the registration."""
         if tunnel != self.wanted.tunnel:
             self.wanted = replace(self.wanted, tunnel=tunnel)
-            self._tunnel_changed.set()
+            self._registration_changed.set()
+
+    def set_disk_short(self, is_short: bool) -> None:
+        """Who has filled a disk stays in the registration, through restarts too, until it has room."""
+        if is_short == (self._fillers is None):
+            self._fillers = () if is_short else None
+            self._registration_changed.set()
+
+    async def tell_filler(self, workload: str) -> None:
+        """Return when the registration says that a workload has filled a disk, or the disk has room."""
+        if self._fillers is not None:
+            self._fillers = _newest(*self._fillers, workload)
+            self._registration_changed.set()
+            await self._registration_told.wait()
+
+    def _with_own_changes(self, present: ContainerInstance) -> ContainerInstance:
+        fillers = () if self._fillers is None else _newest(*present.filled_by, *self._fillers)
+        return replace(present, tunnel=self.wanted.tunnel, filled_by=fillers)
 
     def is_rival(self, alive: Alive, revision: Revision) -> bool:
         """Say whether a sign of life is of another agent that came after this one."""
@@ -181,7 +205,6 @@ class Presence:
         backoff = BACKOFF_S_MIN
         while True:
             try:
-                self._tunnel_changed = trio.Event()
                 registration = await self._register()
                 async with self.journal.lease(self.ttl_s, cancel_on_loss=False) as lease:
                     await self._connect(lease, registration)
@@ -189,7 +212,7 @@ class Presence:
                     backoff = BACKOFF_S_MIN
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._tell_trouble, lease)
-                        nursery.start_soon(self._tell_tunnel)
+                        nursery.start_soon(self._tell_registration)
                         await lease.lost.wait()
                         nursery.cancel_scope.cancel()
                 self.log.warning("lease.lost", lease=lease.id)
@@ -224,23 +247,28 @@ class Presence:
                 self._trouble_changed.set()
                 await trio.sleep(BACKOFF_S_MAX)
 
-    async def _tell_tunnel(self) -> None:
-        """Keep the tunnel in the registration up to date. Changes are paced: every agent hears of each."""
+    async def _tell_registration(self) -> None:
+        """Keep the registration up to date. Changes are paced: every agent hears of each."""
         while True:
-            await self._tunnel_changed.wait()
-            self._tunnel_changed = trio.Event()
+            await self._registration_changed.wait()
+            self._registration_changed, is_written = trio.Event(), False
             try:
                 record = await self.journal.get(keys.instance(self._cluster, self._instance))
                 if record is not None and record.value is not None:
                     present = ContainerInstance.unpack(record.value)
-                    wanted = replace(present, tunnel=self.wanted.tunnel)
+                    wanted = self._with_own_changes(present)
                     if wanted != present and present.status is not InstanceStatus.INACTIVE:
                         await self.journal.offer(
                             offers.change_instance(self._cluster, self._instance, present, wanted, record.mod)
                         )
+                        is_written = True
             except (JournalError, RecordInvalid):
-                self._tunnel_changed.set()
-            await trio.sleep(BACKOFF_S_MAX)
+                self._registration_changed.set()
+                await trio.sleep(BACKOFF_S_MAX)
+            if not self._registration_changed.is_set():
+                self._registration_told.set()
+                self._registration_told = trio.Event()
+            await trio.sleep(BACKOFF_S_MAX if is_written else 0)
 
     async def _register(self) -> Revision:
         """Register, or bring the registration up to date; return the revision of its record."""
@@ -265,7 +293,7 @@ class Presence:
             )
         self.folder.update(registered=True)
         wanted = replace(
-            present,
+            self._with_own_changes(present),
             registered_resources=self.wanted.registered_resources,
             attributes=self.wanted.attributes,
             version_info=self.wanted.version_info,
@@ -275,7 +303,6 @@ class Presence:
             logs=self.wanted.logs,
             task_subnet=self.wanted.task_subnet,
             address=self.wanted.address,
-            tunnel=self.wanted.tunnel,
         )
         if wanted == present:
             return record.mod

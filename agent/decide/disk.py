@@ -11,6 +11,9 @@ The journal may share it, so the lines follow from the journal's reserve. From m
    claim first;
 6. below ``Lines.needed``: stops every task that explains the loss, without waiting for deletions.
 
+A task that is too quick for all this can leave a machine not ready. Its retries then get no other machine
+(``Gauge.was_filled_by``): one more full disk could be a majority of the journal's.
+
 A task is stopped only if that helps: it holds much, or it explains the recent loss. So a disk that somebody
 else has filled costs few tasks, or none.
 """
@@ -25,7 +28,7 @@ from typing import NamedTuple
 
 from agent.decide.model import LocalTask
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
-from cluster.records.instances import refused_service
+from cluster.records.instances import workload_name
 from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
 
@@ -93,7 +96,6 @@ Workload = tuple[str, str, str]
 
 
 def workload_of(local: LocalTask) -> Workload:
-    """Return what a task has in common with its retries and its replacements."""
     return local.task.team, local.task.group, local.task.task_definition
 
 
@@ -172,6 +174,16 @@ class Gauge:
 
     def refuses(self, workload: Workload) -> bool:
         return self.is_low and workload in self.refused
+
+    def was_filled_by(self, use: Use, young: int, lifetime_s: float) -> bool:
+        """Say whether the machine would take tasks but for what a brisk task has left at its end.
+
+        ``use``: its last measurement. ``young``: what has appeared in its directories since its start.
+        """
+        is_untraced = self.refuses(use.workload) and use.kept < self.lines.much
+        left = max(young, use.written if is_untraced else use.kept)
+        is_brisk = left * BRISK_S >= self.lines.much * max(lifetime_s, BRISK_S)
+        return self.is_short and is_brisk and self.free + left >= self.lines.short
 
     @property
     def _deficit(self) -> float:
@@ -357,11 +369,7 @@ def _explaining(amounts: Mapping[str, int], loss: int) -> list[str]:
 def refused_services(gauges: Iterable[Gauge]) -> tuple[str, ...]:
     """A job avoids a machine after a failed start. A service would choose it again, to spread its tasks."""
     refused = {workload for gauge in gauges if gauge.is_low for workload in gauge.refused}
-    return tuple(
-        refused_service(group, definition)
-        for _, group, definition in sorted(refused)
-        if group.startswith(SERVICE_GROUP)
-    )
+    return tuple(workload_name(*each) for each in sorted(refused) if each[1].startswith(SERVICE_GROUP))
 
 
 def claim_bytes(local: LocalTask, inside: list[LocalTask]) -> int:

@@ -54,7 +54,7 @@ def delete_temporary(files: Mapping[str, OpenFile], started_at: float, spared: C
         for path, file in files.items()
         if path.startswith(temporary) and not path.startswith(kept)
     }
-    in_use = _being_written({device for device, _ in ids.values()}) if ids else set()
+    in_use = being_written({device for device, _ in ids.values()}) if ids else set()
     deleted = []
     for path, expected in ids.items():
         with suppress(OSError):
@@ -67,7 +67,7 @@ def _prefixes(directories: Collection[str]) -> tuple[str, ...]:
     return tuple(f"{os.path.realpath(directory)}/" for directory in directories)
 
 
-def _being_written(devices: Collection[int]) -> set[FileId]:
+def being_written(devices: Collection[int]) -> set[FileId]:
     pids = (int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdecimal())
     # One at a time, since their mounts differ.
     return {file_id(file.facts) for pid in pids for file in open_files([pid], devices) if file}

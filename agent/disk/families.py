@@ -87,7 +87,7 @@ class FamilyFiles:
 
 
 def delete(user: int, device: int, spared: Collection[str]) -> int:
-    """Delete a user's temporary files on one device, unless it has a process; return how many entries."""
+    """Delete a user's temporary files on one device, unless it has a process; count the entries that went."""
     paths = [path for path, facts in _listing(spared) if (facts.st_uid, facts.st_dev) == (user, device)]
     # These directories are sticky: without a process of the owner, nobody can swap an entry for a link.
     if user in running_users():
@@ -98,7 +98,7 @@ def delete(user: int, device: int, spared: Collection[str]) -> int:
         subprocess.run(
             ["find", *paths[start : start + _PATHS_AT_ONCE], *own], capture_output=True, check=False
         )
-    return len(paths)
+    return sum(not os.path.lexists(path) for path in paths)
 
 
 def _listing(spared: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:

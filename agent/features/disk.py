@@ -13,9 +13,9 @@ from typing import NamedTuple, Self
 import trio
 
 from agent.decide import disk
-from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
+from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Resource, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
-from agent.disk import created, families, places
+from agent.disk import created, families, leavings, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.disk.writers import OpenFile
@@ -24,7 +24,8 @@ from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
 from agent.features.directories import JobDirectories
 from agent.host.folder import VOLUMES
-from cluster.records import DesiredStatus
+from cluster.records import DesiredStatus, StopCode, TaskStatus
+from cluster.records.instances import workload_name
 
 ROUND_S = 0.1
 """How long one round measures, unless there are very many tasks."""
@@ -36,6 +37,8 @@ VOLUMES_S = 60.0
 """While there is room, pinned volumes are measured this often; those of a young task more often."""
 CACHES_S, CACHES_WAIT_S = 60.0, 10.0
 """How often caches are emptied while room is low, and how long a task that does not grow waits for that."""
+BLAME_S = 20.0
+"""How long a stop's report waits for the journal to learn who has filled the disk: that may be full too."""
 
 
 class Watch(NamedTuple):
@@ -49,7 +52,7 @@ class Disk(Feature):
         super().__init__(context)
         self._agent, self._tasks = context.agent, context.folder.path / "tasks"
         self._layers = Layers(context.engine, context.nursery) if context.engine else None
-        self._layer_device = _device(layers_path)
+        self._layer_device, self._engine_path = _device(layers_path), engine_path
         paths = {_device(path): path for path in (engine_path, layers_path, str(context.folder.path))}
         self._watches = [
             Watch(path, device, Gauge(resource))
@@ -70,6 +73,11 @@ class Disk(Feature):
         self._family_files = families.FamilyFiles(context.folder.path)
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
+        self._examined: dict[str, bool] = {}
+        """By task that has ended on a disk that is short: whether its stop may be reported."""
+        self._searches = trio.CapacityLimiter(2)
+        self._last_uses: dict[tuple[int, Resource], dict[str, Use]] = {}
+        """By device and resource. Meters cannot be asked while they measure."""
         self._evicted: set[str] = set()
         self._cleared: set[str] = set()
         self._busy: set[str] = set()
@@ -106,7 +114,68 @@ class Disk(Feature):
         self._started_at.setdefault(local.id, time.time())
         return local
 
+    def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
+        """Hold the report back, and so the retry, until schedulers know whether it has filled a disk."""
+        if local.id not in self._examined:
+            if local.id not in self._started_at or not self._is_short_now():
+                return status
+            self._examined[local.id] = False
+            has_failed = status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED and any(
+                container.exit_code for container in status.containers
+            )
+            self.context.nursery.start_soon(
+                self._examine, local, has_failed and local.id not in self._evicted
+            )
+        return status if self._examined[local.id] else None
+
+    def _is_short_now(self) -> bool:
+        """A task can take all the room and end between two looks. Not always looking keeps the rates true."""
+        for path, _, gauge in self._watches:
+            with suppress(OSError):
+                if not gauge.is_short and _room(path, gauge)[0] < gauge.lines.short:
+                    self._look()
+        return any(gauge.is_short for *_, gauge in self._watches)
+
+    async def _examine(self, local: LocalTask, has_failed: bool) -> None:
+        started_at, workload = self._start_of(local.id), disk.workload_of(local)
+        lifetime_s = time.time() - started_at
+        uses = {key: uses.get(local.id, Use()) for key, uses in self._last_uses.items()}
+        paths = self._paths_to_search(local, has_failed)
+        search = partial(leavings.born_since, started_at, paths, self._tasks, self._devices)
+        with trio.move_on_after(BLAME_S), suppress(OSError):
+            young = await trio.to_thread.run_sync(search, abandon_on_cancel=True, limiter=self._searches)
+            for path, device, gauge in self._watches:
+                key = device, gauge.resource
+                if gauge.was_filled_by(uses.get(key, Use()), young[key], lifetime_s):
+                    self.context.log.warning("disk.filled", task=local.id, path=path)
+                    await self._agent.presence.tell_filler(workload_name(*workload))
+                    break
+        if local.id in self._examined:
+            self._examined[local.id] = True
+            self._agent.look_at(local.id)
+
+    def _paths_to_search(self, local: LocalTask, has_failed: bool) -> set[str]:
+        """Files where others write too count only against a task that has failed by itself.
+
+        It may be their victim. But a retry that waits costs less than a second full disk.
+        """
+        folder, workload = self.context.folder.path, disk.workload_of(local)
+        paths = leavings.paths_of(local, folder, self._engine_path)
+        if has_failed:
+            # A confined process's temporary files have an owner of their own, and are deleted.
+            return {
+                *paths,
+                *(created.TEMPORARY if local.is_process and not local.task.confined else ()),
+            }
+        for other in self._agent.local.values():
+            if disk.workload_of(other) != workload and (
+                other.id in self._examined or not self._has_ended(other.id)
+            ):
+                paths -= leavings.paths_of(other, folder, self._engine_path)
+        return paths
+
     async def before_removal(self, local: LocalTask) -> None:
+        self._examined.pop(local.id, None)
         self._refusals.pop(local.id, None)
         self._started_at.pop(local.id, None)
 
@@ -125,16 +194,14 @@ class Disk(Feature):
         """Read how much is free, and say whether the agent takes tasks."""
         for path, _, gauge in self._watches:
             with suppress(OSError):
-                facts = os.statvfs(path)
-                room = facts.f_bavail * facts.f_frsize, facts.f_blocks * facts.f_frsize
-                is_bytes = gauge.resource is BYTES
-                gauge.observe(trio.current_time(), *(room if is_bytes else (facts.f_favail, facts.f_files)))
+                gauge.observe(trio.current_time(), *_room(path, gauge))
         low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
         self._agent.presence.set_warning("; ".join(low), source="disk")
         self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
         trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
         if trouble != self._trouble:
             self._trouble = trouble
+            self._agent.presence.set_disk_short(bool(trouble))
             self._agent.presence.set_trouble(trouble, source="disk")
             if trouble:
                 self.context.log.warning("disk.short", reason=trouble)
@@ -275,6 +342,7 @@ class Disk(Feature):
             if task in self._agent.local
         }
         users = self._add_families(uses, watch)
+        self._last_uses[device, gauge.resource] = uses
         now = trio.current_time()
         if gauge.is_low and now >= self._caches_at + CACHES_S and "" not in self._busy:
             self._caches_at = now
@@ -392,6 +460,14 @@ class Disk(Feature):
                 await context.runtimes.docker.images.collect(context.options.images, is_low)
         except (DockerError, OSError) as error:
             context.log.warning("disk.not_freed", reason=str(error))
+
+
+def _room(path: str, gauge: Gauge) -> tuple[int, int]:
+    """Return how much is free, and of how much."""
+    facts = os.statvfs(path)
+    if gauge.resource is BYTES:
+        return facts.f_bavail * facts.f_frsize, facts.f_blocks * facts.f_frsize
+    return facts.f_favail, facts.f_files
 
 
 def _device(path: str) -> int:

@@ -34,7 +34,7 @@ from cluster.records import (
     TaskOverride,
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
-from cluster.records.instances import refused_service
+from cluster.records.instances import workload_name
 from cluster.records.memberships import Membership
 from cluster.records.pins import Pinned
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
@@ -84,8 +84,8 @@ class Need:
     pools: tuple[CapacityProviderStrategyItem, ...] = ()
     launch_type: str = ""
     """Both as in ``cluster.fit.strategies.strategy_in``."""
-    service: str = ""
-    """As ``Alive.refused_services`` would name it."""
+    workload: str = ""
+    """See ``workload_name``."""
 
 
 def need_of(
@@ -107,9 +107,11 @@ def need_of(
     ``daemon``: it is a task of a DAEMON service. ``confined``: a member of ``team`` submitted it.
     """
     demands = demands_of(definition, tenant=team if confined else "", overrides=overrides)
+    group = group or f"family:{definition.family}"
     return Need(
         claim=definition.claim(overrides),
-        group=group or f"family:{definition.family}",
+        group=group,
+        workload=workload_name(team, group, definition.name),
         constraints=(*constraints, *definition.placement_constraints),
         attributes=attributes or {},
         demands=(*demands, SECURITY_GROUPS) if membership and membership.groups else demands,
@@ -124,7 +126,7 @@ def need_of(
 
 
 def need_of_service(service: Service, definition: TaskDefinition) -> Need:
-    need = need_of(
+    return need_of(
         definition,
         group=service.group,
         constraints=service.placement_constraints,
@@ -135,7 +137,6 @@ def need_of_service(service: Service, definition: TaskDefinition) -> Need:
         launch_type=service.launch_type,
         membership=service.primary.membership if service.primary else None,
     )
-    return replace(need, service=refused_service(service.group, definition.name))
 
 
 def allowance(state: ClusterState, cluster: str, need: Need) -> int:
@@ -193,6 +194,7 @@ class Judge:
         self._whereabouts: dict[str, Whereabouts] = {}
         self._reaches: dict[str, Reach] = {}
         self._daemons: dict[str, list[Judge]] = {}
+        self._filled: dict[str, str] = {}
         self.need = need
         of_type = {kind: [c for c in need.constraints if c.type is kind] for kind in ConstraintType}
         self.queries: tuple[Query, ...] = tuple(
@@ -265,7 +267,7 @@ class Judge:
         if view.capacity is None or view.alive is None or view.status is not InstanceStatus.ACTIVE:
             return 0
         alive = view.alive.record
-        if (alive.trouble or alive.refused_services) and self.trouble(view):
+        if (alive.trouble or alive.refused_services or self._has_filled(view.cluster)) and self.trouble(view):
             return 0
         left, claim = view.capacity.record, self.need.claim
         if MACHINE_ATTRIBUTE in view.attributes:
@@ -310,9 +312,21 @@ class Judge:
                 left = less(left, daemon.need.claim)
         return left
 
+    def _has_filled(self, cluster: str) -> str:
+        """Return the instance that such a task has put out of service. A daemon is on the others already."""
+        if cluster not in self._filled:
+            fillers = {} if self.need.daemon else self.state.disk_fillers(cluster)
+            self._filled[cluster] = fillers.get(self.need.workload, "")
+        return self._filled[cluster]
+
     def trouble(self, view: InstanceView) -> str:
         """Return why a connected agent cannot start such a task now; continues "instance x"."""
-        if view.alive is not None and self.need.service in view.alive.record.refused_services:
+        if filled := self._has_filled(view.cluster):
+            return (
+                f"takes no task of this kind, because one filled the disk of instance {filled} with files"
+                " that stay: delete them, or deregister that instance"
+            )
+        if view.alive is not None and self.need.workload in view.alive.record.refused_services:
             return "is low on disk space, because a task of this service filled it"
         if view.alive is None or not (alive := view.alive.record).trouble:
             return ""

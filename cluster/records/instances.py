@@ -61,6 +61,8 @@ class ContainerInstance(Record):
     """The machine's own, by which the others reach its tasks."""
     tunnel: Tunnel | None = None
     """None: it has no ``task_subnet``, or its agent is too old."""
+    filled_by: tuple[str, ...] = ()
+    """Workloads (``workload_name``) whose files keep it from taking tasks. They get no other machine."""
 
     def resource(self, name: str) -> int:
         """Return an integer resource, 0 where it is not registered."""
@@ -218,11 +220,12 @@ class Alive(Record):
     warning: str = ""
     """What its operator should repair, though tasks are still placed there."""
     refused_services: tuple[str, ...] = ()
-    """As ``refused_service`` names them. Their tasks have filled its disk, and would fail to start."""
+    """As ``workload_name`` names them. Their tasks have filled its disk, and would fail to start."""
 
 
-def refused_service(group: str, task_definition: str) -> str:
-    return f"{group} {task_definition}"
+def workload_name(team: str, group: str, task_definition: str) -> str:
+    """Return what a task has in common with its retries and its replacements."""
+    return f"{team}/{group} {task_definition}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

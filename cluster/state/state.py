@@ -287,6 +287,12 @@ class ClusterState:
         label: Label = ("attribute", attribute) if value is None else ("attribute", attribute, value)
         return self._but_tasks(cluster).instance_index.members(label)
 
+    def disk_fillers(self, cluster: str) -> dict[str, str]:
+        """Return the workloads that have filled a disk (``ContainerInstance.filled_by``), and whose."""
+        of = self._but_tasks(cluster)
+        views = (of.instances[member] for member in of.instance_index.members(("filled",)))
+        return {workload: view.id for view in views for workload in view.record.filled_by}
+
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         """Return how many tasks of each group are on an instance that have not stopped."""
         return self._of(cluster).groups.get(instance, {})

@@ -443,6 +443,8 @@ def _instance_labels(view: InstanceView | None) -> list[Label]:
     labels: list[Label] = [ALL, ("status", status)]
     if status is not InstanceStatus.INACTIVE:
         labels.append(LIVE)
+        if view.registration.record.filled_by:
+            labels.append(("filled",))
     for name, value in view.attributes.items():
         labels.append(("attribute", name))
         labels.append(("attribute", name, value))

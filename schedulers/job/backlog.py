@@ -111,6 +111,9 @@ class Backlog:
         """Instances have changed."""
         self.changed.update(self._begun)
 
+    def touch_all(self) -> None:
+        self.changed.update(self._entries)
+
     def touch_family(self, family: str) -> bool:
         """A task definition has changed. Return whether that concerns anything."""
         self.changed.update(self._of_family.get(family, ()))
@@ -266,7 +269,8 @@ class Backlog:
         view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
         new = _Entry(
             requests=[
-                (SubQueueKey(it.team, it.owner, it.priority, it.shape, it.rank), it) for it in draft.requests
+                (SubQueueKey(it.team, it.owner, it.priority, it.shape(state, self.cluster), it.rank), it)
+                for it in draft.requests
             ],
             wake_at=draft.wake_at,
             team=view.job.team if view else draft.team,

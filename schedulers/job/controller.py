@@ -39,6 +39,7 @@ class _Memory:
     losses: Losses
     has_instance_changed: bool = True
     total: Amounts | None = None
+    disk_fillers: frozenset[str] = frozenset()
 
 
 class JobController(Controller):
@@ -127,6 +128,9 @@ class JobController(Controller):
             memory.losses.look(state, [cluster], monotonic)
             memory.has_instance_changed, memory.total = False, None
             memory.backlog.touch_begun()
+            if (fillers := frozenset(state.disk_fillers(cluster))) != memory.disk_fillers:
+                memory.disk_fillers = fillers
+                memory.backlog.touch_all()  # their requests get queues of their own, or lose them
 
         def total() -> Amounts:
             if memory.total is None:

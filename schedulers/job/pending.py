@@ -104,11 +104,11 @@ class PendingRequest:
         """Return its name in a ``Hold``."""
         return f"{self.source}/{self.step}" if self.step else self.source
 
-    @property
-    def shape(self) -> Hashable:
+    def shape(self, state: ClusterState, cluster: str) -> Hashable:
         """Return what requests have in common of which one finds no place if another finds none."""
         need = self.need
-        group = need.service or (need.group if need.constraints else "")
+        may_be_refused = self.is_service or need.workload in state.disk_fillers(cluster)
+        group = need.workload if may_be_refused else need.group if need.constraints else ""
         named = tuple(sorted(need.claim.resources.items()))
         where = need.constraints, need.demands, need.volumes, need.avoid, need.pools, need.launch_type
         return need.claim, named, group, *where, self.unit, self.may_borrow, self.replaces, self.finished

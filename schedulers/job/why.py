@@ -137,7 +137,7 @@ class _Reasons:
             until = "preempted tasks have stopped" if any(held.values()) else "tasks there have finished"
             return f"room is held for it on instance {named(sorted(held))} until {until}"
         turns = (request.count, *request.placed.items()) if len(request.need.pools) > 1 else ()
-        key = request.team, request.shape, request.strategy, turns
+        key = request.team, request.shape(self._state, self._cluster), request.strategy, turns
         if key not in self._by_shape:
             why = self._no_place(request)
             self._by_shape[key] = shortened(UNREACHABLE + why if why and request.replaces else why)

@@ -145,7 +145,7 @@ class Packing:
 
     def _untried(self, deal: _Deal, name: str, machines: list[str]) -> Iterator[str]:
         """Yield those that no request of this shape has used up. The next is asked for only when one is."""
-        key = name, deal.request.shape, deal.request.need.networks
+        key = name, deal.request.shape(self.sketch, self._cluster), deal.request.need.networks
         for index in range(self._passed[key], len(machines)):
             yield machines[index]
             if not (deal.request.gang and deal.given):  # which it may give back

@@ -41,7 +41,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
         for request in source.requests:
             need = request.need
             is_divided = len(strategy_in(state, cluster, need.pools, need.launch_type).items) > 1
-            alike = request.shape, need.networks, request.team, request.priority
+            alike = request.shape(state, cluster), need.networks, request.team, request.priority
             key = len(merged) if request.gang or request.is_service or is_divided else alike
             if key in merged:
                 merged[key].count += request.count

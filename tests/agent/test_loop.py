@@ -258,6 +258,24 @@ async def test_refused_services_reach_the_journal(tmp_path: Path, autojump_clock
             assert view.alive.record.refused_services == services
 
 
+async def test_who_has_filled_the_disk_is_known_until_it_has_room(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with world(tmp_path) as here:
+        for workload, fillers in (("a", {"a"}), ("b", {"a", "b"})):
+            running = await here.start_agent(memory_runtime())
+            presence = running.agent.presence
+            presence.set_disk_short(True)
+            await presence.has_connected.wait()
+            await presence.tell_filler(workload)
+            assert {*(await here.now()).disk_fillers(CLUSTER)} == fillers
+            if workload == "a":
+                await running.kill()
+        presence.set_disk_short(False)
+        await trio.sleep(10)
+        assert not (await here.now()).disk_fillers(CLUSTER)
+
+
 async def test_tasks_outlive_their_agent(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with world(tmp_path) as here:
         runtime = memory_runtime()

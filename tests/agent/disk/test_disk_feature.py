@@ -13,13 +13,13 @@ import trio
 
 from agent.decide.disk import BYTES, MIB, lines_of
 from agent.decide.model import ContainerState, Phase
-from agent.disk import created
+from agent.disk import created, families
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
 from agent.host.temporary import link_to
 from agent.process import ProcessRuntime, accounts
 from cluster.offers import stopped
-from cluster.records import TaskOverride
+from cluster.records import ContainerStatus, LastStatus, TaskOverride, TaskStatus
 from cluster.records.disk import EVICTED
 from tests.agent.disk.test_disk_meter import holding, put, start_time
 from tests.support.agent.processes import local_task
@@ -34,6 +34,7 @@ class Machine:
         self.folder, self.free, self.evicted, self.fetching = folder, CAPACITY, {}, set()
         self.agent = Mock(local={}, host_of=str, evict=self.evict, is_emptying_trash=False)
         self.agent.machine.containers, self.agent.has_stopped = {}, lambda _task: False
+        self.agent.presence.tell_filler = AsyncMock()
         sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
         monkeypatch.setattr(os, "statvfs", lambda _path: Mock(f_bavail=self.free, **sizes))
         monkeypatch.setattr("agent.features.disk.ROUND_S", 600)
@@ -58,6 +59,14 @@ class Machine:
         self.disk.before_write(local)
         self.agent.local[local.id] = self.disk.before_start(local)
         start_time(self.folder)
+
+    async def end(self, local, exit_code):
+        """Return whether it is said to have filled the disk, by the time that its stop may be reported."""
+        main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=exit_code)
+        status = TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), stop_code=EVICTED)
+        (tell := self.agent.presence.tell_filler).reset_mock()
+        await eventually(lambda: self.disk.on_stop(local, status))
+        return tell.await_count == 1
 
     async def round(self, *, pid=0):
         """``pid``: the process of the task "hog"."""
@@ -91,7 +100,7 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
     assert f"it wrote to {big}" in machine.evicted["hog"] and big.exists()
     machine.agent.presence.set_trouble.assert_not_called()
     assert "has less than" in machine.agent.presence.set_warning.call_args.args[0]
-    machine.agent.presence.set_refused_services.assert_called_with(("service:web f:1",))
+    machine.agent.presence.set_refused_services.assert_called_with(("/service:web f:1",))
     retry = replace(hog, id="retry")
     other = replace(hog, id="other", task=replace(hog.task, team="other"))
     for local in (hog, retry, other):
@@ -179,6 +188,69 @@ def temporary(tmp_path, monkeypatch):
     return tmp_path / "tmp"
 
 
+def working_in(directory, task):
+    local = of_family(task, task)
+    main = replace(local.containers[0], working_directory=str(directory))
+    definition = replace(local.definition, container_definitions=(main,))
+    return replace(local, definition=definition, task=replace(local.task, group=task), runtime="process")
+
+
+@pytest.mark.parametrize(
+    ("file", "neighbour_in", "exit_code", "has_filled"),
+    [
+        ("project/big", "elsewhere", 0, True),
+        ("project/big", "project", 0, False),
+        ("project/big", "project", 1, True),
+        ("tmp/big", "elsewhere", 1, True),
+        ("tmp/big", "elsewhere", 0, False),
+        ("elsewhere/big", "elsewhere", 1, False),
+    ],
+)
+async def test_a_task_that_fills_the_disk_and_ends_between_two_looks(
+    machine, temporary, tmp_path, file, neighbour_in, exit_code, has_filled
+):
+    task, neighbour = working_in(tmp_path / "project", "hog"), working_in(tmp_path / neighbour_in, "other")
+    async with machine.running():
+        machine.start(task), machine.start(neighbour)
+        put(tmp_path / file, 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, exit_code) == has_filled
+        machine.agent.presence.set_disk_short.assert_called_once_with(True)
+
+
+@pytest.mark.parametrize("command", ["cd '{}/a b' || exit; ./fill", "dd of={}/a:b/big", 'fill "{}/a b/big"'])
+async def test_the_paths_that_a_command_names_are_searched(machine, tmp_path, command):
+    task = replace(local_task("sh", "-c", command.format(tmp_path), task="hog"), runtime="process")
+    async with machine.running():
+        machine.start(task)
+        put(tmp_path / ("a:b" if "a:b" in command else "a b") / "big", 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 0)
+
+
+async def test_old_files_and_those_that_others_still_write_are_not_a_failed_tasks(machine, temporary):
+    task = working_in(temporary, "victim")
+    put(temporary / "old", 20)
+    start_time(machine.folder)
+    async with machine.running():
+        machine.start(task)
+        with holding(put(temporary / "open", 20)):
+            machine.free = LINES.critical
+            assert not await machine.end(task, 1)
+
+
+async def test_a_journal_that_is_full_too_does_not_hold_a_stop_back_for_ever(machine, tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.features.disk.BLAME_S", 0.05)
+    machine.agent.presence.tell_filler = lambda _workload: trio.Event().wait()
+    task = working_in(tmp_path / "project", "hog")
+    async with machine.running():
+        machine.start(task)
+        put(tmp_path / "project/big", 20)
+        machine.free = 0
+        assert machine.disk.on_stop(task, TaskStatus(last_status=LastStatus.STOPPED)) is None
+    machine.agent.look_at.assert_called_once_with("hog")
+
+
 def put_as(user, path, mib):
     for each in (put(path, mib), *(() if path.parent.name == "tmp" else (path.parent,))):
         os.chown(each, user, user)
@@ -245,6 +317,14 @@ async def test_an_ended_familys_directory_keeps_what_others_have_there_and_a_vol
             machine.start(of_family("between", "has-no-process-now"))
             await machine.round()
     assert all(map(Path.exists, stays)) and not goes.exists()
+
+
+def test_only_entries_that_went_are_counted(temporary, monkeypatch):
+    monkeypatch.setattr("agent.disk.families.running_users", set)
+    facts = put(temporary / "goes").stat()
+    put(temporary / "stays")
+    monkeypatch.setattr(subprocess, "run", lambda *_, **__: (temporary / "goes").unlink())
+    assert families.delete(facts.st_uid, facts.st_dev, ()) == 1
 
 
 @pytest.mark.system

@@ -147,6 +147,28 @@ def test_a_writer_of_files_that_stay_and_all_its_retries_leave_the_machine_ready
     assert not gauge.refuses(Use().workload)
 
 
+@pytest.mark.parametrize(
+    ("free", "use", "young", "lifetime_s", "has_filled"),
+    [
+        (0, Use(), 5 * GIB, 1, True),
+        (0, Use(kept=5 * GIB), 0, 600, True),
+        (0, Use(written=5 * GIB, workload=("", "", "refused")), 0, 600, True),
+        (0, Use(written=5 * GIB), 0, 600, False),  # it has overwritten
+        (0, Use(kept=100 * MIB, written=5 * GIB, workload=("", "", "refused")), 0, 1, False),
+        (0, Use(held=5 * GIB), 0, 1, False),  # that goes with it
+        (0, Use(), 100 * MIB, 1, False),  # the disk would be short without it
+        (0, Use(kept=5 * GIB), 0, 86_400, False),
+        (LINES.short - 1, Use(), MIB, 0.01, False),
+        (LINES.kept, Use(), 5 * GIB, 1, False),
+    ],
+)
+def test_who_has_put_a_machine_out_of_service(free, use, young, lifetime_s, has_filled):
+    gauge = Gauge(BYTES)
+    gauge.observe(0, free, CAPACITY)
+    gauge.refused.append(("", "", "refused"))
+    assert gauge.was_filled_by(use, young, lifetime_s) == has_filled
+
+
 def test_a_service_goes_past_a_machine_that_refuses_it():
     world, gauge = ServiceWorld(), Gauge(BYTES)
     for name in ("full", "other"):

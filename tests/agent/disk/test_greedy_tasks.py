@@ -128,6 +128,14 @@ def test_a_pinned_volume_stays(machine):
     big.unlink()
 
 
+def test_the_retry_of_a_task_that_was_too_quick_to_be_killed_waits_until_its_file_is_deleted(machine):
+    big = machine.job.with_name("big")
+    machine.submit("[ -e done ] || { touch done; fallocate -l 150000000 big; exit 1; }", attempts=2)
+    until(lambda: "filled the disk of instance" in machine.synod("job", "show", "job").out)
+    big.unlink()
+    until(lambda: "SUCCEEDED" in machine.attempts())
+
+
 def test_a_pull_is_cancelled_when_the_disk_fills(machine):
     with registry() as source:
         source.held = threading.Event()

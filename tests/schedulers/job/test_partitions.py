@@ -367,7 +367,9 @@ def test_room_is_made_for_a_service_only_where_it_is_not_refused(has_free_machin
     world.copies.append(Copy(world, ServiceController(healthy_after_s=1.0)))
     definition = world.define()
     report(
-        world, world.machine(1) if has_free_machine else "m0", refused_services=(f"service:web {definition}",)
+        world,
+        world.machine(1) if has_free_machine else "m0",
+        refused_services=(f"/service:web {definition}",),
     )
     deployment = Deployment(id="ecs-svc/1", task_definition=definition)
     service = Service(
