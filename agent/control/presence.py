@@ -27,7 +27,7 @@ from cluster.records.instances import Tunnel
 from journal.client import Journal, Lease, OfferRejected
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
-from journal.errors import JournalError, PermissionDenied, WrongCluster
+from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
 from journal.offers import Offer, Reason, prefix_range
 from journal.types import Revision
 
@@ -153,7 +153,10 @@ class Presence:
             self._registration_changed.set()
 
     async def tell_filler(self, workload: str) -> None:
-        """Return when the registration says that a workload has filled a disk, or the disk has room."""
+        """Return when the registration says that a workload has filled a disk, or the disk has room.
+
+        Also if the journal is full: then it takes no placement either, and stopping tasks must work.
+        """
         if self._fillers is not None:
             self._fillers = _newest(*self._fillers, workload)
             self._registration_changed.set()
@@ -249,9 +252,11 @@ class Presence:
 
     async def _tell_registration(self) -> None:
         """Keep the registration up to date. Changes are paced: every agent hears of each."""
+        if self._fillers:  # somebody may wait since the last lease
+            self._registration_changed.set()
         while True:
             await self._registration_changed.wait()
-            self._registration_changed, is_written = trio.Event(), False
+            self._registration_changed, must_pause, is_journal_full = trio.Event(), False, False
             try:
                 record = await self.journal.get(keys.instance(self._cluster, self._instance))
                 if record is not None and record.value is not None:
@@ -261,14 +266,14 @@ class Presence:
                         await self.journal.offer(
                             offers.change_instance(self._cluster, self._instance, present, wanted, record.mod)
                         )
-                        is_written = True
-            except (JournalError, RecordInvalid):
+                        must_pause = True
+            except (JournalError, RecordInvalid) as error:
                 self._registration_changed.set()
-                await trio.sleep(BACKOFF_S_MAX)
-            if not self._registration_changed.is_set():
+                must_pause, is_journal_full = True, isinstance(error, SpaceFull)
+            if is_journal_full or not self._registration_changed.is_set():
                 self._registration_told.set()
                 self._registration_told = trio.Event()
-            await trio.sleep(BACKOFF_S_MAX if is_written else 0)
+            await trio.sleep(BACKOFF_S_MAX if must_pause else 0)
 
     async def _register(self) -> Revision:
         """Register, or bring the registration up to date; return the revision of its record."""

@@ -27,7 +27,8 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from agent.decide.model import LocalTask
-from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE
+from cluster.records import StopCode, TaskStatus
+from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE, is_eviction
 from cluster.records.instances import workload_name
 from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
@@ -50,6 +51,7 @@ CLEANUP_S = 10.0
 """What it takes until the room of a cancelled pull or fetch is back."""
 REFUSED_MAX = 100
 """Workloads that a gauge refuses at once; the oldest is forgotten."""
+SUSPECT_SERVICE_S = 600.0
 SMALL_PART = 64
 """A stopped task that holds less than this part of ``Lines.much`` is not worth its logs."""
 
@@ -364,6 +366,18 @@ def _explaining(amounts: Mapping[str, int], loss: int) -> list[str]:
         return []
     largest = max(amounts.values())
     return [task for task, amount in amounts.items() if 2 * amount >= largest]
+
+
+def is_suspect(local: LocalTask, status: TaskStatus, lifetime_s: float) -> bool:
+    """Say whether files count against an ended task even where others write too: it has failed by itself.
+
+    It may be their victim, but a retry that waits costs less than a second full disk. A service that waits is
+    an outage, so one that has run for a while is given the benefit of the doubt.
+    """
+    code = status.stop_code
+    is_own_end = code is StopCode.ESSENTIAL_CONTAINER_EXITED and not is_eviction(code, status.stopped_reason)
+    has_failed = is_own_end and any(container.exit_code for container in status.containers)
+    return has_failed and not (local.task.service and lifetime_s > SUSPECT_SERVICE_S)
 
 
 def refused_services(gauges: Iterable[Gauge]) -> tuple[str, ...]:

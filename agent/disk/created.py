@@ -9,7 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -30,13 +30,22 @@ def file_id(facts: os.stat_result) -> FileId:
     return facts.st_dev, facts.st_ino
 
 
-def is_born_after(moment: float, path: str, directory: int = _AT_FDCWD) -> bool:
-    """``moment`` is by the machine's wall clock."""
+def born_at(path: str, directory: int = _AT_FDCWD) -> float:
+    """Return a time by the machine's wall clock; 0: it is not known."""
     buffer = ctypes.create_string_buffer(_STATX.size)
     if _statx is None or _statx(directory, os.fsencode(path), _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, buffer):
-        return False
+        return 0.0
     mask, seconds, nanoseconds = _STATX.unpack(buffer.raw)
-    return bool(mask & _STATX_BTIME and seconds + nanoseconds / 1e9 > moment)
+    return float(seconds + nanoseconds / 1e9) if mask & _STATX_BTIME else 0.0
+
+
+def real_paths(paths: Iterable[str]) -> set[str]:
+    """Resolve links. Tasks give these paths, so some are not paths at all."""
+    resolved = set()
+    for path in paths:
+        with suppress(OSError, ValueError, RecursionError):
+            resolved.add(os.path.realpath(path))
+    return resolved
 
 
 def delete_temporary(files: Mapping[str, OpenFile], started_at: float, spared: Collection[str]) -> list[str]:
@@ -64,7 +73,7 @@ def delete_temporary(files: Mapping[str, OpenFile], started_at: float, spared: C
 
 
 def _prefixes(directories: Collection[str]) -> tuple[str, ...]:
-    return tuple(f"{os.path.realpath(directory)}/" for directory in directories)
+    return tuple(f"{directory}/" for directory in real_paths(directories))
 
 
 def being_written(devices: Collection[int]) -> set[FileId]:
@@ -80,7 +89,7 @@ def _delete(path: Path, expected: FileId, started_at: float) -> bool:
         is_the_tasks = (
             Path(f"/proc/self/fd/{directory}").readlink() == path.parent
             and file_id(os.lstat(path.name, dir_fd=directory)) == expected
-            and is_born_after(started_at, path.name, directory)
+            and born_at(path.name, directory) > started_at
         )
         if is_the_tasks:
             os.unlink(path.name, dir_fd=directory)

@@ -103,10 +103,8 @@ def delete(user: int, device: int, spared: Collection[str]) -> int:
 
 def _listing(spared: Collection[str]) -> Iterator[tuple[str, os.stat_result]]:
     """Yield what is directly in the temporary directories, unless it holds something spared."""
-    kept = {
-        str(above) for each in spared for path in [Path(each).resolve()] for above in (path, *path.parents)
-    }
-    for directory in set(map(os.path.realpath, created.TEMPORARY)):
+    kept = {str(above) for path in created.real_paths(spared) for above in (path, *Path(path).parents)}
+    for directory in created.real_paths(created.TEMPORARY):
         with suppress(OSError), os.scandir(directory) as listing:
             for entry in listing:
                 with suppress(OSError):

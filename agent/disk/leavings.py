@@ -1,14 +1,16 @@
-"""Finds what an ended task has left outside its own directories, however quickly it wrote that."""
+"""Finds what ended tasks have left outside their own directories, however quickly they wrote that."""
 
 from __future__ import annotations
 
 import os
 import re
 import time
-from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from bisect import bisect_left
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES
 from agent.decide.model import LocalTask
@@ -19,6 +21,18 @@ from agent.host.folder import volume_directory
 SEARCH_S = 3.0
 NAMED_MAX = 100
 _PATH = re.compile(r"""'(/[^']+)'|"(/[^"]+)"|(?<![\w./])(/[^\s'";|&<>()]+)""")
+
+
+class Search(NamedTuple):
+    """For one task's files."""
+
+    started_at: float
+    """By the machine's wall clock."""
+    paths: Collection[str]
+    of_others: Collection[str] = ()
+    """Where other work writes: what is there does not count."""
+    has_temporary: bool = False
+    """Whether the machine's temporary directories count."""
 
 
 def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
@@ -38,27 +52,57 @@ def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]
     for container in local.containers if local.is_process else ():
         named = dict.fromkeys(map("".join, _PATH.findall(" ".join(container.argv))))
         paths += container.working_directory, *[*named][:NAMED_MAX]
-    return {os.path.normpath(path) for path in paths if path} - {"/", *created.TEMPORARY}
+    return {*filter(None, paths)}
 
 
-def born_since(moment: float, paths: Iterable[str], tasks_folder: Path, devices: Collection[int]) -> Amounts:
-    """Add up the younger files, but not tasks' own, nor those that somebody still writes. Blocks.
+def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection[int]) -> dict[str, Amounts]:
+    """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
-    The paths take turns: a directory of millions does not hide the others.
+    A full disk makes many tasks fail together, so one walk serves all.
     """
-    in_use, young = created.being_written(devices), Amounts()
-    tops = {*map(os.path.realpath, paths)}
-    walks = deque(_files_at(top, {*tops, os.path.realpath(tasks_folder)}, devices) for top in tops)
+    temporary = created.real_paths(created.TEMPORARY)
+    named = {path for each in searches.values() for path in (*each.paths, *each.of_others)}
+    real = {path: created.real_paths([path]) - {"/", *temporary} for path in named}
+    tops = temporary.union(*real.values())
+    lineage = {top: {top, *map(str, Path(top).parents)} for top in tops}
+    counted = {}
+    for task, search in searches.items():
+        own = set[str](temporary if search.has_temporary else ()).union(*map(real.__getitem__, search.paths))
+        others = set[str]().union(*map(real.__getitem__, search.of_others))
+        counted[task] = [top for top in tops if lineage[top] & own and not lineage[top] & others]
+    starts = sorted(search.started_at for search in searches.values())
+    skipped = tops | created.real_paths([str(tasks_folder)])
+    young = _young(set[str]().union(*counted.values()), skipped, starts, devices)
+    amounts = {task: Amounts() for task in searches}
+    for task, search in searches.items():
+        for top in counted[task]:
+            for started_at, born in young[top].items():
+                amounts[task].update(born if started_at >= search.started_at else ())
+    return amounts
+
+
+def _young(
+    tops: Collection[str], skipped: Collection[str], starts: list[float], devices: Collection[int]
+) -> dict[str, dict[float, Amounts]]:
+    """Return the files of each top by the last of ``starts`` before their birth.
+
+    The tops take turns: a directory of millions does not hide the others.
+    """
+    young: dict[str, dict[float, Amounts]] = {top: defaultdict(Counter) for top in tops}
+    passed = created.being_written(devices) if tops else set()
+    walks = deque((top, _files_at(top, skipped, devices)) for top in tops)
     until = time.monotonic() + SEARCH_S
     while walks and time.monotonic() < until:
-        if (entry := next(walk := walks.popleft(), None)) is not None:
-            walks.append(walk)
-            path, facts = entry
-            is_young = facts.st_ctime > moment and created.is_born_after(moment, path)
-            if is_young and created.file_id(facts) not in in_use:
-                in_use.add(created.file_id(facts))
-                young[facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
-                young[facts.st_dev, INODES] += 1
+        top, walk = walks.popleft()
+        if (entry := next(walk, None)) is None:
+            continue
+        walks.append((top, walk))
+        path, facts = entry
+        is_new = facts.st_ctime > starts[0] and created.file_id(facts) not in passed
+        if is_new and (earlier := bisect_left(starts, created.born_at(path))):
+            passed.add(created.file_id(facts))
+            young[top][starts[earlier - 1]][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
+            young[top][starts[earlier - 1]][facts.st_dev, INODES] += 1
     return young
 
 
@@ -68,4 +112,4 @@ def _files_at(
     with suppress(OSError):
         if (facts := os.lstat(top)).st_dev in devices:
             yield top, facts
-            yield from entries(top, skipped)
+            yield from (entry for entry in entries(top, skipped) if entry[0] not in skipped)

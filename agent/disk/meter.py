@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
-from agent.disk.created import file_id, is_born_after
+from agent.disk.created import born_at, file_id
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
@@ -154,7 +154,7 @@ class Meter:
                 opened.pop(key := (facts.st_dev, facts.st_ino), None)
                 if key not in linked:
                     tally.add(kind, place, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
-                    if facts.st_ctime > since and is_born_after(since, path):
+                    if facts.st_ctime > since and born_at(path) > since:
                         tally.young[place][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
                     if facts.st_nlink > 1 and not stat.S_ISDIR(facts.st_mode):
                         linked.add(key)

@@ -8,14 +8,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import Self
 
 import trio
 
 from agent.decide import disk
-from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Resource, Use
+from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
-from agent.disk import created, families, leavings, places
+from agent.disk import created, families, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.disk.writers import OpenFile
@@ -23,9 +23,9 @@ from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
 from agent.features.directories import JobDirectories
+from agent.features.disk_fillers import DiskFillers, Watch
 from agent.host.folder import VOLUMES
-from cluster.records import DesiredStatus, StopCode, TaskStatus
-from cluster.records.instances import workload_name
+from cluster.records import DesiredStatus, TaskStatus
 
 ROUND_S = 0.1
 """How long one round measures, unless there are very many tasks."""
@@ -37,14 +37,8 @@ VOLUMES_S = 60.0
 """While there is room, pinned volumes are measured this often; those of a young task more often."""
 CACHES_S, CACHES_WAIT_S = 60.0, 10.0
 """How often caches are emptied while room is low, and how long a task that does not grow waits for that."""
-BLAME_S = 20.0
-"""How long a stop's report waits for the journal to learn who has filled the disk: that may be full too."""
-
-
-class Watch(NamedTuple):
-    path: str
-    device: int
-    gauge: Gauge
+START_S = 1.0
+"""How long a task may have run when its start is noted."""
 
 
 class Disk(Feature):
@@ -52,7 +46,7 @@ class Disk(Feature):
         super().__init__(context)
         self._agent, self._tasks = context.agent, context.folder.path / "tasks"
         self._layers = Layers(context.engine, context.nursery) if context.engine else None
-        self._layer_device, self._engine_path = _device(layers_path), engine_path
+        self._layer_device = _device(layers_path)
         paths = {_device(path): path for path in (engine_path, layers_path, str(context.folder.path))}
         self._watches = [
             Watch(path, device, Gauge(resource))
@@ -73,11 +67,9 @@ class Disk(Feature):
         self._family_files = families.FamilyFiles(context.folder.path)
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
-        self._examined: dict[str, bool] = {}
-        """By task that has ended on a disk that is short: whether its stop may be reported."""
-        self._searches = trio.CapacityLimiter(2)
-        self._last_uses: dict[tuple[int, Resource], dict[str, Use]] = {}
-        """By device and resource. Meters cannot be asked while they measure."""
+        self._fillers = DiskFillers(context, self._watches, self._devices, engine_path, self._has_ended)
+        self._last_uses: list[dict[str, Use]] = [{} for _ in self._watches]
+        """By watch. Meters cannot be asked while they measure."""
         self._evicted: set[str] = set()
         self._cleared: set[str] = set()
         self._busy: set[str] = set()
@@ -116,17 +108,15 @@ class Disk(Feature):
 
     def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
         """Hold the report back, and so the retry, until schedulers know whether it has filled a disk."""
-        if local.id not in self._examined:
+        if local.id not in self._fillers.examined:
             if local.id not in self._started_at or not self._is_short_now():
                 return status
-            self._examined[local.id] = False
-            has_failed = status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED and any(
-                container.exit_code for container in status.containers
-            )
-            self.context.nursery.start_soon(
-                self._examine, local, has_failed and local.id not in self._evicted
-            )
-        return status if self._examined[local.id] else None
+            started_at = self._started_at[local.id]
+            if status.started_at and status.started_at < started_at:  # it was adopted
+                started_at = status.started_at - START_S
+            uses = [of_watch.get(local.id, Use()) for of_watch in self._last_uses]
+            self._fillers.examine(local, status, started_at, uses)
+        return status if self._fillers.examined[local.id] else None
 
     def _is_short_now(self) -> bool:
         """A task can take all the room and end between two looks. Not always looking keeps the rates true."""
@@ -136,46 +126,8 @@ class Disk(Feature):
                     self._look()
         return any(gauge.is_short for *_, gauge in self._watches)
 
-    async def _examine(self, local: LocalTask, has_failed: bool) -> None:
-        started_at, workload = self._start_of(local.id), disk.workload_of(local)
-        lifetime_s = time.time() - started_at
-        uses = {key: uses.get(local.id, Use()) for key, uses in self._last_uses.items()}
-        paths = self._paths_to_search(local, has_failed)
-        search = partial(leavings.born_since, started_at, paths, self._tasks, self._devices)
-        with trio.move_on_after(BLAME_S), suppress(OSError):
-            young = await trio.to_thread.run_sync(search, abandon_on_cancel=True, limiter=self._searches)
-            for path, device, gauge in self._watches:
-                key = device, gauge.resource
-                if gauge.was_filled_by(uses.get(key, Use()), young[key], lifetime_s):
-                    self.context.log.warning("disk.filled", task=local.id, path=path)
-                    await self._agent.presence.tell_filler(workload_name(*workload))
-                    break
-        if local.id in self._examined:
-            self._examined[local.id] = True
-            self._agent.look_at(local.id)
-
-    def _paths_to_search(self, local: LocalTask, has_failed: bool) -> set[str]:
-        """Files where others write too count only against a task that has failed by itself.
-
-        It may be their victim. But a retry that waits costs less than a second full disk.
-        """
-        folder, workload = self.context.folder.path, disk.workload_of(local)
-        paths = leavings.paths_of(local, folder, self._engine_path)
-        if has_failed:
-            # A confined process's temporary files have an owner of their own, and are deleted.
-            return {
-                *paths,
-                *(created.TEMPORARY if local.is_process and not local.task.confined else ()),
-            }
-        for other in self._agent.local.values():
-            if disk.workload_of(other) != workload and (
-                other.id in self._examined or not self._has_ended(other.id)
-            ):
-                paths -= leavings.paths_of(other, folder, self._engine_path)
-        return paths
-
     async def before_removal(self, local: LocalTask) -> None:
-        self._examined.pop(local.id, None)
+        self._fillers.examined.pop(local.id, None)
         self._refusals.pop(local.id, None)
         self._started_at.pop(local.id, None)
 
@@ -235,8 +187,7 @@ class Disk(Feature):
             if task in self._meters and (used := self._meters[task].claimed_bytes) > claim:
                 self._evict(task, disk.over_limit(used, claim))
         unknown = {task for task in tasks - self._final if self._has_ended(task)}
-        for watch in self._watches:
-            self._relieve(watch, claims, has_unknown=bool(unknown))
+        self._last_uses = [self._relieve(watch, claims, has_unknown=bool(unknown)) for watch in self._watches]
         for task in [task for task in self._filled if self._has_ended(task) and task not in self._busy]:
             self._caches_at = float("-inf")  # it may have left fetched inputs
             self._start(task, partial(self._delete_temporary, task))
@@ -329,7 +280,8 @@ class Disk(Feature):
         )
         return tuple(f"{Path(path)}/" for path in volumes if path)
 
-    def _relieve(self, watch: Watch, claims: dict[str, int], *, has_unknown: bool) -> None:
+    def _relieve(self, watch: Watch, claims: dict[str, int], *, has_unknown: bool) -> dict[str, Use]:
+        """Stop tasks and delete files; return the measurements that this rests on."""
         path, device, gauge = watch
         uses: dict[str, Use] = {
             task: meter.use(device, gauge.resource)._replace(
@@ -342,7 +294,6 @@ class Disk(Feature):
             if task in self._agent.local
         }
         users = self._add_families(uses, watch)
-        self._last_uses[device, gauge.resource] = uses
         now = trio.current_time()
         if gauge.is_low and now >= self._caches_at + CACHES_S and "" not in self._busy:
             self._caches_at = now
@@ -363,6 +314,7 @@ class Disk(Feature):
                 self._start(name, partial(self._free_family, users[name], device))
             elif name in self._final:
                 self._start(name, partial(self._free, self._agent.local[name]))
+        return uses
 
     def _add_families(self, uses: dict[str, Use], watch: Watch) -> dict[str, int]:
         """Add each family's temporary files to ``uses``, under names that no task has; return the users."""
@@ -404,7 +356,8 @@ class Disk(Feature):
             self.context.log.warning("task.evicted", task=task, reason=reason)
             self._agent.evict(task, reason)
             others = (meter for other, meter in self._meters.items() if other not in self._evicted)
-            shared, files = {path for meter in others for path in meter.followed}, self._meters[task].filled()
+            shared = {path for meter in others for path in meter.followed}
+            files = self._meters.get(task, Meter()).filled()  # one of a family may be too new for a meter
             self._filled[task] = {
                 path: files[path]
                 for path in files.keys() - shared

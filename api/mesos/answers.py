@@ -223,6 +223,8 @@ class _Launcher:
             raise _Refused(
                 f"The task has an image, so it needs an agent with the attribute {RUNTIME}={DOCKER}"
             )
+        if not definition.revision and self._state.disk_fillers(self._cluster):  # they are known by revision
+            definition = Revisions(self._state, definition.family).find(definition).record
         group = FRAMEWORK_GROUP + framework.name
         judge = Judge(
             self._state, need_of(definition, group=group, team=framework.team, confined=framework.confined)

@@ -53,6 +53,10 @@ QUOTA = "QUOTA"
 POOL = "CAPACITY_PROVIDER"
 MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
+FILLED = (
+    "a task of this kind filled the disk of instance {} with files that stay;"
+    " delete them, or deregister that instance"
+)
 ROOM_MAX = 1_000_000
 """Tasks that claim nothing: so many of them fit."""
 
@@ -194,7 +198,7 @@ class Judge:
         self._whereabouts: dict[str, Whereabouts] = {}
         self._reaches: dict[str, Reach] = {}
         self._daemons: dict[str, list[Judge]] = {}
-        self._filled: dict[str, str] = {}
+        self._bars: dict[str, str] = {}
         self.need = need
         of_type = {kind: [c for c in need.constraints if c.type is kind] for kind in ConstraintType}
         self.queries: tuple[Query, ...] = tuple(
@@ -267,7 +271,7 @@ class Judge:
         if view.capacity is None or view.alive is None or view.status is not InstanceStatus.ACTIVE:
             return 0
         alive = view.alive.record
-        if (alive.trouble or alive.refused_services or self._has_filled(view.cluster)) and self.trouble(view):
+        if (alive.trouble or alive.refused_services or self.barred(view.cluster)) and self.trouble(view):
             return 0
         left, claim = view.capacity.record, self.need.claim
         if MACHINE_ATTRIBUTE in view.attributes:
@@ -312,20 +316,17 @@ class Judge:
                 left = less(left, daemon.need.claim)
         return left
 
-    def _has_filled(self, cluster: str) -> str:
-        """Return the instance that such a task has put out of service. A daemon is on the others already."""
-        if cluster not in self._filled:
-            fillers = {} if self.need.daemon else self.state.disk_fillers(cluster)
-            self._filled[cluster] = fillers.get(self.need.workload, "")
-        return self._filled[cluster]
+    def barred(self, cluster: str) -> str:
+        """Return why no instance takes such a task. A daemon is on the other instances already."""
+        if cluster not in self._bars:
+            filled = not self.need.daemon and self.state.disk_fillers(cluster).get(self.need.workload)
+            self._bars[cluster] = FILLED.format(filled) if filled else ""
+        return self._bars[cluster]
 
     def trouble(self, view: InstanceView) -> str:
         """Return why a connected agent cannot start such a task now; continues "instance x"."""
-        if filled := self._has_filled(view.cluster):
-            return (
-                f"takes no task of this kind, because one filled the disk of instance {filled} with files"
-                " that stay: delete them, or deregister that instance"
-            )
+        if why := self.barred(view.cluster):
+            return f"is closed to it: {why}"
         if view.alive is not None and self.need.workload in view.alive.record.refused_services:
             return "is low on disk space, because a task of this service filled it"
         if view.alive is None or not (alive := view.alive.record).trouble:

@@ -125,7 +125,7 @@ class Progress:
 
     def _has_other(self, step: StepDraft, attempt: Attempt) -> bool:
         try:
-            need = need_of_run(step.step.run, definition_of(self._state, step.step.run), "")
+            need = need_of_run(step.step.run, definition_of(self._state, step.step.run), self._view.job.team)
             return room.has_other(self._state, self._view.cluster, need, (*attempt.avoid, attempt.instance))
         except (Unplaceable, QueryInvalid):
             return False

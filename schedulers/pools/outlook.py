@@ -167,7 +167,8 @@ class Forecast:
                 and (job := state.job(cluster, task.job.job))
                 and (step := job.job.step(task.job.step))
             ):
-                return Judge(self.packing.sketch, need_of_run(step.run, definition_of(state, step.run), ""))
+                need = need_of_run(step.run, definition_of(state, step.run), job.job.team)
+                return Judge(self.packing.sketch, need)
             service = state.service(cluster, task.service) if task.service else None
             if service is None or (at := state.definition(service.service.task_definition)) is None:
                 return None

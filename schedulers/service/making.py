@@ -7,9 +7,11 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from cluster.fit.feasible import FILLED
 from cluster.fit.strategies import ANY_MACHINE, placed_of
 from cluster.offers import Placing
 from cluster.records import Deployment, Service, TaskDefinition, task_of
+from cluster.records.instances import workload_name
 from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
@@ -113,6 +115,14 @@ class Making:
         if why and is_short:
             self.report_unable(why)
         return bool(why)
+
+    def is_barred(self, is_short: bool) -> bool:
+        """Say whether the primary's tasks have filled a disk: then too, none is stopped for room."""
+        fillers = self.state.disk_fillers(self.cluster)
+        name = workload_name(self.service.team, self.service.group, self.progress.primary.task_definition)
+        if name in fillers and is_short:
+            self.report_unable(FILLED.format(fillers[name]))
+        return name in fillers
 
     def awaits_first_task(self, deployment: Deployment, definition: TaskDefinition, instance: str) -> bool:
         """Say whether a task must not start there before another has reported the deployment's digests."""

@@ -308,7 +308,8 @@ def _replicas(making: Making) -> None:
     if wanted.again and progress.fallback is not None and not making.backs_off(progress.fallback):
         _start(making, progress.fallback, wanted.again)
     short = wanted.short
-    held = making.waits_for_volumes(bool(wanted.count or wanted.short)) or making.is_held()
+    is_short = bool(wanted.count or wanted.short)
+    held = making.is_barred(is_short) or making.waits_for_volumes(is_short) or making.is_held()
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))

@@ -9,7 +9,7 @@ import threading
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 import trio
@@ -34,6 +34,7 @@ from cluster.records import (
 )
 from cluster.records.instances import Tunnel
 from cluster.state import ClusterState
+from journal.errors import SpaceFull
 from journal.offers import LeaseRevoke, Offer
 from journal.types import Revision
 from schedulers.placement import Request, place
@@ -271,6 +272,8 @@ async def test_who_has_filled_the_disk_is_known_until_it_has_room(
             assert {*(await here.now()).disk_fillers(CLUSTER)} == fillers
             if workload == "a":
                 await running.kill()
+        with patch.object(presence, "journal", Mock(get=AsyncMock(side_effect=SpaceFull("full", 0, 1)))):
+            await presence.tell_filler("c")  # returns all the same
         presence.set_disk_short(False)
         await trio.sleep(10)
         assert not (await here.now()).disk_fillers(CLUSTER)

@@ -13,13 +13,21 @@ import trio
 
 from agent.decide.disk import BYTES, MIB, lines_of
 from agent.decide.model import ContainerState, Phase
-from agent.disk import created, families
+from agent.disk import created, families, leavings
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
 from agent.host.temporary import link_to
 from agent.process import ProcessRuntime, accounts
 from cluster.offers import stopped
-from cluster.records import ContainerStatus, LastStatus, TaskOverride, TaskStatus
+from cluster.records import (
+    ContainerStatus,
+    HostVolume,
+    LastStatus,
+    MountPoint,
+    TaskOverride,
+    TaskStatus,
+    Volume,
+)
 from cluster.records.disk import EVICTED
 from tests.agent.disk.test_disk_meter import holding, put, start_time
 from tests.support.agent.processes import local_task
@@ -27,6 +35,11 @@ from tests.support.waiting import eventually
 
 CAPACITY = 64 * MIB
 LINES = lines_of(BYTES, CAPACITY)
+
+
+def failure(exit_code=1, **facts):
+    main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=exit_code)
+    return TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), stop_code=EVICTED, **facts)
 
 
 class Machine:
@@ -60,12 +73,10 @@ class Machine:
         self.agent.local[local.id] = self.disk.before_start(local)
         start_time(self.folder)
 
-    async def end(self, local, exit_code):
+    async def end(self, local, exit_code, **facts):
         """Return whether it is said to have filled the disk, by the time that its stop may be reported."""
-        main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=exit_code)
-        status = TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), stop_code=EVICTED)
         (tell := self.agent.presence.tell_filler).reset_mock()
-        await eventually(lambda: self.disk.on_stop(local, status))
+        await eventually(lambda: self.disk.on_stop(local, failure(exit_code, **facts)))
         return tell.await_count == 1
 
     async def round(self, *, pid=0):
@@ -201,6 +212,9 @@ def working_in(directory, task):
         ("project/big", "elsewhere", 0, True),
         ("project/big", "project", 0, False),
         ("project/big", "project", 1, True),
+        ("project/theirs/big", "project/theirs", 0, False),
+        ("project/theirs/big", "project/theirs", 1, True),
+        ("project/big", "", 0, False),
         ("tmp/big", "elsewhere", 1, True),
         ("tmp/big", "elsewhere", 0, False),
         ("elsewhere/big", "elsewhere", 1, False),
@@ -228,6 +242,75 @@ async def test_the_paths_that_a_command_names_are_searched(machine, tmp_path, co
         assert await machine.end(task, 0)
 
 
+@pytest.mark.parametrize(
+    ("whose", "facts", "has_filled"),
+    [
+        ({"group": "service:web"}, {}, True),
+        ({"group": "service:web"}, {"stopped_at": 4e9}, False),
+        ({}, {"stopped_at": 4e9}, True),
+        ({"confined": True}, {}, False),
+        ({}, {"stopped_reason": "DiskLimitError: over its claim"}, False),
+    ],
+)
+async def test_who_is_suspected_of_files_in_tmp(machine, temporary, monkeypatch, whose, facts, has_filled):
+    monkeypatch.setattr("agent.decide.disk.BRISK_S", 1e10)  # however long it has run
+    task = working_in("", "hog")
+    task = replace(task, task=replace(task.task, **whose))
+    async with machine.running():
+        machine.start(task)
+        put(temporary / "big", 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 1, **facts) == has_filled
+
+
+async def test_a_crowd_that_fails_together_is_searched_once_and_each_by_its_own_start(
+    machine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(leavings, "find", find := Mock(wraps=leavings.find))
+    hog, *later = (working_in(tmp_path / "project", f"t{number}") for number in range(20))
+    async with machine.running():
+        machine.start(hog)
+        put(tmp_path / "project/big", 20)
+        start_time(machine.folder)
+        for task in later:
+            machine.start(task)
+        machine.free = LINES.critical
+        for task in (*later, hog):
+            machine.disk.on_stop(task, failure())
+    machine.agent.presence.tell_filler.assert_awaited_once_with("/t0 f:1")
+    find.assert_called_once()
+
+
+async def test_a_restarted_agent_examines_a_container_by_its_host_volume(machine, tmp_path):
+    task = local_task("true", task="hog", mount_points=(MountPoint(source_volume="v", container_path="/v"),))
+    volume = Volume(name="v", host=HostVolume(source_path=str(tmp_path / "data")))
+    task = replace(task, definition=replace(task.definition, volumes=(volume,)))
+    machine.agent.local["hog"], started_at, machine.free = task, start_time(machine.folder), LINES.critical
+    put(tmp_path / "data/big", 20)
+    start_time(machine.folder)
+    async with machine.running():
+        assert await machine.end(task, 0, started_at=started_at)
+
+
+@pytest.mark.parametrize("path", ["//", "/a\0b", "{}/loop/x", "{}/tmp/"])
+async def test_odd_paths_end_no_agent_and_lead_to_nobodys_files(machine, temporary, tmp_path, path):
+    (tmp_path / "loop").symlink_to("loop")
+    task = working_in(path := path.format(tmp_path), "odd")
+    async with machine.running():
+        machine.start(task)
+        put(temporary / "big", 20)
+        machine.free = LINES.critical
+        assert not await machine.end(task, 0)
+    assert families.delete(12345, 0, [path]) == 0
+
+
+async def test_a_task_that_is_too_new_to_be_measured_is_evicted_with_its_family(machine):
+    async with machine.running():
+        machine.start(local_task("true", task="new"))
+        machine.disk._evict("new", "its family")
+    assert machine.evicted == {"new": "its family"}
+
+
 async def test_old_files_and_those_that_others_still_write_are_not_a_failed_tasks(machine, temporary):
     task = working_in(temporary, "victim")
     put(temporary / "old", 20)
@@ -239,8 +322,10 @@ async def test_old_files_and_those_that_others_still_write_are_not_a_failed_task
             assert not await machine.end(task, 1)
 
 
-async def test_a_journal_that_is_full_too_does_not_hold_a_stop_back_for_ever(machine, tmp_path, monkeypatch):
-    monkeypatch.setattr("agent.features.disk.BLAME_S", 0.05)
+async def test_a_journal_that_takes_no_name_does_not_hold_a_stop_back_for_ever(
+    machine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("agent.features.disk_fillers.TELLING_S", 0.05)
     machine.agent.presence.tell_filler = lambda _workload: trio.Event().wait()
     task = working_in(tmp_path / "project", "hog")
     async with machine.running():

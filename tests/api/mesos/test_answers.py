@@ -25,6 +25,7 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.records.frameworks import EXECUTORS
+from cluster.records.instances import workload_name
 from cluster.records.shares import Share
 from journal.offers import Delete, Offer, Put
 from tests.api.mesos.world import CPUS, MEM, C, F, World
@@ -177,6 +178,15 @@ def test_an_agent_that_is_not_ready_loses_the_task_so_that_it_is_tried_again():
     offer, alive = world.hold(), world.state.instance(C, "a").alive.record
     world.must(Offer((Put(keys.alive(C, "a"), replace(alive, trouble="its disk is full").pack()),)))
     assert states(world.answer(accept([offer], [task_info("late")]))) == [("late", "TASK_LOST")]
+
+
+def test_a_task_like_one_that_has_filled_a_disk_is_lost():
+    world = World()
+    world.answer(accept([world.hold()], [task_info("first")]))
+    (task,), record = (view.task for view in world.state.tasks(C)), world.state.instance(C, "a").record
+    record = replace(record, filled_by=(workload_name(task.team, task.group, task.task_definition),))
+    world.must(Offer((Put(keys.instance(C, "a"), record.pack()),)))
+    assert states(world.answer(accept([world.hold()], [task_info("again")]))) == [("again", "TASK_LOST")]
 
 
 def test_offers_of_one_agent_are_added_up():

@@ -9,6 +9,7 @@ from cluster.fit.feasible import Judge, need_of
 from cluster.records import InstanceStatus
 from cluster.records.instances import workload_name
 from journal.offers import Offer, Put
+from tests.support.schedulers import services
 from tests.support.schedulers.jobs import C, World
 
 
@@ -42,3 +43,23 @@ def test_daemons_and_other_teams_go_on(team, daemon, room):
     change(world, "m0", filled_by=(need_of(definition, team="a").workload,))
     judge = Judge(world.state, need_of(definition, team=team, daemon=daemon))
     assert judge.room(world.state.instance(C, "m1")) == room
+
+
+@pytest.mark.parametrize("is_draining", [False, True])
+def test_a_service_stops_no_task_that_it_cannot_replace(is_draining):
+    world = services.world()
+    world.create(desired=4, minimum=0, maximum=200)
+    world.run_until(world.steady, 200)
+    service = world.service()
+    filler = workload_name("", service.group, service.task_definition)
+    record = replace(world.truth.instance(world.cluster, "i5").record, filled_by=(filler,))
+    world.offer(Offer((Put(keys.instance(world.cluster, "i5"), record.pack()),)))
+    world.run(2)
+    for view in world.tasks() if is_draining else ():
+        world.set_status(view.instance, InstanceStatus.DRAINING)
+    if not is_draining:
+        world.update(definition=service.task_definition)
+    before = {view.id for view in world.running()}
+    world.run(300)
+    assert {view.id for view in world.running()} == before
+    assert "filled the disk of instance i5" in str(world.truth.service(world.cluster, service.service_name))
