@@ -77,7 +77,8 @@ test-hosts: needs-root ## Run the tests of whole machines, which are too slow fo
 	@$(BIN)/python -m tests.hosts.debian.images
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
-conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
+conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
+	@sh scripts/setup-tests $(STAMP) conformance
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
@@ -185,6 +186,8 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/prefect.lock
 	printf 'celery[sqs]\nwatchtower\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/libraries.lock
+	printf 'fastapi\ngunicorn\nuvicorn\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/web.lock
 
 clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
 	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info

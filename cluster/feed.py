@@ -137,8 +137,14 @@ class SharedFeed:
             await self._check()
             event = trio.Event()
             self._number += 1
-            heapq.heappush(self._waiting, (revision, self._number, event))
-            await event.wait()
+            waiter = revision, self._number, event
+            heapq.heappush(self._waiting, waiter)
+            try:
+                await event.wait()
+            finally:
+                if not event.is_set():  # cancelled: its revision may never come
+                    self._waiting.remove(waiter)
+                    heapq.heapify(self._waiting)
         return self.state
 
     async def until(self, condition: Callable[[ClusterState], bool]) -> ClusterState:

@@ -7,10 +7,10 @@ tailing. Nothing here knows what a task or a container is.
 Where to look, from the top down; each may use what is below it:
 
 * ``recipes``: locks, queues and counters, built on the client.
-* ``client``, ``sync``, ``once``: what programs use: under trio, without it, and for a single question.
-  ``connection_local`` is for programs, too.
+* ``client``, ``aio``, ``sync``, ``once``: what programs use: under trio, under asyncio, without an event
+  loop, and for a single question. ``connection_local`` is for programs, too.
 * ``program``: a node as a process, and what every process has (logs, metrics, probes).
-* ``rpc``: the only place that knows gRPC, protobuf and asyncio.
+* ``rpc``: the only place that knows gRPC, protobuf and, besides ``aio``, asyncio.
 * ``node``: the turns of a node, and its parts.
 * ``intake``: PURE. Offers between the door and their slot. ``snapshots``: the space as bytes.
 * ``repair``: PURE. Damage, found and mended.

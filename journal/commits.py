@@ -73,6 +73,16 @@ def outcome_head(record: bytes) -> Outcome:
     return Outcome(chain, Revision(before), Revision(after), record[OUTCOME_HEAD.size :])
 
 
+def accepted_offers(entry: bytes, outcome: bytes) -> list[Any]:
+    """Return the raw offers that made a slot's revisions, in their order. Raises ``ProtocolViolation``."""
+    not_applied, _computed = msgpack.unpackb(outcome_head(outcome).body, use_list=False)
+    accepted = []
+    for batch, verdicts in zip(unpack_offers(entry)[1], not_applied, strict=True):
+        skipped = {index for index, _verdict in verdicts}
+        accepted += [offer for index, offer in enumerate(batch[3]) if index not in skipped]
+    return accepted
+
+
 def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
     """Return the commits of ``slot`` in revision order. Raises ``ProtocolViolation``."""
     if kind_of(entry) != KIND_OFFERS:

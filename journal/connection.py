@@ -27,7 +27,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from journal.errors import Unavailable, WrongCluster
 from journal.types import NodeId, Revision, Slot
@@ -44,6 +44,10 @@ if TYPE_CHECKING:
 
 
 _REVISION_NONE = Revision(0)
+
+OUT_OF_REACH_S = 2.0
+"""A leader that is still named after it has not answered for this long is out of reach. Earlier it may
+have died: to have an offer forwarded then would only turn a certain "not committed" into "unknown"."""
 
 
 class NotSent(Unavailable):
@@ -263,6 +267,16 @@ class Connection(Protocol):
     async def aclose(self) -> None:
         """Close it. Calls in flight raise ``Unavailable``. Idempotent."""
         ...
+
+
+@runtime_checkable
+class CanForward(Protocol):
+    """A connection whose node can be asked to pass offers and keep-alives on to the leader.
+
+    The node may still raise ``NotLeader``: it knows no leader, or one of the two is of an earlier release.
+    """
+
+    forwards: bool
 
 
 class Connector(Protocol):

@@ -84,6 +84,7 @@ class LocalConnection:
         self._pin = pin or Pin()
         self._vault = vault
         self._closed = False
+        self.forwards = False
 
     @property
     def endpoint(self) -> str:
@@ -102,7 +103,7 @@ class LocalConnection:
 
     async def submit(self, data: bytes) -> list[Verdict]:
         call: _Call[list[Verdict]] = _Call()
-        self._node().submit(data, call.reply)
+        self._node().submit(data, call.reply, forward=self.forwards)
         return await call.wait()
 
     async def get(self, keys: Sequence[bytes], *, at: Revision | None, consistency: Consistency) -> GetReply:
@@ -190,7 +191,7 @@ class LocalConnection:
 
     async def lease_keep_alive(self, lease: int) -> int:
         call: _Call[int] = _Call()
-        self._node().keep_alive(lease, call.reply)
+        self._node().keep_alive(lease, call.reply, forward=self.forwards)
         return await call.wait()
 
     async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
@@ -209,20 +210,20 @@ class LocalConnection:
 
     async def transfer_leadership(self, to: NodeId | None) -> None:
         call: _Call[NodeId] = _Call()
-        self._node().transfer_leadership(to, call.reply)
+        self._node().transfer_leadership(to, call.reply, forward=self.forwards)
         await call.wait()
 
     async def compact(self, revision: Revision, *, force: bool = False) -> Revision:
         call: _Call[Revision] = _Call()
         node = self._node()
-        node.compact(revision, call.reply, force=force)
+        node.compact(revision, call.reply, force=force, forward=self.forwards)
         await call.wait()
         return node.space.compacted
 
     async def change_members(self, change: MemberChange) -> tuple[NodeMember, ...]:
         call: _Call[Revision] = _Call()
         node = self._node()
-        node.change_members(change, call.reply)
+        node.change_members(change, call.reply, forward=self.forwards)
         await call.wait()
         return node.newest_members
 

@@ -13,7 +13,17 @@ from journal.types import NodeId, Revision
 
 
 class JournalError(Exception):
-    """Base of all errors below."""
+    """Base of all errors below. Each can be pickled, and so be raised in another process."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default calls the class with its message, which is not what most of these classes take.
+        return _unpickled, (type(self), self.args), vars(self)
+
+
+def _unpickled(kind: type[JournalError], args: tuple[object, ...]) -> JournalError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 # -- the caller's fault ---------------------------------------------------------

@@ -52,13 +52,18 @@ LABEL_BYTES_MAX = 256
 CLIENT_ID_BYTES_MAX = 64
 FIELD_BYTES_MAX = 256
 
+_VALUE_BYTES_MAX = 1536 * 1024
+_OFFER_BYTES_MAX = _VALUE_BYTES_MAX + 128 * 1024
+"""Room for the largest request of etcd's API. What nodes send each other is bounded by ``batch_bytes_max``,
+which holds it in every version."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """What one node takes in. ``validate`` checks them against each other."""
 
-    value_bytes_max: int = 512 * 1024
-    offer_bytes_max: int = 1024 * 1024
+    value_bytes_max: int = _VALUE_BYTES_MAX
+    offer_bytes_max: int = _OFFER_BYTES_MAX
     offer_operations_max: int = 1_024
     """Conditions and mutations of one offer together."""
     offer_result_bytes_max: int = 48 * 1024 * 1024
@@ -164,9 +169,10 @@ class Limits:
         for field in fields(self):
             if getattr(self, field.name) <= 0:
                 raise ValueError(f"{field.name} must be positive, not {getattr(self, field.name)}")
-        if self.value_bytes_max > self.offer_bytes_max:
+        # A default does not contradict a lower limit that was set around it: the lower one applies.
+        if _VALUE_BYTES_MAX != self.value_bytes_max > self.offer_bytes_max:
             raise ValueError("value_bytes_max must not exceed offer_bytes_max")
-        if self.offer_bytes_max > self.batch_bytes_max:
+        if _OFFER_BYTES_MAX != self.offer_bytes_max > self.batch_bytes_max:
             raise ValueError("offer_bytes_max must not exceed batch_bytes_max")
         if self.batch_bytes_max + 1024 > self.entry_bytes_max:
             raise ValueError("entry_bytes_max must hold one whole batch (batch_bytes_max + 1024)")

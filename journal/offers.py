@@ -405,6 +405,17 @@ def pack_nameless(offers: Sequence[Offer], base: int) -> bytes:
     return pack_batch(b"", 0, base, [pack_offer(index, offer) for index, offer in enumerate(offers)])
 
 
+def has_client(batch: bytes) -> bool:
+    """Whether a packed batch, which need not be well formed, names a client: then its offers have ids."""
+    return batch[:2] == b"\x94\xc4" and batch[2:3] != b"\0"
+
+
+def raw_offers(batch: bytes) -> Sequence[Any]:
+    """Return the offers of a packed batch that has been checked, as nested tuples."""
+    offers: Sequence[Any] = msgpack.unpackb(batch, use_list=False, strict_map_key=False)[3]
+    return offers
+
+
 class RawBatch(NamedTuple):
     """A decoded and checked batch. ``offers`` are the packed form as nested tuples."""
 

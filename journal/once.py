@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply, Level, NotSent
+from journal.connection import LINEARIZABLE, LOCAL, OUT_OF_REACH_S, Consistency, GetReply, Level, NotSent
 from journal.errors import JournalError, NotLeader, Overloaded, SpaceFull, Unavailable, WrongCluster
 from journal.rpc import methods
 from journal.rpc.client.ask import ask
@@ -136,9 +136,14 @@ class Once:
                 # From here on it is of that node's history: no other cluster may decide it as well.
                 metadata = Pin(told.history).metadata or self._metadata
             try:
-                result = self._ask(
-                    endpoint, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data), metadata, try_s
-                )
+                send, ends_at = partial(self._ask, endpoint, methods.SUBMIT_ONCE), time.monotonic() + try_s
+                try:
+                    result = send(pb.SubmitRequest(packed=data), metadata, try_s)
+                except NotLeader as error:
+                    left_s = ends_at - time.monotonic()
+                    if not error.endpoint or tries.is_reachable(error.endpoint) or left_s <= 0:
+                        raise
+                    result = send(pb.SubmitRequest(packed=data, forward=True), metadata, left_s)
                 if result.HasField("error"):
                     raise unpack_error(result.error)
                 [verdict] = unpack_verdicts(result.packed)
@@ -181,6 +186,12 @@ class _Tries:
         self._ring = list(ring)
         self._timeout_s = timeout_s
         self._deadline = time.monotonic() + timeout_s
+        self._silent_since: dict[str, float] = {}
+
+    def is_reachable(self, endpoint: str) -> bool:
+        """Whether it probably is. An address that only a node names may not be, as behind a load balancer."""
+        now = time.monotonic()
+        return endpoint in self._ring and now - self._silent_since.get(endpoint, now) < OUT_OF_REACH_S
 
     def until_answered(self, call: Callable[[str, float], T]) -> T:
         """Return what ``call(endpoint, timeout_s)`` returns.
@@ -197,10 +208,11 @@ class _Tries:
                     why = f"no answer within {self._timeout_s:g} s; last error: {trouble}"
                     raise Unavailable(why)
                 asked.add(endpoint)
+                began = self._deadline - left
                 try:
                     return call(endpoint, left if len(self._ring) == 1 else min(left, TRY_S))
                 except WrongCluster:
-                    self._ring.remove(endpoint)
+                    self._ring = [each for each in self._ring if each != endpoint]  # it may be a hint
                     if not self._ring:
                         raise
                 except NotLeader as error:
@@ -210,4 +222,6 @@ class _Tries:
                         waiting = [error.endpoint, *(each for each in waiting if each != error.endpoint)]
                 except (Unavailable, Overloaded) as error:
                     trouble = error
+                    if isinstance(error, Unavailable):
+                        self._silent_since.setdefault(endpoint, began)
             time.sleep(PAUSE_S)

@@ -93,6 +93,7 @@ class Counters:
     """A synced write of the log, as the node waits for it."""
     fold_s: Histogram = field(default_factory=_latencies)
     """Of one entry."""
+    calls_forwarded: int = 0
 
     def verdicts(self, batches: Iterable[Iterable[Verdict]]) -> None:
         """Count the rejections among the verdicts of an entry that has some."""

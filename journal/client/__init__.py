@@ -13,6 +13,7 @@ Where to look:
 * ``background``: tasks that last as long as a tail, a replica or a lease.
 * ``reach``: whether the journal answers, for the logs and probes of long-lived processes.
 * ``keeper``: renews their certificates.
+* ``portal``, ``facade``: the client in a thread, and its methods, for ``journal.aio`` and ``journal.sync``.
 * ``run``: ``trio.run`` with gRPC in the same thread.
 * ``config``, ``errors``: settings and what a client raises beyond ``journal.errors``.
 

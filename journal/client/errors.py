@@ -59,10 +59,11 @@ class LeaseLost(JournalError):
     """A lease that was held is gone: it expired or was revoked, and its keys are deleted.
 
     ``is_known`` False: it may be gone, because no node could be reached to renew it (``Lease.hold_surely``).
+    A recipe raises it, too, if the key by which it holds something was deleted.
     """
 
-    def __init__(self, lease: int, *, is_known: bool = True) -> None:
-        why = "it expired or was revoked, and the keys bound to it are gone"
+    def __init__(self, lease: int, *, is_known: bool = True, why: str = "") -> None:
+        why = why or "it expired or was revoked, and the keys bound to it are gone"
         doubt = "no node renewed it within its TTL"
         super().__init__(f"lease {lease} is lost: {why if is_known else doubt}")
         self.lease = lease

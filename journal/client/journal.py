@@ -13,6 +13,7 @@ network only once something is asked of it, so it can be opened before the journ
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
@@ -23,10 +24,10 @@ import trio
 
 from journal.client.background import Background
 from journal.client.config import ClientConfig
-from journal.client.errors import LeaseLost, OfferId, OfferRejected, OfferUnknown
+from journal.client.errors import OfferId, OfferRejected, OfferUnknown
 from journal.client.leader import call_leader
+from journal.client.leases import CANCELLING, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
-from journal.client.leases import Lease, grant
 from journal.client.members import change_members, follow_members, leader_status
 from journal.client.reads import PAGE_KEYS_MAX, Pages, Reads
 from journal.client.router import Counters, Router
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from journal.client.replica import Replica
+    from journal.client.snapshots import SnapshotReader
     from journal.heartbeats import Heartbeat
     from journal.security.credentials import Credentials
     from journal.snapshots.serve import SnapshotPart
@@ -284,6 +286,7 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[False] = False,
+        timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[TailMessage]]: ...
 
     @overload
@@ -294,6 +297,7 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: Literal[True],
+        timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[TailMessage | SnapshotPage]]: ...
 
     def tail(
@@ -303,12 +307,14 @@ class Journal:
         *,
         keys: Sequence[bytes] = (),
         snapshot: bool = False,
+        timeout_s: Timeout = DEFAULT,
     ) -> AbstractAsyncContextManager[Tail[Any]]:
         """Follow the history from revision ``after + 1`` on (None: from now on).
 
         Covers all keys, or those under ``prefixes`` and the single ``keys``.
         ``snapshot``: begin with the current state (if ``after`` is None), and again whenever the needed
-        history is compacted. The tail continues through node failures.
+        history is compacted. The tail continues through node failures. ``timeout_s`` limits finding
+        the current revision, if ``after`` is None.
 
         .. code-block:: python
 
@@ -316,14 +322,19 @@ class Journal:
                 async for message in tail:
                     for commit in message.commits: ...
         """
-        return self._tail(after, prefixes, keys, snapshot)
+        return self._tail(after, prefixes, keys, snapshot, timeout_s)
 
     @asynccontextmanager
     async def _tail(
-        self, after: int | None, prefixes: Sequence[bytes], keys: Sequence[bytes], snapshot: bool
+        self,
+        after: int | None,
+        prefixes: Sequence[bytes],
+        keys: Sequence[bytes],
+        snapshot: bool,
+        timeout_s: Timeout,
     ) -> AsyncIterator[Tail[Any]]:
         tail: Tail[Any] = Tail(self._router, self._reads, after, prefixes, snapshot, keys)
-        await tail.prepare(self._timeout(DEFAULT))
+        await tail.prepare(self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
             start_soon(tail.run)
             yield tail
@@ -370,15 +381,18 @@ class Journal:
         lease = await grant(self._router, self._nursery, self.offer, ttl_s, self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
             start_soon(lease.keep, cancel_on_loss)
+            if cancel_on_loss:
+                CANCELLING.get([]).append(lease)
             try:
                 with lease.scope if cancel_on_loss else nullcontext():
                     yield lease
             finally:
                 lease.release()
-                if revoke and not lease.lost.is_set():
+                if revoke and lease.may_exist:
+                    lease.sure_until = -math.inf
                     await self._revoke(lease)
         if lease.scope.cancelled_caught:
-            raise LeaseLost(lease.id, is_known=lease.is_lost)
+            raise lease.loss()
 
     async def keep_alive(self, lease: int, *, timeout_s: Timeout = DEFAULT) -> int:
         """Renew a lease, whoever granted it; return its TTL in ms.
@@ -477,7 +491,8 @@ class Journal:
 
     async def leader(self, *, timeout_s: Timeout = DEFAULT) -> int:
         """Return the number of the leader, as confirmed by that node."""
-        return (await leader_status(self._router, self._timeout(timeout_s))).node
+        status = await leader_status(self._router, self._timeout(timeout_s))
+        return status.leader or status.node
 
     async def members(self, *, timeout_s: Timeout = DEFAULT) -> tuple[NodeMember, ...]:
         """Return the members of the cluster, as its leader knows them."""
@@ -512,9 +527,12 @@ class Journal:
         """Yield a consistent copy of the whole key space in parts, from one node; close it after use
         (``contextlib.aclosing``). ``timeout_s`` limits finding a node; each part has a timeout of its own.
         Raises ``Unavailable`` if it is interrupted: start again."""
-        from journal.client.snapshots import snapshot_parts
+        return self._snapshot(timeout_s).parts()
 
-        return snapshot_parts(self._router, self._timeout(timeout_s))
+    def _snapshot(self, timeout_s: Timeout) -> SnapshotReader:
+        from journal.client.snapshots import SnapshotReader
+
+        return SnapshotReader(self._router, self._timeout(timeout_s))
 
     @property
     def counters(self) -> Counters:
@@ -570,6 +588,11 @@ class connect(AbstractAsyncContextManager[Journal]):
 
     async def __aenter__(self) -> Journal:
         assert self._manager is None, "a client is opened once"
+        if not trio.lowlevel.in_trio_task():
+            raise RuntimeError(
+                "journal.client runs under trio only: use journal.aio.connect under asyncio, or"
+                " journal.sync.connect without an event loop"
+            )
         self._manager = trio.open_nursery()
         self._nursery = await self._manager.__aenter__()
         journal = Journal(self._router, self._nursery, self._pin)

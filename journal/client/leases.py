@@ -9,15 +9,17 @@ Three states of a held lease, and only the last is a fact about the journal:
   the lease stops here: by looking at ``sure_until``, or by ``hold_surely``.
 * *lost*: the leader says that there is no such lease. Its keys are deleted. ``lost`` is set,
   and the body of ``journal.lease`` is cancelled if it asked for that. So it is where another cluster has
-  taken the place of the lease's: a lease of the same id may be there, but it is not this client's.
+  taken the place of the lease's: a lease of the same id may be there, but it is not this client's. And
+  so it is where what the lease was for is gone (``tied_to``); such a lease is still revoked.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 
 import trio
 
@@ -35,11 +37,15 @@ log = logging.getLogger("journal.client")
 KEEP_ALIVES_PER_TERM = 3
 GRANT_ATTEMPTS_MAX = 3
 
+CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
+"""Set by a task that holds something for a block in another thread (``portal``): it collects the leases
+whose loss cancels that task."""
+
 
 class Lease:
     """A lease that this client holds; put keys with ``lease=lease.id``."""
 
-    def __init__(self, router: Router, lease: int, ttl_s: float) -> None:
+    def __init__(self, router: Router, lease: int, ttl_s: float, nursery: trio.Nursery | None = None) -> None:
         self.id = lease
         self.ttl_s = ttl_s
         self.lost = trio.Event()
@@ -52,6 +58,8 @@ class Lease:
         self.scope = trio.CancelScope()
         """Cancelled when the lease is lost; the body of ``journal.lease`` runs in it."""
         self._router = router
+        self._nursery = nursery
+        self._forfeited_for = ""
         self._keeper = trio.CancelScope()
 
     @property
@@ -77,10 +85,44 @@ class Lease:
         client can take its keys. Raises ``LeaseLost``."""
         while not self.sure:
             if self.is_lost:
-                raise LeaseLost(self.id)
+                raise self.loss()
             await self._renewed.park()
         self._ends_in_doubt = True
         self.scope.deadline = self.sure_until
+
+    def loss(self) -> LeaseLost:
+        """Return the error for a body that this lease has cancelled."""
+        return LeaseLost(self.id, is_known=self.is_lost, why=self._forfeited_for)
+
+    @property
+    def may_exist(self) -> bool:
+        """Whether there may be something to revoke."""
+        return not self.is_lost or bool(self._forfeited_for)
+
+    @contextmanager
+    def tied_to(self, watch: Callable[[], Awaitable[str]]) -> Iterator[None]:
+        """Run ``watch`` beside the block. If it returns, the lease counts as lost, for that reason."""
+
+        async def run() -> None:
+            self.forfeit(await watch())
+
+        assert self._nursery is not None
+        with Background(self._nursery) as start_soon:
+            start_soon(run)
+            yield
+
+    def forfeit(self, why: str) -> None:
+        """Count the lease as lost, although the journal may still have it."""
+        if not self.is_lost:
+            self._forfeited_for = why
+            self._lose(cancel=True)
+
+    def _lose(self, *, cancel: bool) -> None:
+        log.warning("lease %d is lost", self.id)
+        self.lost.set()
+        self._renewed.unpark_all()
+        if cancel:
+            self.scope.cancel()
 
     async def keep_while_asked_for(self) -> None:
         """Keep it alive in case it was granted, until cancelled. A verdict may come later than a term lasts:
@@ -95,7 +137,7 @@ class Lease:
         """Keep it alive until cancelled or lost."""
         interval = self.ttl_s / KEEP_ALIVES_PER_TERM
         backoff = self._router.backoff()
-        delay = interval
+        delay = self._until_due(interval)
         with self._keeper:
             while True:
                 await trio.sleep(delay)
@@ -108,12 +150,13 @@ class Lease:
                     delay = min(interval, backoff.next_s())
                 else:
                     backoff.reset()
-                    delay = interval * self._router.rng.uniform(0.8, 1.0)
-            log.warning("lease %d is lost", self.id)
-            self.lost.set()
-            self._renewed.unpark_all()
-            if cancel_on_loss:
-                self.scope.cancel()
+                    delay = self._until_due(interval * self._router.rng.uniform(0.8, 1.0))
+            self._lose(cancel=cancel_on_loss)
+
+    def _until_due(self, interval: float) -> float:
+        """Return the time left of ``interval``, counted from the start of the term and not from now: the
+        response may have been late, or this process paused."""
+        return min(interval, max(0.0, self.sure_until - self.ttl_s + interval - trio.current_time()))
 
     async def _renew(self, interval: float) -> None:
         """Have the leader keep it alive for a term from now. Raises ``JournalError``."""
@@ -147,7 +190,7 @@ async def grant(
             "ttl_s", f"{ttl_s:g} is not within {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}"
         )
     for attempt in range(GRANT_ATTEMPTS_MAX):
-        lease = Lease(router, router.new_lease(), ttl_s)
+        lease = Lease(router, router.new_lease(), ttl_s, nursery)
         asked = trio.current_time()
         try:
             with Background(nursery) as start_soon:

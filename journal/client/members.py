@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 
 from journal.client.router import Router
-from journal.connection import Connection, NotSent
+from journal.connection import LINEARIZABLE, CanForward, Connection, NotSent
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Overloaded, Unavailable
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
 
@@ -45,23 +46,50 @@ async def follow_members(router: Router) -> None:
     await router.reached.wait()
     await trio.sleep(min(FIRST_LOOK_S, interval_s))
     while True:
+        router.began_forwarding, leader = trio.Event(), None
         try:
             status = await router.anywhere(ask, interval_s, leader_first=True)
         except JournalError:
             pass  # whoever uses the client is told; here it is asked again
         else:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
-        await trio.sleep(interval_s)
+            leader = _leader_endpoint(status) if router.is_forwarding else None
+        if doubtful := {*router.unheard(), *filter(None, [leader])}:
+            async with trio.open_nursery() as nursery:
+                for endpoint in sorted(doubtful):
+                    nursery.start_soon(_look_at, router, endpoint)
+        with trio.move_on_after(interval_s):
+            await router.began_forwarding.wait()
+            await trio.sleep(FIRST_LOOK_S)
+
+
+async def _look_at(router: Router, endpoint: str) -> None:
+    """Find out whether a member can be reached, so that no call has to."""
+    with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
+        status = await (await router.connection(endpoint)).status()
+        router.heard(endpoint)
+        if status.role == "leader":
+            router.stop_forwarding()
+        return
+    router.missed(endpoint)
+
+
+def _leader_endpoint(status: NodeStatus) -> str | None:
+    return next((member.endpoint for member in status.members if member.node == status.leader), None)
 
 
 async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
-    """Return the status of the node that leads. Raises ``Unavailable``."""
+    """Return the status of the node that leads, or of one that forwards to it and has just caught up with it.
+
+    Raises ``Unavailable``.
+    """
 
     async def call(connection: Connection) -> NodeStatus:
+        if forwards := isinstance(connection, CanForward) and connection.forwards:
+            await connection.get([], at=None, consistency=LINEARIZABLE)
         status = await connection.status()
-        if status.role != "leader":
-            endpoints = {member.node: member.endpoint for member in status.members}
-            raise NotLeader(status.leader, endpoints.get(status.leader) if status.leader else None)
+        if status.role != "leader" and not (forwards and status.leader):
+            raise NotLeader(status.leader, _leader_endpoint(status))
         return status
 
     limit = math.inf if timeout_s is None else timeout_s

@@ -17,6 +17,7 @@ calls. To read one's own write, wait for its revision first:
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable, Iterator
 
 import trio
@@ -40,6 +41,7 @@ class Replica:
     def __init__(self, tail: Tail[TailMessage | SnapshotPage]) -> None:
         self.revision = Revision(0)
         """The copy's revision: it holds all commits up to this one, and none after."""
+        self.lock = threading.RLock()  # held while the copy changes: for readers in other threads
         self._tail = tail
         self._records: SortedDict = SortedDict()  # bytes -> Record
         self._filling: SortedDict | None = None
@@ -111,12 +113,13 @@ class Replica:
         """Apply what the tail brings, until it ends with an error or this task is cancelled."""
         try:
             async for message in self._tail:
-                if isinstance(message, SnapshotPage):
-                    self._fill(message)
-                else:
-                    for commit in message.commits:
-                        self._apply(commit)
-                    self.revision = message.last
+                with self.lock:
+                    if isinstance(message, SnapshotPage):
+                        self._fill(message)
+                    else:
+                        for commit in message.commits:
+                            self._apply(commit)
+                        self.revision = message.last
                 self._moved.unpark_all()
         except JournalError as error:
             log.warning("replica stopped at revision %d: %s", self.revision, error)

@@ -7,6 +7,9 @@ moved, a node is dead) helps all, and so that a cluster in trouble sees few call
   it finds. A redirect is followed at once the first time; after that each further probe
   waits, with jitter, up to ``backoff_max_s``. A report about a leader that has been
   replaced meanwhile is ignored, so a burst of failures moves the client on once.
+* The leader may be out of the client's reach, as behind a load balancer or a tunnel. So a node that names
+  a leader which has never answered, or not for a while, is asked to forward instead. Meanwhile the leader is
+  tried in the background (``follow_members``), and the client moves there as soon as it answers.
 * Reads and tails stay with one node until it fails, and then all move on together.
 * Nodes come and go: once in a while a node is asked who the members are (``learn_members``). Members
   are asked before the endpoints that the client was given and that are none any more; these are kept, as
@@ -29,7 +32,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.connection import Connection, Connector, NotSent, NotTrusted
+from journal.connection import OUT_OF_REACH_S, CanForward, Connection, Connector, NotSent, NotTrusted
 from journal.errors import (
     InvalidRequest,
     JournalError,
@@ -140,6 +143,10 @@ class Router:
         self._wrong: dict[str, WrongCluster] = {}
         self._ours: set[str] = set()  # where a node of the client's cluster has answered
         self._silent_since = math.inf
+        self._silent: dict[str, float] = {}  # since when the tries for the leader have failed there
+        self._out_of_reach: set[str] = set()  # members that have never answered, although they were asked
+        self._forwarder: CanForward | None = None
+        self.began_forwarding = trio.Event()
 
         # In random order, so that many clients do not all begin with the same node.
         self._ring = list(dict.fromkeys(endpoints))
@@ -222,7 +229,26 @@ class Router:
         self.reached.set()
         self._ours.add(endpoint)
         self._wrong.pop(endpoint, None)
+        self._silent.pop(endpoint, None)
+        self._out_of_reach.discard(endpoint)
         self._silent_since = math.inf
+
+    def unheard(self) -> list[str]:
+        """Return the members that may be out of reach: their addresses were learned, and never answered."""
+        if not any(isinstance(connection, CanForward) for connection in self._connections.values()):
+            return []  # then no other way leads to the leader
+        return [endpoint for endpoint in self._ring if self._is_unheard(endpoint)]
+
+    def _is_unheard(self, endpoint: str) -> bool:
+        return endpoint not in self._ours and endpoint not in self._given
+
+    def missed(self, endpoint: str) -> None:
+        """A look in the background got no answer. Calls pass an unheard member by until it gives one."""
+        if self._is_unheard(endpoint):
+            self._out_of_reach.add(endpoint)
+
+    def _is_skipped(self, endpoint: str) -> bool:
+        return endpoint in self._wrong or endpoint in self._out_of_reach
 
     def refuse_cluster(self, endpoint: str, error: WrongCluster) -> None:
         """Note a node of another cluster. Raises ``WrongCluster`` as ``check_replaced``."""
@@ -243,7 +269,7 @@ class Router:
         is_over = now - self._silent_since >= self.config.replaced_after_s
         # A certificate says nothing of the other nodes: they may come back, and accept this client.
         replaced = {one for one, error in self._wrong.items() if not isinstance(error, NotTrusted)}
-        if all(one in self._wrong for one in self._ring) or (is_over and self._ours & replaced):
+        if all(map(self._is_skipped, self._ring)) or (is_over and self._ours & replaced):
             endpoint, error = next(reversed(self._wrong.items()))
             if isinstance(error, NotTrusted):
                 raise NotTrusted(str(error)) from error
@@ -283,7 +309,7 @@ class Router:
         """
         if not is_urgent:
             await self._turn()
-        endpoint, epoch = self._leader, self._epoch
+        endpoint, epoch, began = self._leader, self._epoch, trio.current_time()
         try:
             with trio.move_on_after(timeout_s):
                 result = await call(await self.connection(endpoint))
@@ -293,9 +319,11 @@ class Router:
             raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s")
         except NotLeader as error:
             self.heard(endpoint)
-            self._move_on(epoch, error, error.endpoint)
+            if not self._begin_forwarding(epoch, endpoint, error):
+                self._move_on(epoch, error, error.endpoint)
             raise
         except Unavailable as error:
+            self._silent.setdefault(endpoint, began)
             self._move_on(epoch, error, None)
             self.check_replaced()
             raise
@@ -303,6 +331,7 @@ class Router:
             self._move_on(epoch, error, None)
             raise Unavailable(f"{endpoint}: {error}") from error
         except WrongCluster as error:
+            self._silent.setdefault(endpoint, began)
             self._move_on(epoch, error, None)
             self.refuse_cluster(endpoint, error)
             raise Unavailable(str(error)) from error
@@ -313,6 +342,32 @@ class Router:
         finally:
             if not is_urgent and self._probing and epoch == self._epoch and not self._confirmed:
                 self._end_probe(wake_all=False)  # cancelled: the next one probes
+
+    @property
+    def is_forwarding(self) -> bool:
+        return self._forwarder is not None
+
+    def _begin_forwarding(self, epoch: int, endpoint: str, error: NotLeader) -> bool:
+        """Stay with a node and have it forward, if the leader that it names is doubtful. Return whether."""
+        hint, connection = error.endpoint, self._connections.get(endpoint)
+        if epoch != self._epoch or self.is_forwarding or not isinstance(connection, CanForward):
+            return False
+        if hint is None:
+            return False
+        silent_s = trio.current_time() - self._silent.get(hint, math.inf)
+        if silent_s < OUT_OF_REACH_S and not self._is_unheard(hint):
+            return False
+        log.debug("%s: %s; it is asked to forward", endpoint, error)
+        self._forwarder, connection.forwards = connection, True
+        self._epoch += 1  # the other calls that it refuses say nothing new
+        self._end_probe(wake_all=False)
+        self.began_forwarding.set()
+        return True
+
+    def stop_forwarding(self) -> None:
+        """The next call is redirected to the leader, unless it is there."""
+        if self._forwarder is not None:
+            self._forwarder.forwards, self._forwarder = False, None
 
     async def _turn(self) -> None:
         """Return once the leader is known, or it is this caller's turn to look for it."""
@@ -352,10 +407,11 @@ class Router:
         if not isinstance(error, NotLeader) or self.trouble is None:
             self.trouble = error
         was = self._leader
+        self.stop_forwarding()
         self.counters.troubles += 1
         if isinstance(error, NotLeader):
             self.counters.redirects += 1
-        if hint is not None and hint != was:
+        if hint is not None and hint != was and hint not in self._out_of_reach:
             self._leader = hint
         else:
             self._leader = self._next_in_ring(was)
@@ -372,7 +428,7 @@ class Router:
         for _ in range(len(self._ring)):
             endpoint = self._ring[self._ring_next]
             self._ring_next = (self._ring_next + 1) % len(self._ring)
-            if endpoint != unlike and endpoint not in self._wrong:
+            if endpoint != unlike and not self._is_skipped(endpoint):
                 return endpoint
         return unlike
 
@@ -393,7 +449,7 @@ class Router:
         if self._ring[self._home] == endpoint:
             for _ in range(len(self._ring)):
                 self._home = (self._home + 1) % len(self._ring)
-                if self._ring[self._home] not in self._wrong:
+                if not self._is_skipped(self._ring[self._home]):
                     break
 
     async def anywhere(

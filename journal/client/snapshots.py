@@ -21,30 +21,41 @@ PART_TIMEOUT_S = 15.0
 RETRIES = 5
 
 
-async def snapshot_parts(router: Router, timeout_s: float | None) -> AsyncGenerator[SnapshotPart, None]:
-    """Yield the parts of a snapshot that shows every offer that was answered before; the last has an end.
+class SnapshotReader:
+    """The parts of a snapshot that shows every offer that was answered before; the last has an end."""
 
-    ``timeout_s`` is for finding a node. Raises ``Unavailable`` where it must be begun again.
-    """
-    view = router.rng.getrandbits(62) + 1
-    chosen: list[Connection] = []
+    def __init__(self, router: Router, timeout_s: float | None) -> None:
+        """``timeout_s`` is for finding a node."""
+        self._router = router
+        self._timeout_s = timeout_s
+        self._view = router.rng.getrandbits(62) + 1
+        self._connection: Connection
 
-    async def begin(connection: Connection) -> SnapshotPart:
-        part = await connection.read_snapshot(view, b"")
-        chosen.append(connection)
-        return part
+    async def parts(self) -> AsyncGenerator[SnapshotPart, None]:
+        part = None
+        while part := await self.after(part):
+            yield part
 
-    part = await router.anywhere(begin, timeout_s)
-    connection = chosen[-1]
-    while True:
-        yield part
+    async def after(self, part: SnapshotPart | None) -> SnapshotPart | None:
+        """Return the part after this one (None: the first), or None at the end.
+
+        Raises ``Unavailable`` where the snapshot must be begun again.
+        """
+        if part is None:
+            return await self._router.anywhere(self._begin, self._timeout_s)
         if part.end is not None:
-            return
+            return None
         try:
-            after = unpack_records(part.records)[-1][0]
+            key = unpack_records(part.records)[-1][0]
         except (ProtocolViolation, IndexError) as error:
-            raise Unavailable(f"{connection.endpoint} sent a damaged part of a snapshot: {error}") from None
-        part = await _next(connection, view, after)
+            endpoint = self._connection.endpoint
+            raise Unavailable(f"{endpoint} sent a damaged part of a snapshot: {error}") from None
+        return await _next(self._connection, self._view, key)
+
+    async def _begin(self, connection: Connection) -> SnapshotPart:
+        part = await connection.read_snapshot(self._view, b"")
+        self._connection = connection
+        return part
 
 
 async def _next(connection: Connection, view: int, after: bytes) -> SnapshotPart:

@@ -20,7 +20,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -85,7 +86,7 @@ class Tail(Generic[E]):
         keys: Sequence[bytes] = (),
     ) -> None:
         self.revision = Revision(0)
-        """Everything up to here has been delivered by the iteration."""
+        """Everything up to here has been delivered, by the iteration or by ``commits``: resume after it."""
         self.current = Revision(0)
         """The journal's revision as last reported by the tail's node."""
         self.interest = interest(prefixes, keys)
@@ -97,6 +98,8 @@ class Tail(Generic[E]):
         self._snapshot = snapshot
         self._position = Revision(after or 0)
         self._send, self._receive = trio.open_memory_channel[TailMessage | SnapshotPage](1)
+        self._arrived: deque[TailMessage | SnapshotPage] = deque()
+        self._commits_taken = 0  # of the first of those
         self._error: JournalError | None = None
         self._advanced_at = -math.inf
         self._target = Revision(0)
@@ -109,21 +112,56 @@ class Tail(Generic[E]):
     async def __anext__(self) -> E:
         """Return the next message. Raises ``RevisionCompacted`` (and no snapshot was asked for),
         ``RevisionInFuture``, ``WrongCluster``, or ``Unavailable`` once the client is closed."""
-        try:
-            message: Any = await self._receive.receive()
-        except trio.EndOfChannel:
-            raise self._error or Unavailable("the tail is closed") from self._error
+        while (message := self.take()) is None:
+            await self.arrival()
+        return message
+
+    # Waiting and taking are apart, and only taking moves ``revision``: so a wait that is cancelled, here or
+    # in another thread, loses nothing.
+
+    async def arrival(self) -> None:
+        """Return when there is something to take. Raises as the iteration does."""
+        if not self._arrived:
+            try:
+                self._arrived.append(await self._receive.receive())
+            except trio.EndOfChannel:
+                raise self._error or Unavailable("the tail is closed") from self._error
+
+    def take(self) -> E | None:
+        """Return the message that has arrived, less the commits that were taken singly; None: none has."""
+        if not self._arrived:
+            return None
+        message = self._arrived.popleft()
         if isinstance(message, TailMessage):
+            if self._commits_taken:
+                rest, self._commits_taken = message.commits[self._commits_taken :], 0
+                message = message._replace(first=Revision(self.revision + 1), commits=rest)
             self.revision = message.last
             self.current = max(message.current, message.last)
         elif message.last:
             self.revision = message.revision
         return cast("E", message)
 
+    def take_commit(self) -> Commit | None:
+        """Return the next commit that has arrived; None: none has."""
+        while self._arrived:
+            message = self._arrived[0]
+            assert isinstance(message, TailMessage), "a tail with a snapshot is read message by message"
+            if not message.commits:
+                self.take()
+                continue
+            commit = message.commits[self._commits_taken]
+            self._commits_taken += 1
+            self.revision, self.current = commit.revision, max(message.current, message.last)
+            if self._commits_taken == len(message.commits):
+                self.take()
+            return commit
+        return None
+
     @property
     def has_message(self) -> bool:
         """Say whether the next message has arrived already."""
-        return self._receive.statistics().current_buffer_used > 0
+        return bool(self._arrived) or self._receive.statistics().current_buffer_used > 0
 
     def commits(self) -> Commits:
         """Iterate over the commits one by one. Not for a tail with a snapshot."""
@@ -283,14 +321,11 @@ class Commits:
 
     def __init__(self, tail: Tail[Any]) -> None:
         self._tail = tail
-        self._commits: Iterator[Commit] = iter(())
 
     def __aiter__(self) -> Commits:
         return self
 
     async def __anext__(self) -> Commit:
-        while (commit := next(self._commits, None)) is None:
-            message = await self._tail.__anext__()
-            assert isinstance(message, TailMessage), "a tail with a snapshot is read message by message"
-            self._commits = iter(message.commits)
+        while (commit := self._tail.take_commit()) is None:
+            await self._tail.arrival()
         return commit

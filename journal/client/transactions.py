@@ -208,8 +208,12 @@ async def transact(
     function: Callable[[Transaction], Awaitable[T]],
     label: str,
     timeout_s: float | None,
+    sleep: Callable[[float], Awaitable[None]] = trio.sleep,
 ) -> T:
-    """Run ``function`` until what it wrote is committed through ``submit``: see ``Journal.transact``."""
+    """Run ``function`` until what it wrote is committed through ``submit``: see ``Journal.transact``.
+
+    It waits only in ``reads``, ``submit`` and ``sleep``, so that it can run outside trio, too.
+    """
     config, rng = router.config, router.rng
     for attempt in itertools.count(1):
         transaction = new_transaction(reads, timeout_s, label)
@@ -233,5 +237,5 @@ async def transact(
         if attempt >= config.conflict_attempts_max:
             raise conflict
         # Those who collide come apart: the wait grows with the number of collisions.
-        await trio.sleep(rng.uniform(0, min(config.backoff_max_s, 0.001 * 2.0**attempt)))
+        await sleep(rng.uniform(0, min(config.backoff_max_s, 0.001 * 2.0**attempt)))
     raise AssertionError("unreachable")

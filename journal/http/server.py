@@ -25,7 +25,7 @@ from journal.endpoints import host_port
 from journal.http.door import Door
 from journal.http.messages import Reply, Request, Respond, text
 from journal.open_files import ConnectionPool, allowed
-from journal.security.policy import NOBODY
+from journal.security.policy import NOBODY, Caller
 
 RECEIVE_BYTES = 64 * 1024
 GOODBYE_S = 1.0
@@ -137,12 +137,19 @@ class HttpServer:
         if self._stopping:
             await trio.aclose_forcefully(stream)
             return
-        connection = _Connection(stream, self._limits)
+        await self._serve(_Connection(stream, self._limits, stream.socket.close), stream)
+
+    async def serve_entered(self, stream: trio.abc.Stream, caller: Caller, abort: Callable[[], None]) -> None:
+        """Serve a connection that another listener has let in. ``abort`` releases its socket at once."""
+        await self._serve(_Connection(stream, self._limits, abort, caller), None)
+
+    async def _serve(self, connection: _Connection, entering: trio.SocketStream | None) -> None:
         self._connections.add(connection)
         # Past the limit it displaces nobody until it has sent a request: a leaked connection never does.
         (self._overflow if self._admitted.is_full else self._admitted).admit(connection)
         try:
-            await connection.enter(self._door, self._log)
+            if entering is not None:
+                await connection.enter(entering, self._door, self._log)
             while await self._exchange(connection):
                 pass
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
@@ -221,10 +228,12 @@ class BodyTooLarge(Exception):
 class _Connection:
     """One client's connection."""
 
-    def __init__(self, stream: trio.SocketStream, limits: Limits) -> None:
-        self._stream: trio.abc.Stream = stream
-        self._socket = stream
-        self._caller = NOBODY
+    def __init__(
+        self, stream: trio.abc.Stream, limits: Limits, abort: Callable[[], None], caller: Caller = NOBODY
+    ) -> None:
+        self._stream = stream
+        self._abort = abort
+        self._caller = caller
         self._limits = limits
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=limits.head_bytes_max)
         self.is_idle = True
@@ -236,11 +245,11 @@ class _Connection:
         """Cancelled when the server stops. In it is what may last: waiting for the next request, and a
         reply that comes bit by bit."""
 
-    async def enter(self, door: Door, log: FilteringBoundLogger) -> None:
+    async def enter(self, socket: trio.SocketStream, door: Door, log: FilteringBoundLogger) -> None:
         """Agree on how to speak. Raises ``trio.BrokenResourceError`` where that fails, or lasts too long."""
         with self.patience:
             self.patience.deadline = trio.current_time() + self._limits.entry_timeout_s
-            self._stream, self._caller = await door.enter(self._socket, log)
+            self._stream, self._caller = await door.enter(socket, log)
         if self.patience.cancelled_caught:
             raise trio.BrokenResourceError("it was not received in time")
         self.patience = trio.CancelScope()
@@ -248,7 +257,7 @@ class _Connection:
     def evict(self) -> None:
         """Close the socket now. The connection's task ends with ``trio.ClosedResourceError``."""
         self.is_evicted = True
-        self._socket.socket.close()
+        self._abort()
 
     async def aclose(self) -> None:
         """Say goodbye, where TLS has a word for that and it can be said at once, and close."""

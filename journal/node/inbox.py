@@ -9,12 +9,15 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from journal.errors import ProtocolViolation
+from journal.node.forwarding import Serve
 from journal.node.parts import Parts
 from journal.paxos.messages import (
     REPAIR_MESSAGES,
     SNAPSHOT_MESSAGES,
     Accept,
     Envelope,
+    Forward,
+    Forwarded,
     Heartbeat,
     HeartbeatReply,
     Learned,
@@ -35,7 +38,7 @@ INBOX_MESSAGES_MAX = 20_000
 """Envelopes that wait for the loop; more are dropped, which the protocol tolerates."""
 
 VALUE_MESSAGES = (Accept, Learned)
-ASIDE_MESSAGES = (Heartbeat, HeartbeatReply, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
+ASIDE_MESSAGES = (Heartbeat, HeartbeatReply, Forward, Forwarded, *SNAPSHOT_MESSAGES, *REPAIR_MESSAGES)
 
 
 class Host(Protocol):
@@ -55,7 +58,7 @@ class Host(Protocol):
 class Inbox:
     """The envelopes that wait, in their order."""
 
-    def __init__(self, parts: Parts, node: Host) -> None:
+    def __init__(self, parts: Parts, node: Host, serve: Serve) -> None:
         self.messages: list[Envelope] = []
         self.limits = parts.env.config.limits
         self._answers: list[tuple[float, Envelope]] = []
@@ -72,6 +75,7 @@ class Inbox:
         self._snapshots = parts.snapshots
         self._care = parts.care
         self._writer = parts.writer
+        self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
 
     def __len__(self) -> int:
         return len(self.messages)
@@ -147,13 +151,19 @@ class Inbox:
     def _step_aside(self, envelope: Envelope, now: float) -> None:
         """Step a message that is not for the core, or not for it alone. Raises ``ProtocolViolation``."""
         message = envelope.message
-        if isinstance(message, SNAPSHOT_MESSAGES):
+        if isinstance(message, Forward):
+            self._receiver.step(envelope.sender, message, self._serve)
+        elif isinstance(message, Forwarded):
+            self._forwarder.step(message, now)
+        elif isinstance(message, SNAPSHOT_MESSAGES):
             self._snapshots.step(envelope, now)
         elif isinstance(message, REPAIR_MESSAGES):
             answers, repaired = self._care.step(envelope.sender, message, self._space)
             self._node.send(answers)
             self._writer.log(repaired)
         elif isinstance(message, (Heartbeat, HeartbeatReply)):
+            if isinstance(message, Heartbeat):
+                self._forwarder.heard(message)
             if message.reached:
                 self._node.hear(envelope.sender, message.reached, now)
             if not self._identities.disowned:

@@ -81,6 +81,13 @@ class LeaseClock:
             self._deadlines[lease] = term, deadline
         self._over.pop(lease, None)
 
+    def left_ms(self, lease: int, term: LeaseTerm, now: float) -> int:
+        """Return what is left of a term. One that no tick has met yet is whole."""
+        known = self._deadlines.get(lease)
+        if known is None or known[0] is not term:
+            return term.ttl_ms
+        return max(0, round((known[1] - (now - self._stood)) * 1000))
+
     def settled(self, lease: int) -> None:
         """Its expiry was folded, or it could not be proposed: then it is met again."""
         self._expiring.discard(lease)

@@ -54,8 +54,11 @@ class LeaseKeeper:
         lease: int,
         read_barrier: Callable[[ReadReply], None],
         reply: Callable[[int | JournalError], None],
+        *,
+        renew: bool = True,
     ) -> None:
-        """See ``Node.keep_alive``. ``read_barrier`` says that this node still led after it was called."""
+        """See ``Node.keep_alive``; without ``renew``, ``Node.lease_left``. ``read_barrier`` says that this
+        node still led after it was called."""
         if not self._standing.leads:
             raise self._standing.leader_error()
         since = self._clock.now()
@@ -69,6 +72,8 @@ class LeaseKeeper:
                 reply(LeaseNotFound(lease))
             elif not self._standing.leads:
                 reply(self._standing.leader_error())
+            elif not renew:
+                reply(self._leases.left_ms(lease, term, self._clock.now()))
             elif self._leases.is_expiring(lease):
                 reply(Unavailable(f"lease {lease} is expiring"))
             else:

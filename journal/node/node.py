@@ -6,12 +6,17 @@ The node takes storage, transport, driver, clock and randomness as arguments; a 
 them all. Its methods are synchronous, take a callback where the answer comes later, and
 may be called from the node's own OS thread in or outside of trio (grpc.aio's handlers run
 there in guest mode). Callbacks run inside a turn: they must not block nor raise.
+
+What only a leader can serve takes ``forward``. With it, another node passes the call on (``forwarding``)
+instead of raising ``NotLeader``, and whatever the leader would raise goes to the callback. The ``caller``
+travels along.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
 
 import trio
@@ -34,8 +39,10 @@ from journal.node.commands import CommandReply
 from journal.node.config import Environment
 from journal.node.config import NodeConfig as NodeConfig
 from journal.node.identities import PeerReply
+from journal.node.leader_calls import Call, Kind
 from journal.node.on_trio import TrioClock as TrioClock
 from journal.node.parts import build
+from journal.node.repeats import compared
 from journal.node.report import RESTS, Report, members_of
 from journal.node.turns import Turns
 from journal.offers import RawBatch, Rejected, Verdict
@@ -51,7 +58,7 @@ from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
 from journal.storage.usage import Disk
-from journal.types import NodeId, Revision
+from journal.types import Ballot, NodeId, Revision
 from journal.witness import Witness, check_mark
 
 
@@ -98,7 +105,7 @@ class Node(Turns):
         )
         self._has_stopped = trio.Event()
         arrivals = Arrivals(config.limits, self._admit)
-        super().__init__(parts, transport, arrivals, self._has_stopped.set)
+        super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set)
         self.links = links
         self._report = Report(parts, links, certificate)
 
@@ -202,24 +209,69 @@ class Node(Turns):
         """Return how far the storage of ``peer`` is known to have come."""
         return self._course.known_of(peer)
 
+    # -- calls that only a leader serves ----------------------------------------------
+
+    def _pass_on(self, call: Call, forward: bool) -> None:
+        if not forward or self._stopping or self._identities.disowned:
+            raise self._standing.leader_error()
+        self.check_following()
+        self._forwarder.add(call)
+        self.wake()
+
+    def _serve_call(self, call: Call) -> None:
+        """Serve a call that was passed on. It is never passed on again."""
+        kind, argument, reply, caller = call
+        match kind:
+            case Kind.SUBMIT | Kind.SUBMIT_COMPARED:
+                self.submit(argument, reply, caller, compare=kind is Kind.SUBMIT_COMPARED)
+            case Kind.KEEP_ALIVE | Kind.LEASE_LEFT:
+                self._leases.keep_alive(argument, self.read_barrier, reply, renew=kind is Kind.KEEP_ALIVE)
+            case Kind.COMPACT:
+                self.compact(argument[0], reply, force=argument[1])
+            case Kind.TRANSFER:
+                self.transfer_leadership(argument, reply)
+            case Kind.CHANGE_MEMBERS:
+                self.change_members(argument, reply)
+
+    def _at_leader(self, call: Call, forward: bool) -> None:
+        if self._standing.leads:
+            self._serve_call(call)
+        else:
+            self._pass_on(call, forward)
+
     # -- offers ---------------------------------------------------------------------
 
     def judge_by(self, judge: Judge) -> None:
         """Ask ``judge`` before offers are taken in."""
         self._arrivals.judge = judge
 
-    def submit(self, data: bytes, reply: Reply, caller: Caller | None = None) -> None:
+    def submit(
+        self,
+        data: bytes,
+        reply: Reply,
+        caller: Caller | None = None,
+        *,
+        forward: bool = False,
+        compare: bool = False,
+    ) -> None:
         """Take in one packed batch; ``reply`` gets its verdicts, in order, or an error.
 
-        ``caller``: who asks; None: the node itself. Raises ``OfferInvalid``, ``PermissionDenied``,
-        ``NotLeader``, ``Overloaded`` or ``SpaceFull`` at once; then nothing was taken in. Where the message
-        waits to be checked ``reply`` gets that.
+        ``caller``: who asks; None: the node itself. ``compare``: another offer under a used id is an error
+        (``repeats``). Raises ``OfferInvalid``, ``PermissionDenied``, ``NotLeader``, ``Overloaded`` or
+        ``SpaceFull`` at once; then nothing was taken in. Where the message waits to be checked ``reply``
+        gets that.
         """
         if not self._standing.leads or self._stopping:
-            raise self._standing.leader_error()
-        self._arrivals.add(data, reply, caller)
+            self._pass_on(
+                Call(Kind.SUBMIT_COMPARED if compare else Kind.SUBMIT, data, reply, caller), forward
+            )
+            return
+        self._arrivals.add(data, partial(self._reply_compared, data, reply) if compare else reply, caller)
         if self._arrivals:
             self.wake()
+
+    def _reply_compared(self, data: bytes, reply: Reply, result: list[Verdict] | JournalError) -> None:
+        reply(result if isinstance(result, JournalError) else compared(data, result, self.tails.offers_at))
 
     def _admit(self, batch: RawBatch, reply: Reply) -> None:
         """Take in a batch that is checked. Raises as ``submit`` does."""
@@ -312,25 +364,73 @@ class Node(Turns):
 
     # -- leases -----------------------------------------------------------------------
 
-    def keep_alive(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
+    def keep_alive(
+        self,
+        lease: int,
+        reply: Callable[[int | JournalError], None],
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
+    ) -> None:
         """Give ``lease`` a new term from now; ``reply`` gets its length in ms.
 
         Raises ``NotLeader``, ``LeaseNotFound`` (if no later fold can bring it), ``Overloaded``.
         """
-        self._leases.keep_alive(lease, self.read_barrier, reply)
+        self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
+
+    def lease_left(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
+        """``reply`` gets the ms that ``lease`` has left by the leader's clock. Errors as ``keep_alive``."""
+        self._at_leader(Call(Kind.LEASE_LEFT, lease, reply), forward=True)
+
+    # -- history ----------------------------------------------------------------------
+
+    def compact(
+        self,
+        revision: Revision,
+        reply: CommandReply,
+        *,
+        force: bool = False,
+        caller: Caller | None = None,
+        forward: bool = False,
+    ) -> None:
+        """Forget history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
+
+        It stops at what the workload has not read yet, except with ``force`` or while full disks stop writes.
+        """
+        if self._standing.leads:
+            self._compact(revision, reply, force=force)
+        else:
+            self._pass_on(Call(Kind.COMPACT, (revision, force), reply, caller), forward)
 
     # -- leadership and members -------------------------------------------------------
 
-    def transfer_leadership(self, to: NodeId | None, reply: Callable[[NodeId | JournalError], None]) -> None:
+    def transfer_leadership(
+        self,
+        to: NodeId | None,
+        reply: Callable[[NodeId | JournalError], None],
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
+    ) -> None:
         """Hand the leadership to ``to`` (None: to the peer that knows most).
 
         ``reply`` gets the new leader, or ``Unavailable`` if it did not come about in time.
         Raises ``NotLeader``; ``Unavailable`` where ``to`` cannot lead, with the reason.
         """
+        if not self._standing.leads:
+            self._pass_on(Call(Kind.TRANSFER, to, reply, caller), forward)
+            return
         self._members.transfer(to, reply)
         self.wake()
 
-    def change_members(self, change: MemberChange, reply: CommandReply) -> None:
+    def change_members(
+        self,
+        change: MemberChange,
+        reply: CommandReply,
+        *,
+        caller: Caller | None = None,
+        forward: bool = False,
+    ) -> None:
         """Add, promote or remove one node. ``reply`` is called when the change rules and those who have left
         are needed no more (``pending_change.is_settled``), or with ``ChangeRefused`` where it would do harm
         as things are: the learner lags, the majority would be lost. A leader that is asked to remove itself
@@ -340,7 +440,8 @@ class Node(Turns):
         one is under way).
         """
         if not self._standing.leads or self._stopping:
-            raise self._standing.leader_error()
+            self._pass_on(Call(Kind.CHANGE_MEMBERS, change, reply, caller), forward)
+            return
         if self._writer.is_holding_back:  # the change would not become durable, and keep all others waiting
             raise ChangeRefused("the leader's disk is full: run `synod compact` first")
         self._members.change_members(change, reply)
@@ -360,6 +461,11 @@ class Node(Turns):
     @property
     def leader_endpoint(self) -> tuple[NodeId | None, str | None]:
         return self._standing.leader_endpoint
+
+    @property
+    def ballot(self) -> Ballot:
+        """The one that this node has promised."""
+        return self._core.ballot
 
     @property
     def newest_members(self) -> tuple[NodeMember, ...]:

@@ -15,6 +15,7 @@ from journal.node.commands import CommandReply, Commands
 from journal.node.config import Environment
 from journal.node.floor import FloorKeeper
 from journal.node.folding import Folding
+from journal.node.forwarding import Forwarder, Receiver
 from journal.node.history import History
 from journal.node.identities import Identities
 from journal.node.leases import LeaseKeeper
@@ -63,6 +64,9 @@ class Parts:
     leases: LeaseKeeper
     floor: FloorKeeper
     members: Members
+    forwarder: Forwarder
+    receiver: Receiver
+    """Of the calls that other nodes forward."""
     care: DiskCare
     snapshots: SnapshotHost
     history: History
@@ -102,7 +106,8 @@ def build(
     start = recover(config, storage, membership, checked, rng=env.rng, now=clock.now())
     log, space, core = start.log, start.space, start.core
     identities = Identities(storage, config.node, incarnation, env.log)
-    course = Course(storage, config.node, env.rng.getrandbits(64), env.log)
+    run = env.rng.getrandbits(64)
+    course = Course(storage, config.node, run, env.log)
     core.reached = course.reached
     standing = Standing(config, core, identities)
     driver = driver or TrioDriver(clock)
@@ -144,6 +149,8 @@ def build(
         leases=LeaseKeeper(env, space, standing, admission),
         floor=FloorKeeper(space, standing, admission, limits),
         members=Members(env, core, standing, node.command),
+        forwarder=Forwarder(env, core, space, standing, run),
+        receiver=Receiver(env, core, space, standing),
         care=care,
         snapshots=host,
         history=history,

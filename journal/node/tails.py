@@ -12,12 +12,12 @@ by ``journal.commits.commits`` from the entry and from what the fold recorded ab
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from journal.commits import Commit, Interest, commits
-from journal.errors import Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
+from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
+from journal.errors import Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture, Unavailable
 from journal.limits import Limits
 from journal.node.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
@@ -30,6 +30,9 @@ LABELS_MAX = 50_000
 
 LABEL_WORK = 10
 """What it costs to read a slot for the label of an offer, beside its commits (``journal.work``)."""
+
+OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
+"""Of the entries that are decoded to compare one batch with the log, and what each costs beside its size."""
 
 
 class TailChunk(NamedTuple):
@@ -65,6 +68,8 @@ class TailHub:
         self._recent_bytes = 0
         self._flushed = space.applied
         self._labels: dict[int, str] = {}
+        self._offers: tuple[int, list[Any]] = 0, []
+        """Those of the slot that ``offers_at`` has read last, behind the revision before it."""
         self.label_work = 0
         """What the labels of receipts have cost since the last tick (``journal.work``)."""
         self._waiters: dict[object, Callable[[], None]] = {}
@@ -178,6 +183,41 @@ class TailHub:
             label = self._labels.get(revision, "")
         return label
 
+    def offers_at(self, revisions: Iterable[int]) -> dict[int, Any]:
+        """Return the raw offers that made some revisions, as far as the log has them.
+
+        Raises ``Unavailable`` if that would hold the node up.
+        """
+        by_revision, room = {}, OFFERS_READ_BYTES_MAX
+        for revision in sorted(revisions):
+            before, offers = self._offers
+            if not before < revision <= before + len(offers):
+                if room < 0:
+                    raise Unavailable(
+                        "the offers' ids were decided in too many slots to compare: ask Outcome"
+                    )
+                if (stored := self._slot_of(Revision(revision))) is None:
+                    continue
+                room -= len(stored[0]) + SLOT_READ_BYTES
+                before, offers = self._offers = outcome_head(stored[1]).before, accepted_offers(*stored)
+            by_revision[revision] = offers[revision - before - 1]
+        return by_revision
+
+    def _slot_of(self, revision: Revision) -> tuple[bytes, bytes] | None:
+        """Return the entry and the outcome."""
+        if self._recent and self._recent[0].first <= revision:
+            recent = self._recent[self._position_of(revision)]
+            return recent.entry, recent.outcome
+        if revision <= self._space.slots.oldest_tail:
+            return None
+        try:
+            slot = self._space.slots.of_revision(revision)
+            entries, outcome = self._log.read(slot, slot, 1), self._space.slots.outcome(slot)
+        except RecordDamaged as error:
+            self._log.on_damage(error)
+            return None
+        return (entries[0].value, outcome) if entries and outcome is not None else None
+
     # -- a tail's side --------------------------------------------------------------
 
     def opened(self) -> None:
@@ -228,21 +268,26 @@ class TailHub:
     def unwatch(self, watch: Watch) -> None:
         self.watches.remove(watch)
 
-    def _from_recent(self, after: Revision, bytes_max: int) -> TailChunk:
+    def _position_of(self, revision: int) -> int:
+        """Return where the slot of a recent revision is."""
         recent = self._recent
         low, high = 0, len(recent) - 1
         # A tail that keeps up wants the newest slots: look from that end first.
         position = high
-        while position > 0 and recent[position].first > after + 1 and high - position < 8:
+        while position > 0 and recent[position].first > revision and high - position < 8:
             position -= 1
-        if recent[position].first > after + 1:
-            while low < high:  # the last slot whose first revision is not beyond after + 1
+        if recent[position].first > revision:
+            while low < high:  # the last slot whose first revision is not beyond revision
                 middle = (low + high + 1) // 2
-                if recent[middle].first <= after + 1:
+                if recent[middle].first <= revision:
                     low = middle
                 else:
                     high = middle - 1
             position = low
+        return position
+
+    def _from_recent(self, after: Revision, bytes_max: int) -> TailChunk:
+        recent, position = self._recent, self._position_of(after + 1)
         found: list[Commit] = []
         size = 0
         last = after

@@ -28,6 +28,7 @@ from journal.entries import NOOP, pack_compaction
 from journal.errors import JournalError, RecordDamaged, RevisionInFuture, Unavailable
 from journal.intake.arrivals import Arrivals
 from journal.node.commands import CommandReply
+from journal.node.forwarding import Serve
 from journal.node.inbox import Inbox
 from journal.node.parts import Parts
 from journal.paxos.config import Role
@@ -51,9 +52,14 @@ class Turns:
     """What a node does by itself."""
 
     def __init__(
-        self, parts: Parts, transport: Transport, arrivals: Arrivals, stopped: Callable[[], None]
+        self,
+        parts: Parts,
+        transport: Transport,
+        arrivals: Arrivals,
+        serve: Serve,
+        stopped: Callable[[], None],
     ) -> None:
-        """``stopped`` is called when all is done that a stop waits for."""
+        """``serve``: what only a leader can. ``stopped`` is called when all is done that a stop waits for."""
         self.config = parts.env.config
         self.counters = parts.env.counters
         self.space = parts.space
@@ -85,7 +91,8 @@ class Turns:
         self._upkeep = parts.upkeep
         self._history = parts.history
         self._room = parts.room
-        self._inbox = Inbox(parts, self)
+        self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
+        self._inbox = Inbox(parts, self, serve)
         self._hung_up: list[NodeId] = []
         """Peers whose connection has ended."""
 
@@ -175,11 +182,21 @@ class Turns:
             # Folding may have freed a slot or unparked an offer.
             self._propose(now)
             self.drain(now)
+        if self._forwarder or self._receiver.outbox:
+            self._forward(now)
         if self._stopping:
             self._go_on_stopping(now)
         self._writer.kick()
         if not self._tick_due:
             self._set_alarm(now)
+
+    def _forward(self, now: float) -> None:
+        """Send the calls and the answers of a whole turn together."""
+        forwarder, receiver = self._forwarder, self._receiver
+        forwarder.work(now, self._serve)
+        envelopes, forwarder.outbox, receiver.outbox = forwarder.outbox + receiver.outbox, [], []
+        if envelopes:
+            self.send(envelopes)
 
     def _go_on_stopping(self, now: float) -> None:
         if self._stop_deadline is None:
@@ -207,6 +224,8 @@ class Turns:
         self.tails.label_work = 0
         if not self._identities.disowned:
             self._core.tick(now)
+        if self._forwarder:
+            self._forwarder.tick(now)
         works = self._has_stirred or now < self._works_until or self._upkeep.is_compacting
         if not works and now < self._tended_at + IDLE_TICK_S / 2:
             return  # a heartbeat was due, and no housekeeping
@@ -335,11 +354,7 @@ class Turns:
         self._commands.add(value, reply)
         self.wake()
 
-    def compact(self, revision: Revision, reply: CommandReply, *, force: bool = False) -> None:
-        """Forget history below ``revision`` on all nodes. Raises ``NotLeader``, ``RevisionInFuture``.
-
-        It stops at what the workload has not read yet, except with ``force`` or while full disks stop writes.
-        """
+    def _compact(self, revision: Revision, reply: CommandReply, *, force: bool) -> None:
         if not self._standing.leads or self._stopping:
             raise self._standing.leader_error()
         if revision > self.space.revision:
@@ -460,3 +475,4 @@ class Turns:
         self._members.fail(error)
         self._commands.fail(error)
         self._reads.fail(error)
+        self._forwarder.fail(error)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from journal.errors import JournalError
 from journal.types import Ballot, NodeId, Slot
 
 
@@ -133,6 +134,8 @@ class Heartbeat:
     """Members with full disks that the leader does without (``journal.node.full_disks``)."""
     snapshot_bytes: int = 0
     """For those: about how large a snapshot is."""
+    takes_forwards: bool = True
+    """False from versions that do not know ``Forward``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +261,36 @@ class Shown:
     entries: tuple[AcceptedValue, ...]
 
 
+# -- forwarding: from shell to shell (``journal.node.forwarding``) --------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Forward:
+    """Serve this call of a client's, if you lead at ``ballot`` (``journal.node.leader_calls``).
+
+    ``start`` is a random number of the sender's present run, in which ``number`` rises.
+    """
+
+    ballot: Ballot
+    start: int
+    number: int
+    kind: int
+    argument: bytes
+    caller: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarded:
+    """The result of a ``Forward``, or its ``error``. The answerer has folded up to ``applied``."""
+
+    ballot: Ballot
+    start: int
+    number: int
+    applied: Slot
+    result: bytes
+    error: JournalError | None
+
+
 RepairMessage = Show | Shown
 REPAIR_MESSAGES = (Show, Shown)
 
@@ -281,6 +314,8 @@ Message = (
     | TakeOver
     | SnapshotMessage
     | RepairMessage
+    | Forward
+    | Forwarded
 )
 
 
@@ -300,6 +335,10 @@ def message_bytes(message: Message) -> int:
         return 96 + sum(64 + len(item.value) for item in message.entries)
     if isinstance(message, SnapshotChunk):
         return 96 + len(message.after) + len(message.records) + len(message.end)
+    if isinstance(message, Forward):
+        return 96 + len(message.argument) + len(message.caller)
+    if isinstance(message, Forwarded):
+        return 160 + len(message.result) + 2 * len(str(message.error or "").encode())
     if isinstance(message, HeartbeatReply):
         return 96 + 32 * len(message.reached)
     return 96

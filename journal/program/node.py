@@ -41,6 +41,7 @@ from journal.errors import (
     RecordDamaged,
     StorageError,
 )
+from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
 from journal.node import Node, TrioClock
 from journal.node.reclaim import make_room_to_install
@@ -58,6 +59,7 @@ from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, ke
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
+from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
@@ -320,7 +322,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         audit = Audit(options.audit_log or options.dir / PLACE)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
         watched = await _watched(node, options.http_listen, access, log) if options.http_listen else None
-        beside = [] if watched is None else [watched]
+        beside = [server.speak(Etcd(server.edge)), *([] if watched is None else [watched])]
         others = Others(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
             beside.append(partial(ask_for_vote, node, others, log))
@@ -424,7 +426,6 @@ async def _watched(
 ) -> Callable[[], Awaitable[None]]:
     """Listen for those who watch the node; return what serves them. Raises ``ListenFailed``."""
     # Here and not above: who has no HTTP port need not wait for it.
-    from journal.http import Door, HttpServer, by_path, listeners
     from journal.program.node_metrics import pages
 
     try:

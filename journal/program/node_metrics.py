@@ -193,6 +193,7 @@ def _state(node: Node, status: NodeStatus) -> Iterator[Metric]:
     )
     yield gauge("synod_leases", "Active leases.", status.leases)
     yield counter("synod_leases_expired", "Leases expired by this node as leader.", counters.leases_expired)
+    yield counter("synod_calls_forwarded", "Calls passed on to the leader.", counters.calls_forwarded)
     yield gauge("synod_history_bytes", "Approximate size of the retained history.", status.history_bytes)
     yield gauge("synod_disk_used_bytes", "Approximate size of the data directory.", status.disk_bytes)
     family = GaugeMetricFamily("synod_disk_free_bytes", "Free space for the data directory.", labels=())

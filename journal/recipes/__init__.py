@@ -1,4 +1,4 @@
-"""What programs build on the journal most often, for trio and for ``journal.sync`` alike.
+"""What programs build on the journal most often, for ``journal.client``, ``aio`` and ``sync`` alike.
 
 .. code-block:: python
 

@@ -1,7 +1,7 @@
-"""One implementation of a recipe for both kinds of program: those on trio, and those with ``journal.sync``.
+"""One implementation of a recipe for ``journal.client``, ``journal.aio`` and ``journal.sync``.
 
-A recipe is written once, for the asynchronous client. Given that one, it is awaited or entered as it is
-written; given a ``SyncJournal``, it runs in that client's thread, and the caller waits for it.
+A recipe is written once, for the trio client. Given that one, it is awaited or entered as it is written;
+given another, it runs in that client's thread, and the caller waits for it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 from journal.client import Journal
 
 if TYPE_CHECKING:
+    from journal.aio import AsyncJournal
     from journal.sync import SyncJournal
 
 P = ParamSpec("P")
@@ -21,20 +22,22 @@ T = TypeVar("T", covariant=True)
 
 
 class Call(Protocol[P, T]):
-    """A recipe that returns something: ``await`` it on trio."""
+    """A recipe that returns something: ``await`` it, except with ``journal.sync``."""
 
     @overload
-    def __call__(self, journal: Journal, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]: ...
+    def __call__(
+        self, journal: Journal | AsyncJournal, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
     @overload
     def __call__(self, journal: SyncJournal, /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 class Block(Protocol[P, T]):
-    """A recipe that holds something while a block runs: ``async with`` it on trio, else ``with``."""
+    """A recipe that holds something while a block runs: ``async with``, or for ``journal.sync`` ``with``."""
 
     @overload
     def __call__(
-        self, journal: Journal, /, *args: P.args, **kwargs: P.kwargs
+        self, journal: Journal | AsyncJournal, /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractAsyncContextManager[T]: ...
     @overload
     def __call__(
@@ -46,7 +49,7 @@ def call(recipe: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> C
     """Make a recipe of an asynchronous function."""
 
     @wraps(recipe)
-    def either(journal: Journal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
+    def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
         if isinstance(journal, Journal):
             return recipe(journal, *args, **kwargs)
         return journal.call(recipe, *args, **kwargs)
@@ -59,7 +62,7 @@ def block(recipe: Callable[Concatenate[Journal, P], AsyncIterator[T]]) -> Block[
     manager = asynccontextmanager(recipe)
 
     @wraps(recipe)
-    def either(journal: Journal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
+    def either(journal: Journal | AsyncJournal | SyncJournal, *args: Any, **kwargs: Any) -> Any:
         if isinstance(journal, Journal):
             return manager(journal, *args, **kwargs)
         return journal.hold(manager, *args, **kwargs)

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from journal.client import Journal, LeaseLost, OfferRejected
+from journal.client import Journal, OfferRejected
 from journal.errors import InvalidRequest, RevisionCompacted
 from journal.offers import Offer, Put
 from journal.recipes.alike import block, call
 from journal.recipes.locks import TTL_S
-from journal.recipes.places import Held, changed, in_time, line, line_up
+from journal.recipes.places import Held, Line, changed, holding, in_time, line, line_up, lost
 
 if TYPE_CHECKING:
     from journal.versions import Record
@@ -38,7 +38,7 @@ async def wait_for(
     """Return the record of ``key`` (None: absent) as soon as ``condition(record)`` holds.
 
     It is called for the current record and for every later one, however short-lived. It must not
-    block. Raises ``NotInTime``.
+    block, nor call the client. Raises ``NotInTime``.
     """
     with in_time(timeout_s, f"{key!r} did not meet the condition"):
         while True:
@@ -75,20 +75,21 @@ async def double_barrier(
         raise InvalidRequest("parties", f"{parties} is below 1")
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"{parties} parties did not arrive at {name!r}"):
-            own = await line_up(journal, name, lease)
+            own = await line_up(journal, name, Line.BARRIER, lease)
             group = await _begin(journal, name, own, parties)
             await lease.hold_surely()
-        yield
+        async with holding(journal, own):
+            yield
         await _end(journal, name, own, group)
 
 
 async def _begin(journal: Journal, name: bytes, own: Held, parties: int) -> bytes:
     """Return one's group once it is complete. Whoever sees enough who wait tells them so, all at once."""
     while True:
-        revision, places = await line(journal, name)
+        revision, places = await line(journal, name, Line.BARRIER)
         group = dict(places).get(own.key)
         if group is None:
-            raise LeaseLost(own.lease.id)
+            raise lost(own)
         if group.value:
             return group.value
         waiting = [(key, record) for key, record in places if not record.value][:parties]
@@ -104,7 +105,7 @@ async def _end(journal: Journal, name: bytes, own: Held, group: bytes) -> None:
     """Return once nobody of the group is in its block. The first of them stays to the end and watches the
     others, one by one; they watch the first, so each is woken once."""
     while True:
-        revision, places = await line(journal, name)
+        revision, places = await line(journal, name, Line.BARRIER)
         keys = [key for key, record in places if record.value == group]
         if keys in ([], [own.key]):
             return

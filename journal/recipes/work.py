@@ -10,11 +10,22 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from journal.client import Journal, LeaseLost, OfferRejected
-from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason, prefix_range
+from journal.client import Journal, OfferRejected
+from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
 from journal.recipes.alike import block, call
 from journal.recipes.locks import TTL_S
-from journal.recipes.places import Held, changed, in_time, line_up, reach_front
+from journal.recipes.places import (
+    Held,
+    Line,
+    changed,
+    claim,
+    entries,
+    holding,
+    in_time,
+    line_up,
+    lost,
+    reach_front,
+)
 from journal.types import Revision
 
 if TYPE_CHECKING:
@@ -22,6 +33,8 @@ if TYPE_CHECKING:
 
 EMPTY = b"\x80"
 """A msgpack map without fields."""
+ITEM_ID = rb"[0-9a-f]{36}"
+"""A revision, a random number, and a position among the values of one ``enqueue``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +70,18 @@ async def take(
     """
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"there was nothing in {name!r}"):
-            place = await line_up(journal, name, lease)
-            await reach_front(journal, name, place)
+            place = await line_up(journal, name, Line.QUEUE, lease)
+            await reach_front(journal, name, Line.QUEUE, place)
             number, record = await _first_free(journal, name, place)
             item, key = b"%s/item/%s" % (name, number), b"%s/taken/%s" % (name, number)
-            mine = Offer(
-                (Put(key, b"", lease.id), Delete(place.key)), expect=((item, record.mod), place.fence)
-            )
-            held = Held(key, await journal.offer(mine), lease)
-            await lease.hold_surely()
-        yield (taken := Taken(record.value, held))
+            held = await claim(journal, place, key, b"", (item, record.mod))
+        async with holding(journal, held, confirm=False):  # the offer below does
+            yield (taken := Taken(record.value, held))
         try:
             await journal.offer(held.fenced(Delete(item), Delete(key), *taken.results))
         except OfferRejected as rejected:
             if rejected.receipt.key == key:
-                raise LeaseLost(lease.id) from rejected
+                raise lost(held) from rejected
             raise
 
 
@@ -79,13 +89,15 @@ async def _first_free(journal: Journal, name: bytes, place: Held) -> tuple[bytes
     """Return the first item that nobody has, waiting for one. Only the first consumer in line is here."""
     queue, hands = name + b"/item/", name + b"/taken/"
     while True:
-        taken = await journal.scan(*prefix_range(hands), timeout_s=None)
-        busy = {key.removeprefix(hands) for key, _record in taken.items}
-        first = await journal.scan(*prefix_range(queue), limit=len(busy) + 1, timeout_s=None)
-        for key, record in first.items:
+        revision, taken = await entries(journal, hands, ITEM_ID)
+        busy = {key.removeprefix(hands) for key, _record in taken}
+        _, first = await entries(journal, queue, ITEM_ID, limit=len(busy) + 1)
+        for key, record in first:
             if key.removeprefix(queue) not in busy:
                 return key.removeprefix(queue), record
-        await changed(journal, taken.revision, (queue, hands), keys=[place.key])
+        if await journal.get(place.key, timeout_s=None) is None:
+            raise lost(place)
+        await changed(journal, revision, (queue, hands), keys=[place.key])
 
 
 @call

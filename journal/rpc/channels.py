@@ -1,4 +1,4 @@
-"""gRPC channel and server options: one place for every number and why it is so."""
+"""gRPC channel options: one place for every number and why it is so."""
 
 from __future__ import annotations
 
@@ -15,11 +15,6 @@ CLIENT_MESSAGE_BYTES_MAX = 3 * 1024 * 1024
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 2_000
 """A peer or client whose host vanished without a word is noticed within the sum of both."""
-
-HANDSHAKE_TIMEOUT_MS = 5_000
-CONNECTION_IDLE_MS = 30_000
-"""gRPC's server cannot close an idle connection to make room for a new one. So it closes every connection
-that had no call for this long; a client that still needs it connects again at its next call."""
 
 _COMMON: Options = [
     ("grpc.enable_http_proxy", 0),  # an http_proxy in the environment is not meant for these
@@ -47,25 +42,6 @@ def channel_options() -> Options:
         ("grpc.max_receive_message_length", -1),  # what a node sends is bounded by the node
         ("grpc.max_send_message_length", -1),
         ("grpc.enable_retries", 0),  # what to do about a failed call is the caller's to say
-    ]
-
-
-def server_options(request_bytes_max: int, streams_per_connection_max: int, connections_max: int) -> Options:
-    """Options of a node's server."""
-    return [
-        *_COMMON,
-        ("grpc.so_reuseport", 0),  # else a second node on the same port would start, and share it
-        ("grpc.max_receive_message_length", request_bytes_max),
-        ("grpc.max_send_message_length", -1),
-        ("grpc.max_metadata_size", 16 * 1024),
-        ("grpc.max_concurrent_streams", streams_per_connection_max),
-        ("grpc.max_allowed_incoming_connections", connections_max),
-        ("grpc.server_handshake_timeout_ms", HANDSHAKE_TIMEOUT_MS),
-        ("grpc.max_connection_idle_ms", CONNECTION_IDLE_MS),
-        # Clients ping every KEEPALIVE_TIME_MS, also while they have nothing to say.
-        ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 2),
-        ("grpc.http2.min_recv_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 2),
-        ("grpc.http2.max_ping_strikes", 0),
     ]
 
 

@@ -26,8 +26,9 @@ from scripts.reference.operators import reference
 ROOT = Path(__file__).resolve().parents[2]
 INTRODUCTION = """# The client's classes and functions
 
-What `journal.client`, `journal.sync` and `journal.recipes` offer, in the words of their docstrings, from
-which `make reference` writes this page. How it all belongs together: [write-a-client.md](write-a-client.md).
+What `journal.client`, `journal.aio`, `journal.sync` and `journal.recipes` offer, in the words of their
+docstrings, from which `make reference` writes this page. How it all belongs together:
+[write-a-client.md](write-a-client.md).
 """
 
 
@@ -43,7 +44,8 @@ PARTS = (
         "A client",
         (("journal/client/journal.py", ("connect", "Journal")), ("journal/client/run.py", ("run",))),
     ),
-    Part("Without trio", (("journal/sync.py", ("connect", "SyncJournal", "SyncTail")),)),
+    Part("With asyncio", (("journal/aio.py", ("connect", "AsyncJournal", "AsyncTail", "AsyncLease")),)),
+    Part("Without an event loop", (("journal/sync.py", ("connect", "SyncJournal", "SyncTail")),)),
     Part(
         "What a client gives",
         (
@@ -99,6 +101,8 @@ PARTS = (
 OWN = {
     *("Tail.prepare", "Tail.run", "Replica.run", "Replica.wait_ready", "Transaction.offer"),
     *("Lease.keep_while_asked_for", "Lease.keep", "Lease.release", "ClientConfig.validate"),
+    *("Tail.arrival", "Tail.take", "Tail.take_commit"),
+    *("Lease.loss", "Lease.may_exist", "Lease.tied_to", "Lease.forfeit"),
 }
 """What the client itself calls: not on the page."""
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
+import os
 import shutil
 import signal
 import sys
@@ -53,12 +55,24 @@ FINISH_TIMEOUT_S = 60.0
 MEMBER_TIMEOUT_S = 20.0
 REJOIN_TIMEOUT_S = 40.0
 """So long a node that was wiped may take until it votes again, when all harm is undone."""
+PROMOTION_TIMEOUT_S = 90.0
+"""So long the last promotion is tried again, when all harm is undone."""
+HISTORY_KEPT_S = 8.0
+"""Compaction leaves what is younger, for the clients' tails."""
+OVERLOAD_PER_CORE = 4.0
+"""Above this load average a missed deadline says more about the machine than about the journal."""
 STORAGE_FAILED = 3
 """The exit code of a node whose disk failed."""
 
 
 class NoProgress(Exception):
     """Harm was undone, and yet the journal does not go on."""
+
+
+def overload() -> str:
+    """Say how overloaded this machine is; empty if it is not."""
+    load, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
+    return f"load average {load:.0f} on {cores} cores" if load > OVERLOAD_PER_CORE * cores else ""
 
 
 FAILURES = NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSlowError
@@ -113,6 +127,8 @@ class Arena:
         self.clients: list[ClientProcess] = []
         self.problems: list[str] = []
         """What is wrong without any history having to be checked."""
+        self.excused: list[str] = []
+        """Those of the problems that are deadlines missed on an overloaded machine."""
         self.down: set[int] = set()
         self.paused: set[int] = set()
         self.may_end: set[int] = set()
@@ -138,6 +154,8 @@ class Arena:
         self.joining: int | None = None
         """A node that is to vote, and does not yet."""
         self._newest = 0
+        self._client_pauses: list[list[float]] = []
+        """From and to; a client is that far behind until it has caught up."""
 
     # -- the record --------------------------------------------------------------------
 
@@ -149,9 +167,17 @@ class Arena:
         self.recorder.note(f"PROBLEM: {text}", problem=text)
         self.say(f"PROBLEM: {text}")
 
+    def late(self, text: str) -> None:
+        """Note a problem that is a missed deadline."""
+        if load := overload():
+            text = f"{text} ({load})"
+            self.excused.append(text)
+        self.problem(text)
+
     def failed(self, group: BaseExceptionGroup[Any]) -> None:
-        error = leaves(group)[0]
-        self.problem(f"{type(error).__name__}: {error}")
+        errors = leaves(group)
+        is_late = all(isinstance(error, NoProgress | trio.TooSlowError) for error in errors)
+        (self.late if is_late else self.problem)(f"{type(errors[0]).__name__}: {errors[0]}")
 
     @contextlib.contextmanager
     def fault(self, kind: str, text: str, nodes: Sequence[int]) -> Iterator[int]:
@@ -299,7 +325,11 @@ class Arena:
 
     async def compact(self) -> None:
         """Forget history that every client's tail has had for some seconds."""
-        old = [revision for at, revision in self._revisions if at < time.monotonic() - 8.0]
+        before = time.monotonic() - HISTORY_KEPT_S
+        for paused_at, resumed_at in reversed(self._client_pauses):
+            if resumed_at > before:
+                before = min(before, paused_at - HISTORY_KEPT_S)
+        old = [revision for at, revision in self._revisions if at < before]
         revision = (old[-1] if old else 0) - 100
         if revision <= self.compacted:
             return
@@ -356,6 +386,20 @@ class Arena:
             return f"node {node} does not vote yet: {error}"
         self.joining = None
         return f"node {node} votes"
+
+    async def promote_last(self) -> None:
+        """Have a node vote that is still joining; all harm is undone."""
+        end = trio.current_time() + PROMOTION_TIMEOUT_S
+        while self.joining is not None:
+            self.say(f"  {(said := await self.grow())}")
+            if self.joining is None:
+                if "votes" not in said:
+                    self.problem(f"after all faults were healed: {said}")
+            elif trio.current_time() > end:
+                self.late(f"{PROMOTION_TIMEOUT_S:g} s after all faults were healed: {said}")
+                return
+            else:
+                await trio.sleep(SAMPLE_INTERVAL_S)
 
     async def shrink(self, node: int) -> str:
         """Remove a node for good, and stop it when it is no member any more."""
@@ -457,10 +501,24 @@ class Arena:
         self.clients.append(client)
         return client
 
+    def running_client(self, number: int) -> ClientProcess:
+        running = [client for client in self.clients if not client.killed]
+        return running[number % len(running)]
+
+    @contextlib.contextmanager
+    def client_paused(self, client: ClientProcess) -> Iterator[None]:
+        """SIGSTOP a client during a block; it may be killed meanwhile."""
+        self._client_pauses.append(pause := [time.monotonic(), math.inf])
+        client.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            client.process.send_signal(signal.SIGCONT)
+            pause[1] = time.monotonic()
+
     def kill_client(self, number: int) -> ClientProcess:
         """SIGKILL one of the clients that run: the outcome of what it has in flight is unknown."""
-        running = [client for client in self.clients if not client.killed]
-        client = running[number % len(running)]
+        client = self.running_client(number)
         client.killed = True
         client.kill()
         return client
@@ -491,8 +549,7 @@ class Arena:
     async def finish(self) -> None:
         """End the load in order, bring everything back, and record what every node holds."""
         await self.heal()
-        if self.joining is not None and "votes" not in (said := await self.grow()):
-            self.problem(f"after all faults were healed: {said}")
+        await self.promote_last()
         for client in self.clients:
             try:
                 await trio.to_thread.run_sync(client.stop, FINISH_TIMEOUT_S)

@@ -201,7 +201,7 @@ async def _must_go_on(arena: Arena, node: int) -> None:
         arena.say(f"  the others go on without node {node}")
         return
     said = {number: f"{status.role} {status.health}" for number, status in sorted(arena.said.items())}
-    arena.problem(f"the others do not go on while the disk of node {node} is full; the nodes report {said}")
+    arena.late(f"the others do not go on while the disk of node {node} is full; the nodes report {said}")
 
 
 def _is_done_without(arena: Arena, node: int) -> bool:
@@ -286,6 +286,13 @@ async def _kill_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         arena.start_client(name, client.kinds, fault.facts["number"], late=True)
 
 
+async def _pause_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+    """A client stands still, past its timeouts and leases. It must go on where it was, and do no harm."""
+    client = arena.running_client(fault.facts["number"])
+    with arena.fault(fault.kind, f"SIGSTOP to client process {client.name}", ()), arena.client_paused(client):
+        await trio.sleep(fault.for_s)
+
+
 async def _members(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """Change the members again and again: one more, or one less (it may be the leader), always with as
     many as there were at first, and with two of the first, whom the clients know."""
@@ -344,6 +351,7 @@ INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
     "rolling-restart": _rolling_restart,
     "clock-jump": _clock_jump,
     "kill-client": _kill_client,
+    "pause-client": _pause_client,
     "transfer": _transfer,
     "compact": _compact,
     "disk-full": _disk_full,

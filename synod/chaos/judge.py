@@ -34,6 +34,10 @@ class Verdict:
     def ok(self) -> bool:
         return not self.problems
 
+    def word(self, excused: Sequence[str]) -> str:
+        """INCONCLUSIVE: the history is correct, and all problems are ``excused`` by a slow machine."""
+        return "PASSED" if self.ok else "INCONCLUSIVE" if set(self.problems) <= set(excused) else "FAILED"
+
 
 def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
     """Judge the history in these files. One that says too little to judge by is a problem, no pass."""

@@ -69,8 +69,7 @@ def write_page(folder: Path) -> Path:
 
 def page(about: dict[str, Any], timeline: Timeline) -> str:
     """Return the whole page."""
-    good = about["ok"]
-    word, style = ("PASSED", "pass") if good else ("FAILED", "fail")
+    word, style = ("PASSED", "pass") if about["ok"] else (about.get("result", "FAILED"), "fail")
     parts = [
         "<!doctype html><html lang='en'><meta charset='utf-8'><title>",
         f"Synod chaos, seed {about['seed']}: {word.lower()}</title><style>{STYLE}</style>",

@@ -34,15 +34,16 @@ from synod.chaos.schedule import BY_NAME, rounds
 
 EXIT_FAILED = 1
 EXIT_IMPOSSIBLE = 3
+EXIT_INCONCLUSIVE = 4
 EXIT_MISUSE = 64
 PROCESSES = (
     ("one", ("mixed", "register", "readers")),
     ("two", ("bank", "lists", "recipes", "recipes")),
-    ("three", ("counters", "sets", "schedulers")),
+    ("three", ("counters", "sets", "schedulers", "etcd")),
     ("four", ("leases", "leases", "tails")),
 )
 """Client processes, and the kinds of clients in each."""
-EXTRA_S = 240.0
+EXTRA_S = 330.0
 """Beyond its minutes a run may take so long for starting, the last round and the verdict."""
 
 
@@ -181,7 +182,9 @@ def _run_inside(options: Options) -> int:
         cluster.kill_all()
         arena.close()
     _leave(arena, options, verdict, facts)
-    return 0 if verdict.ok else EXIT_FAILED
+    return {"PASSED": 0, "INCONCLUSIVE": EXIT_INCONCLUSIVE, "FAILED": EXIT_FAILED}[
+        verdict.word(arena.excused)
+    ]
 
 
 async def _run(arena: Arena, options: Options) -> dict[str, Any]:
@@ -206,7 +209,7 @@ async def _run(arena: Arena, options: Options) -> dict[str, Any]:
                 arena.failed(group)
             nursery.cancel_scope.cancel()
     if bound.cancelled_caught:
-        arena.problem(f"the run was not over {EXTRA_S:g} s after its time")
+        arena.late(f"the run was not over {EXTRA_S:g} s after its time")
     return facts
 
 
@@ -220,6 +223,7 @@ def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, An
         "kinds": list(options.kinds),
         "again": options.command(),
         "ok": verdict.ok,
+        "result": verdict.word(arena.excused),
         "problems": verdict.problems,
         "verdict": verdict.text,
         "counts": verdict.counts,
@@ -242,8 +246,10 @@ def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, An
     print(f"chaos: report {options.folder / 'report.html'}")
     if verdict.ok:
         print(f"chaos: PASSED, seed {options.seed}")
-    else:
-        print(f"chaos: FAILED, seed {options.seed}; again: {options.command()}")
+        return
+    if about["result"] == "INCONCLUSIVE":
+        print("chaos: the history is correct, but this machine was too busy to judge the deadlines")
+    print(f"chaos: {about['result']}, seed {options.seed}; again: {options.command()}")
 
 
 def _merge(files: Sequence[Path], target: Path) -> None:

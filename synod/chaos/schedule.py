@@ -52,6 +52,7 @@ KINDS = (
     Kind("rolling-restart", (1.0, 3.0)),
     Kind("clock-jump", (2.0, 5.0), beside=True, network=True),
     Kind("kill-client", (0.2, 1.0), beside=True),
+    Kind("pause-client", (2.5, 7.0), beside=True),
     Kind("transfer", (0.5, 1.5), beside=True),
     Kind("compact", (0.2, 0.5), beside=True),
     Kind("disk-full", (2.0, 5.0), network=True),
@@ -138,7 +139,7 @@ def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> F
         facts["signal"] = rng.choice(["SIGTERM", "SIGKILL"])
     elif kind.name == "disk-full":
         facts["left_bytes"] = rng.choice([0, 16, 48]) * 1024 * 1024
-    elif kind.name == "kill-client":
+    elif kind.name in ("kill-client", "pause-client"):
         facts["number"] = rng.randrange(10**6)
     elif kind.name == "power-loss":
         count = rng.choice([1, nodes])

@@ -87,8 +87,8 @@ from synod.cli.providers import providers_option
 )
 @address_option(
     "--direct-listen",
-    help="Address of a faster server for offers, peer traffic and unary gRPC calls. Nodes and Synod's "
-    "clients discover it, on the host of --listen.  [default: everything uses --listen]",
+    help="Another address, to which nodes and Synod's clients without TLS send with less CPU. They "
+    "discover it, on the host of --listen.  [default: everything uses --listen]",
 )
 @own_identity_options
 @option(

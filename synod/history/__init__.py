@@ -5,8 +5,8 @@
 ``docs/history-format.md``. The judge shares no code with the journal it judges.
 
 * ``record``, ``format``, ``client``: what is written, read back, and the client that writes it.
-* ``load``, ``kinds``: clients that do what is worth checking. ``invariants``, ``placements``: what must
-  hold of their keys, and of the cluster's.
+* ``load``, ``kinds``, ``etcd``: clients that do what is worth checking. ``invariants``, ``placements``: what
+  must hold of their keys, and of the cluster's.
 * ``check``, with ``model``, ``seen`` and ``tails``: the judge. ``report``: what it found.
 """
 

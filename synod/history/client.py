@@ -41,6 +41,8 @@ T = TypeVar("T")
 
 TAIL_ATTEMPTS = 3
 """A node drops a connection that is not read for 4 s, as when this process stalls on a loaded machine."""
+ETCD_LABEL_KEY = b"etcd/label"
+"""Where a transaction of etcd's API puts its label: its commit has none of its own."""
 
 
 def text(data: bytes) -> str:
@@ -101,7 +103,10 @@ def commit_json(commit: Commit) -> list[Any]:
         [text(change.key), None if change.value is None else text(change.value), change.lease]
         for change in commit.changes
     ]
-    return [commit.revision, commit.client.hex(), commit.sequence, commit.label, changes, commit.slot]
+    label = next(
+        (text(each.value or b"") for each in commit.changes if each.key == ETCD_LABEL_KEY), commit.label
+    )
+    return [commit.revision, commit.client.hex(), commit.sequence, label, changes, commit.slot]
 
 
 def error_json(error: JournalError) -> dict[str, Any]:

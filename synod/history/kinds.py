@@ -13,6 +13,7 @@ schedulers            capacity and ports given out twice: optimistic claims as s
 readers               stale reads: each node is asked by itself, not only who leads
 recipes               a lock that two hold, an item done twice or lost, a count that is off
 tails                 filtered tails that begin anywhere, and end, and begin again
+etcd                  etcd's API at any node: transactions, reads and watches (``etcd.Etcd``)
 mixed                 everything else at once (``load.Worker``)
 ====================  =======================================================================
 

@@ -40,6 +40,7 @@ from journal.offers import (
 )
 from journal.rpc.client.connector import new_connector
 from synod.history.client import RecordingClient, commit_json
+from synod.history.etcd import Etcd
 from synod.history.kinds import KINDS, Kind
 from synod.history.record import Recorder
 
@@ -162,6 +163,9 @@ class Worker(Kind):
         await self.client.scan(b"load/", b"load0", self._consistency())
 
 
+ALL_KINDS: dict[str, type[Kind]] = {MIXED: Worker, **KINDS, "etcd": Etcd}
+
+
 def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
     """Let a part of the offers give up early: their outcome is unknown then, and asked about."""
     rng = random.Random(seed)
@@ -247,7 +251,7 @@ class Load:
     tail: bool = True
     name: str = field(default="load")
     kinds: tuple[str, ...] = (MIXED,)
-    """What its clients are, in turn: ``mixed``, or one of ``kinds.KINDS``."""
+    """What its clients are, in turn: each one of ``ALL_KINDS``."""
     after: int = 0
     """From where its tails follow."""
     impatient: float = 0.0
@@ -282,7 +286,7 @@ async def run(
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"
-                    kind = KINDS.get(load.kinds[number % len(load.kinds)], Worker)
+                    kind = ALL_KINDS[load.kinds[number % len(load.kinds)]]
                     clients.start_soon(_client, name, kind, endpoints, cluster, recorder, load, stop)
             nursery.cancel_scope.cancel()
 
@@ -298,14 +302,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--pause-s", type=float, default=0.02)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--no-tail", action="store_true")
-    parser.add_argument("--kinds", default=MIXED, help=f"{MIXED}, {', '.join(KINDS)}; with commas")
+    parser.add_argument("--kinds", default=MIXED, help=f"{', '.join(ALL_KINDS)}; with commas")
     parser.add_argument("--after", type=int, default=0, help="from which revision on its tails follow")
     parser.add_argument("--impatient", type=float, default=0.0, help="fraction of offers that time out early")
     parser.add_argument("--first-op", type=int, default=0, help="its operations are counted from there on")
     parser.add_argument("--leashed", action="store_true", help="exit when standard input closes")
     o = parser.parse_args(arguments)
     kinds = tuple(o.kinds.split(","))
-    if unknown := [kind for kind in kinds if kind != MIXED and kind not in KINDS]:
+    if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
         parser.error(f"--kinds: there is no kind {unknown[0]!r}")
     recorder = Recorder(o.file, first_op=o.first_op)
     load = Load(o.clients, o.workers, o.pause_s, o.seed, not o.no_tail, o.name, kinds, o.after, o.impatient)

@@ -1,12 +1,13 @@
 """The pytest plugin of ``make conformance``: prints a row for each client that tests are marked with.
 
-A client is named like its package: at conda-forge (``conda.txt``), at npm or at PyPI.
+A client is named like its package: at conda-forge (``conda.txt``), at npm, at PyPI or in Debian.
 With ``--client-table PAGE``, a run that reaches every test also writes the table at the end of that page.
 """
 
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 from collections import defaultdict
 from importlib import metadata
@@ -18,6 +19,7 @@ CONDA = Path(sys.prefix) / "conformance"
 """Where ``scripts/setup-conformance`` installs. Some clients have an environment of their own beside it."""
 AIRFLOW = Path(sys.prefix) / "conformance-airflow"
 NODE_MODULES = Path(__file__).parents[1] / "api" / "node" / "node_modules"
+OF_DEBIAN = ("etcd-client", "patroni")
 HEAD = "| client | version | result | tests |\n|---|---|---|---|\n"
 
 _clients: dict[str, str] = {}
@@ -32,6 +34,9 @@ def program(name: str, environment: str = "") -> Path:
 
 
 def version_of(name: str) -> str:
+    if name in OF_DEBIAN:
+        asked = ["dpkg-query", "--show", "--showformat=${source:Upstream-Version}", name]
+        return subprocess.run(asked, capture_output=True, text=True, check=False).stdout or "not installed"
     own = Path(f"{CONDA}-{name}")
     installed = own if own.exists() else CONDA
     package = name.removesuffix("2") if own.exists() else name  # traefik2

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LATE_S = 4.0
+BALANCER, BALANCED_S = "balancer:7401", 2.0
 LOST = "the connection to the node was lost"
 
 
@@ -82,7 +84,7 @@ class SimConnection:
             if rng.random() < options.edge_late:
                 due += rng.random() * LATE_S
         if not is_lost:
-            world.at(due, lambda: self._arrive(data, call))
+            world.at(due, partial(self._arrive, data, call, self._local.forwards))
         elif rng.random() < 0.5:
             world.after(rng.random(), lambda: call.answer(Unavailable(LOST)))
         await call.done.wait()
@@ -92,11 +94,11 @@ class SimConnection:
         assert result is not None
         return result
 
-    def _arrive(self, data: bytes, call: _Submit | None) -> None:
+    def _arrive(self, data: bytes, call: _Submit | None, forward: bool = False) -> None:
         host, world = self._host, self._world
         life = host.life
         if host.is_paused and life is not None:
-            host.hold(lambda: self._arrive(data, call))
+            host.hold(lambda: self._arrive(data, call, forward))
             return
         if life is None or not life.is_ready:
             if call is not None:
@@ -109,13 +111,19 @@ class SimConnection:
                 self._reply(life, call, result)
 
         try:
-            life.node.submit(data, reply)
+            life.node.submit(data, reply, forward=forward)
         except JournalError as error:
             reply(self._refusal(life, error))
             return
         # What was refused is promised not to have any effect, and no stream repeats it by itself.
         # What was taken in may come again, as it does from a client that heard nothing.
-        if call is not None and world.network.is_faulty and self._rng.random() < world.options.edge_repeat:
+        # What is forwarded may be refused yet.
+        if (
+            call
+            and not forward
+            and world.network.is_faulty
+            and self._rng.random() < world.options.edge_repeat
+        ):
             world.after(self._rng.random() * LATE_S, lambda: self._arrive(data, None))
 
     @staticmethod
@@ -278,6 +286,27 @@ class SimConnection:
         self._is_closed = True
 
 
+class Balanced:
+    """A connection through a load balancer, which leads to another node every few seconds."""
+
+    endpoint = BALANCER
+
+    def __init__(self, world: World, place: int) -> None:
+        self.forwards = False
+        self._world, self._place = world, place
+        self._connections: dict[int, SimConnection] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        world = self._world
+        hosts = [host for host in world.hosts.values() if host.is_up] or list(world.hosts.values())
+        host = hosts[(self._place + int(world.now / BALANCED_S)) % len(hosts)]
+        if host.number not in self._connections:
+            self._connections[host.number] = SimConnection(world, self._place, host)
+        connection = self._connections[host.number]
+        connection._local.forwards = self.forwards
+        return getattr(connection, name)
+
+
 class SimConnector:
     """Implements ``journal.connection.Connector`` for the client at ``place``."""
 
@@ -287,6 +316,10 @@ class SimConnector:
 
     async def connect(self, endpoint: str) -> Connection:
         await trio.lowlevel.checkpoint()
+        if self._world.options.one_address:
+            if endpoint != BALANCER:
+                raise NotSent(f"no route to {endpoint}")
+            return Balanced(self._world, self._place)
         for host in self._world.hosts.values():
             if host.is_at(endpoint):
                 return SimConnection(self._world, self._place, host)

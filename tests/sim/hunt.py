@@ -43,7 +43,8 @@ class Mutant:
     """What else is done to the drawn options."""
 
     def options(self, seed: int) -> Options:
-        return self.shape(draw(seed, pressure=self.pressure).with_settings(list(self.settings)))
+        drawn = draw(seed, pressure=self.pressure)
+        return self.shape(drawn.with_settings(["one_address=no", *self.settings]))
 
 
 MUTANTS: dict[str, Mutant] = {}

@@ -118,6 +118,8 @@ class Options:
     """Requests that arrive seconds later, when the client has long turned elsewhere."""
     edge_repeat: float = 0.0
     """Submits that arrive twice."""
+    one_address: bool = False
+    """Clients reach only a load balancer, so nodes forward their calls."""
 
     # -- faults: mean seconds between two of a kind; 0: none ---------------------------
     partition_s: float = 0.0
@@ -320,7 +322,7 @@ def draw(seed: int, *, pressure: bool | None = None) -> Options:
         options = replace(options, storm_s=min(options.storm_s, 4.0), clients=min(options.clients, 2))
     if not any(options.weights):
         options = replace(options, weights=(1,) * len(KINDS))
-    return options
+    return replace(options, one_address=random.Random(f"synod-sim/address/{seed}").random() < 0.25)
 
 
 def _with_disks_and_members(options: Options, rng: random.Random) -> Options:

@@ -32,7 +32,7 @@ from journal.offers import (
 from journal.types import Revision
 from synod.history.client import RecordingClient, commit_json, record_json, text
 from synod.history.record import Recorder
-from tests.sim.edge import SimConnection, SimConnector
+from tests.sim.edge import BALANCER, SimConnection, SimConnector
 from tests.sim.host import endpoint, limits_of
 from tests.sim.options import KINDS, Options
 from tests.sim.world import World
@@ -64,7 +64,7 @@ def client_config(options: Options) -> ClientConfig:
 
 def connect_client(world: World, place: int) -> connect:
     return connect(
-        [endpoint(number) for number in world.hosts],
+        [BALANCER] if world.options.one_address else [endpoint(number) for number in world.hosts],
         connector=SimConnector(world, place),
         config=client_config(world.options),
         rng=world.rng(f"client/{place}"),

@@ -124,9 +124,9 @@ class GrpcConnection(Requests):
         """Send a batch in this very step; return what waits for its result."""
         if is_direct:
             return self._direct.submitted(
-                self._direct.begin(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data))
+                self._direct.begin(methods.SUBMIT_ONCE, pb.SubmitRequest(packed=data, forward=self.forwards))
             )
-        return self._submits.result_of(self._submits.begin(data))
+        return self._submits.result_of(self._submits.begin(data, forward=self.forwards))
 
     async def _get(self, request: pb.GetRequest) -> pb.GetReply:
         self._check_open()

@@ -1,7 +1,13 @@
-"""How a client reaches nodes: by its identity, else plain. What it does not use is not imported."""
+"""How a client reaches nodes: by its identity, else plain. What it does not use is not imported.
+
+gRPC's library has threads and state for the whole process, and a forked child that uses what its parent has
+started hangs or crashes. So such a child, like every client with an identity, uses the project's own HTTP/2.
+"""
 
 from __future__ import annotations
 
+import gc
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,15 +17,37 @@ from journal.security.access import find_access
 if TYPE_CHECKING:
     from journal.security.credentials import Credentials
 
+_grpc_pid: int | None = None
+"""The process that has begun to use gRPC's library: this one, or one that it was forked from."""
+
+
+def _in_child() -> None:
+    # Closed channels wait for the garbage collector, and the last one's destructor joins a thread that only
+    # the parent has. So nothing that was inherited is collected.
+    if _grpc_pid is not None:
+        gc.freeze()
+
+
+os.register_at_fork(after_in_child=_in_child)
+
 
 def new_connector(
-    cluster: str | None = None, identity: str | Path | Credentials | None = None, tls: str | None = None
+    cluster: str | None = None,
+    identity: str | Path | Credentials | None = None,
+    tls: str | None = None,
+    *,
+    may_fork: bool = False,
 ) -> Connector:
-    """Arguments as of ``journal.client.connect``. Raises ``InvalidRequest``, ``CredentialsUnusable``."""
+    """Arguments as of ``journal.client.connect``. ``may_fork``: do without gRPC's library in any case.
+
+    Raises ``InvalidRequest``, ``CredentialsUnusable``.
+    """
+    global _grpc_pid
     access = find_access(identity, tls)
-    if access is None:
+    if access is None and not may_fork and _grpc_pid in (None, os.getpid()):
         from journal.rpc.client.connection import GrpcConnector
 
+        _grpc_pid = os.getpid()
         return GrpcConnector(cluster)
     from journal.rpc.client.secure import SecureConnector
 

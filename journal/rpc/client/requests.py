@@ -44,6 +44,7 @@ class Requests(ABC):
     there for what each method promises."""
 
     _endpoint: str
+    forwards = False
 
     @property
     def endpoint(self) -> str:
@@ -146,7 +147,7 @@ class Requests(ABC):
     # -- leases ---------------------------------------------------------------------------
 
     async def lease_keep_alive(self, lease: int) -> int:
-        request = pb.LeaseKeepAliveRequest(lease=lease)
+        request = pb.LeaseKeepAliveRequest(lease=lease, leader_only=not self.forwards)
         reply: pb.LeaseKeepAliveReply = await self._call_stream(methods.LEASE_KEEP_ALIVE, request)
         if reply.HasField("error"):
             raise unpack_error(reply.error)

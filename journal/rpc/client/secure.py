@@ -1,7 +1,8 @@
 """A client with an identity: all its calls go by TLS to a node's one endpoint, on one connection.
 
 It is the project's own HTTP/2 (``rpc.http2``), which every node understands there, also one of an earlier
-version. So gRPC's library is not imported at all.
+version. So gRPC's library is not imported at all. A client without an identity that must do without that
+library (``connector``) goes the same way, in plaintext.
 """
 
 from __future__ import annotations
@@ -35,17 +36,17 @@ OPEN_S = 2.5
 
 class SecureConnector:
     """``journal.connection.Connector`` by an identity. ``cluster``: as of ``GrpcConnector``; None: the
-    identity's."""
+    identity's. Without ``access`` it speaks plaintext."""
 
-    def __init__(self, access: Access, cluster: str | None = None) -> None:
+    def __init__(self, access: Access | None, cluster: str | None = None) -> None:
         self._access = access
-        self.pin = Pin(cluster or access.credentials.identity.cluster)
+        self.pin = Pin(cluster or (access.credentials.identity.cluster if access else None))
         self._connections: set[SecureConnection] = set()
         self._is_closed = False
 
     @property
-    def credentials(self) -> Credentials:
-        return self._access.credentials
+    def credentials(self) -> Credentials | None:
+        return self._access.credentials if self._access else None
 
     async def connect(self, endpoint: str) -> SecureConnection:
         """Return a connection, which connects when it is used. Raises ``InvalidRequest``."""
@@ -66,7 +67,7 @@ class SecureConnector:
 class SecureLink(Link):
     """A node's endpoint, by TLS; or plain, where the node knows no other way and that is allowed."""
 
-    def __init__(self, endpoint: str, pin: Pin, access: Access) -> None:
+    def __init__(self, endpoint: str, pin: Pin, access: Access | None) -> None:
         super().__init__(endpoint, pin)
         self._access = access
 
@@ -103,6 +104,8 @@ class SecureLink(Link):
 
     async def _reached(self) -> Socket:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
+        if self._access is None:
+            return await Socket.open(host, port, self._lost)
         try:
             tunnel = Tunnel(self._access.credentials, self._endpoint)
             return await Socket.open(host, port, self._lost, tunnel)
@@ -117,7 +120,7 @@ class SecureConnection(Requests):
     """``journal.connection.Connection`` by TLS."""
 
     def __init__(
-        self, endpoint: str, pin: Pin, access: Access, closed: Callable[[SecureConnection], None]
+        self, endpoint: str, pin: Pin, access: Access | None, closed: Callable[[SecureConnection], None]
     ) -> None:
         self._endpoint = endpoint
         self._link = SecureLink(endpoint, pin, access)
@@ -129,7 +132,7 @@ class SecureConnection(Requests):
         self._link.close()
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
-        request = pb.SubmitRequest(packed=data)
+        request = pb.SubmitRequest(packed=data, forward=self.forwards)
         if self._turn.locked() or not self._link.is_open:
             async with self._turn:  # who calls first is sent first, also while there is no connection
                 await self._link.open()

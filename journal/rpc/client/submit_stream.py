@@ -29,9 +29,10 @@ from journal.witness import Pin
 class Batch:
     """A batch on its way, and who waits for its result."""
 
-    __slots__ = ("abandoned", "answered", "data", "error", "result", "written")
+    __slots__ = ("abandoned", "answered", "data", "error", "forward", "result", "written")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes, forward: bool) -> None:
+        self.forward = forward
         self.data = data
         self.answered = trio.Event()
         self.result: pb.SubmitResult | None = None
@@ -70,11 +71,11 @@ class Submits:
         self._wake = asyncio.Event()
         self._closed = False
 
-    def begin(self, data: bytes) -> Batch:
+    def begin(self, data: bytes, *, forward: bool = False) -> Batch:
         """Submit one batch; ``result_of`` it waits."""
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
-        batch = Batch(data)
+        batch = Batch(data, forward)
         self._outbox.append(batch)
         if not self._flush_posted:  # one wake-up of the other side serves all until it comes
             self._flush_posted = True
@@ -157,7 +158,7 @@ class Submits:
                 self._waiting.pop(number, None)
                 continue
             batch.written = True
-            await call.write(pb.SubmitRequest(id=number, packed=batch.data))
+            await call.write(pb.SubmitRequest(id=number, packed=batch.data, forward=batch.forward))
 
     def _fail(self, failure: JournalError | None) -> None:
         """Answer everything on the stream with why there will be no verdicts."""

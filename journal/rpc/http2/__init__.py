@@ -1,11 +1,10 @@
-"""The direct port: past gRPC's own server, with what nodes and clients say most often.
+"""gRPC over HTTP/2 without gRPC's library: a node's server, and the callers that matter most.
 
 gRPC for Python spends 150 to 180 µs of processor time on a call beside what the call is about, and about
 100 on a message of a stream at each end (docs/decisions.md). Two of HTTP/2's frames are little: so this
-package speaks it itself, in the loop of who uses it. gRPC's clients in any language may make calls here
-that take one request; peers' parcels (``rpc.peers.outgoing``) and our own client's offers and reads come
-here by themselves, when they have learned by gRPC where it is and whose. Everything else stays with
-gRPC's server.
+package speaks it itself, in the loop of who uses it. It serves every port of a node. Peers' parcels
+(``rpc.peers.outgoing``) and our own client's offers and reads are also sent by it: by TLS, or to a node's
+direct port, once they have learned by gRPC where that is and whose.
 
 * ``frames``: frames, settings and error codes, as bytes. ``table``: how large the headers' table may be.
   No I/O.

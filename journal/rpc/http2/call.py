@@ -1,4 +1,4 @@
-"""One call at the direct port: what came of it so far, and the way of its reply.
+"""One call to a node: what came of it so far, and the way of its reply.
 
 A connection takes it apart and writes its frames (``Carrier``); what serves it is for the port to say
 (``Acceptor``).
@@ -14,6 +14,15 @@ from journal.rpc.http2 import frames
 from journal.security.policy import Caller
 
 Connected = TypeVar("Connected", contravariant=True)
+
+
+class CallFailed(Exception):
+    """Ends a call with exactly this status of gRPC and this text."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = int(status)
+        self.text = text
 
 
 class Head(NamedTuple):
@@ -197,6 +206,9 @@ class Acceptor(Protocol[Connected]):
         """Count a connection in; False: there are too many."""
 
     def closed(self, connection: Connected) -> None: ...
+
+    def hand_over(self, connection: Connected, transport: asyncio.Transport, data: bytes) -> bool:
+        """Take away a connection that has begun to speak HTTP/1, with ``data``. False: that is not served."""
 
     def begun(self, call: Call) -> None:
         """Count a call in. It is over when this returns where it is refused, and ``receive`` is set where its

@@ -1,4 +1,4 @@
-"""The streams of a call as its handler sees them: what gRPC's context is at the other port."""
+"""The streams of a call as its handler sees them."""
 
 from __future__ import annotations
 

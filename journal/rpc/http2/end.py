@@ -29,6 +29,8 @@ class End:
         self._rest = b""
         self._has_begun = False
         self._has_settings = False
+        self._silent_checks = 0
+        """For a subclass to count; anything that comes resets it."""
         self._is_closing = False
         self._decoder = Decoder(HEADERS_BYTES_MAX)
         self._table_size = TableSize()
@@ -104,6 +106,7 @@ class End:
     def data_received(self, data: bytes) -> None:
         if self._is_closing:
             return
+        self._silent_checks = 0
         data = self._rest + data if self._rest else data
         try:
             at = 0 if self._has_begun else self._begin(data)

@@ -127,6 +127,9 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
             return self._seal.tls
         return self._transport.get_extra_info(name, default) if self._transport is not None else default
 
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._speaker = cast("asyncio.Protocol", protocol)
+
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._transport is not None and data:
             self._transport.write(self._seal.seal(data))

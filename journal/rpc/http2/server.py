@@ -1,4 +1,4 @@
-"""One client's connection to the direct port: HTTP/2 from its side, calls and replies from ours.
+"""One client's connection to a node: HTTP/2 from its side, calls and replies from ours.
 
 It takes apart what comes and hands each whole request to its ``Acceptor``; the replies that are ready in one
 turn of the loop are written together. Memory is bounded: calls and what has come of them by the acceptor,
@@ -96,6 +96,15 @@ class Connection(End, asyncio.Protocol):
             self._calls[stream].fail(_DEADLINE_EXCEEDED, "the request was not completed")
         self._unfinished = unfinished
 
+    def check_alive(self) -> None:
+        """Ping a client that has calls open and has been silent since the last call of this; end one that has
+        not answered since. The kernel notices a vanished host sooner, but not one behind a proxy."""
+        self._silent_checks = self._silent_checks + 1 if self._calls else 0
+        if self._silent_checks == 2:
+            self._write(frames.frame(frames.PING, 0, 0, bytes(8)))
+        elif self._silent_checks > 2:
+            self.abort()
+
     def largest_stream(self) -> Call:
         """Return the call with the most of ``stream_bytes``."""
         waiting = {call: call.held for call in self._calls.values() if call.is_paced}
@@ -126,7 +135,7 @@ class Connection(End, asyncio.Protocol):
             return
         self._transport.set_write_buffer_limits(high=_UNREAD_BYTES)
         notice_silence(self._transport.get_extra_info("socket"))
-        self._out.append(
+        self._out.append(  # it goes out once the client has shown that it speaks HTTP/2
             frames.settings(
                 {
                     frames.MAX_CONCURRENT_STREAMS: self._acceptor.streams_max,
@@ -136,7 +145,6 @@ class Connection(End, asyncio.Protocol):
             )
             + frames.window_update(0, RECEIVE_WINDOW_BYTES - frames.WINDOW_AT_FIRST)
         )
-        self._flush()
         self._timer = self._loop.call_later(PREFACE_S, self.abort)
 
     def connection_lost(self, _error: Exception | None) -> None:
@@ -172,9 +180,16 @@ class Connection(End, asyncio.Protocol):
     def _begin(self, data: bytes) -> int:
         preface = frames.PREFACE
         if not preface.startswith(data[: len(preface)]):
-            raise Http2Error(Code.PROTOCOL_ERROR, "this port speaks gRPC: HTTP/2, without TLS")
-        self._has_begun = len(data) >= len(preface)
-        return len(preface) if self._has_begun else 0
+            is_http1 = data[:1].isupper() and not data.startswith(preface[:3])
+            if not (is_http1 and self._transport and self._acceptor.hand_over(self, self._transport, data)):
+                raise Http2Error(Code.PROTOCOL_ERROR, "this port speaks gRPC: HTTP/2, without TLS")
+            self.connection_lost(None)
+            return len(data)
+        if len(data) < len(preface):
+            return 0
+        self._has_begun = True
+        self._flush()
+        return len(preface)
 
     def _take_data(self, flags: int, stream: int, payload: bytes) -> None:
         call = self._calls.get(stream)

@@ -90,16 +90,18 @@ SNAPSHOT_MODE_FIRST: SnapshotMode
 SNAPSHOT_MODE_IF_COMPACTED: SnapshotMode
 
 class SubmitRequest(_message.Message):
-    __slots__ = ("id", "packed", "batch", "receipt_values")
+    __slots__ = ("id", "packed", "batch", "receipt_values", "forward")
     ID_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_VALUES_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_FIELD_NUMBER: _ClassVar[int]
     id: int
     packed: bytes
     batch: Batch
     receipt_values: bool
-    def __init__(self, id: _Optional[int] = ..., packed: _Optional[bytes] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., receipt_values: _Optional[bool] = ...) -> None: ...
+    forward: bool
+    def __init__(self, id: _Optional[int] = ..., packed: _Optional[bytes] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., receipt_values: _Optional[bool] = ..., forward: _Optional[bool] = ...) -> None: ...
 
 class Batch(_message.Message):
     __slots__ = ("client", "acked", "base", "offers")
@@ -429,7 +431,7 @@ class ScanReply(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., next: _Optional[bytes] = ..., columns: _Optional[bytes] = ..., history: _Optional[str] = ...) -> None: ...
 
 class TailRequest(_message.Message):
-    __slots__ = ("after", "prefixes", "snapshot", "consistency", "at_least", "progress_ms", "packed", "keys", "history", "knows_heartbeats")
+    __slots__ = ("after", "prefixes", "snapshot", "consistency", "at_least", "progress_ms", "packed", "keys", "history", "knows_heartbeats", "in_parts")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     PREFIXES_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
@@ -440,6 +442,7 @@ class TailRequest(_message.Message):
     KEYS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     KNOWS_HEARTBEATS_FIELD_NUMBER: _ClassVar[int]
+    IN_PARTS_FIELD_NUMBER: _ClassVar[int]
     after: int
     prefixes: _containers.RepeatedScalarFieldContainer[bytes]
     snapshot: SnapshotMode
@@ -450,10 +453,11 @@ class TailRequest(_message.Message):
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     history: str
     knows_heartbeats: bool
-    def __init__(self, after: _Optional[int] = ..., prefixes: _Optional[_Iterable[bytes]] = ..., snapshot: _Optional[_Union[SnapshotMode, str]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., progress_ms: _Optional[int] = ..., packed: _Optional[bool] = ..., keys: _Optional[_Iterable[bytes]] = ..., history: _Optional[str] = ..., knows_heartbeats: _Optional[bool] = ...) -> None: ...
+    in_parts: bool
+    def __init__(self, after: _Optional[int] = ..., prefixes: _Optional[_Iterable[bytes]] = ..., snapshot: _Optional[_Union[SnapshotMode, str]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., progress_ms: _Optional[int] = ..., packed: _Optional[bool] = ..., keys: _Optional[_Iterable[bytes]] = ..., history: _Optional[str] = ..., knows_heartbeats: _Optional[bool] = ..., in_parts: _Optional[bool] = ...) -> None: ...
 
 class TailMessage(_message.Message):
-    __slots__ = ("first", "last", "commits", "packed", "current", "snapshot", "history")
+    __slots__ = ("first", "last", "commits", "packed", "current", "snapshot", "history", "part")
     FIRST_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
@@ -461,6 +465,7 @@ class TailMessage(_message.Message):
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
     first: int
     last: int
     commits: _containers.RepeatedCompositeFieldContainer[Commit]
@@ -468,7 +473,8 @@ class TailMessage(_message.Message):
     current: int
     snapshot: SnapshotPage
     history: str
-    def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ..., commits: _Optional[_Iterable[_Union[Commit, _Mapping]]] = ..., packed: _Optional[bytes] = ..., current: _Optional[int] = ..., snapshot: _Optional[_Union[SnapshotPage, _Mapping]] = ..., history: _Optional[str] = ...) -> None: ...
+    part: _containers.RepeatedCompositeFieldContainer[Change]
+    def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ..., commits: _Optional[_Iterable[_Union[Commit, _Mapping]]] = ..., packed: _Optional[bytes] = ..., current: _Optional[int] = ..., snapshot: _Optional[_Union[SnapshotPage, _Mapping]] = ..., history: _Optional[str] = ..., part: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
 
 class SnapshotPage(_message.Message):
     __slots__ = ("begin", "end", "records")
@@ -529,10 +535,12 @@ class LeaseGrantReply(_message.Message):
     def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., revision: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class LeaseKeepAliveRequest(_message.Message):
-    __slots__ = ("lease",)
+    __slots__ = ("lease", "leader_only")
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ONLY_FIELD_NUMBER: _ClassVar[int]
     lease: int
-    def __init__(self, lease: _Optional[int] = ...) -> None: ...
+    leader_only: bool
+    def __init__(self, lease: _Optional[int] = ..., leader_only: _Optional[bool] = ...) -> None: ...
 
 class LeaseKeepAliveReply(_message.Message):
     __slots__ = ("lease", "ttl_ms", "error")
@@ -559,28 +567,34 @@ class LeaseRevokeReply(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class LeaseInfoRequest(_message.Message):
-    __slots__ = ("lease", "consistency", "at_least")
+    __slots__ = ("lease", "consistency", "at_least", "start", "limit_bytes")
     LEASE_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_BYTES_FIELD_NUMBER: _ClassVar[int]
     lease: int
     consistency: Consistency
     at_least: int
-    def __init__(self, lease: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ...) -> None: ...
+    start: bytes
+    limit_bytes: int
+    def __init__(self, lease: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., start: _Optional[bytes] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
 
 class LeaseInfoReply(_message.Message):
-    __slots__ = ("lease", "ttl_ms", "granted_revision", "keys", "revision")
+    __slots__ = ("lease", "ttl_ms", "granted_revision", "keys", "revision", "next")
     LEASE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     GRANTED_REVISION_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
     lease: int
     ttl_ms: int
     granted_revision: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     revision: int
-    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., granted_revision: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ...) -> None: ...
+    next: bytes
+    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., granted_revision: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class OutcomeRequest(_message.Message):
     __slots__ = ("client", "sequence", "consistency", "at_least")

@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from journal.rpc.pb import journal_pb2 as journal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0bpaxos.proto\x12\x0esynod.paxos.v1\"\x07\n\x05\x45mpty\"m\n\x06Parcel\x12+\n\tenvelopes\x18\x01 \x03(\x0b\x32\x18.synod.paxos.v1.Envelope\x12\x0c\n\x04part\x18\x02 \x01(\x0c\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\x0c\n\x04ping\x18\x04 \x01(\x04\x12\x0c\n\x04pong\x18\x05 \x01(\x04\"\xd0\x07\n\x08\x45nvelope\x12+\n\x08pre_vote\x18\x01 \x01(\x0b\x32\x17.synod.paxos.v1.PreVoteH\x00\x12\x36\n\x0epre_vote_reply\x18\x02 \x01(\x0b\x32\x1c.synod.paxos.v1.PreVoteReplyH\x00\x12*\n\x07prepare\x18\x03 \x01(\x0b\x32\x17.synod.paxos.v1.PrepareH\x00\x12*\n\x07promise\x18\x04 \x01(\x0b\x32\x17.synod.paxos.v1.PromiseH\x00\x12$\n\x04nack\x18\x05 \x01(\x0b\x32\x14.synod.paxos.v1.NackH\x00\x12(\n\x06\x61\x63\x63\x65pt\x18\x06 \x01(\x0b\x32\x16.synod.paxos.v1.AcceptH\x00\x12,\n\x08\x61\x63\x63\x65pted\x18\x07 \x01(\x0b\x32\x18.synod.paxos.v1.AcceptedH\x00\x12.\n\theartbeat\x18\x08 \x01(\x0b\x32\x19.synod.paxos.v1.HeartbeatH\x00\x12\x39\n\x0fheartbeat_reply\x18\t \x01(\x0b\x32\x1e.synod.paxos.v1.HeartbeatReplyH\x00\x12&\n\x05learn\x18\n \x01(\x0b\x32\x15.synod.paxos.v1.LearnH\x00\x12*\n\x07learned\x18\x0b \x01(\x0b\x32\x17.synod.paxos.v1.LearnedH\x00\x12/\n\nread_index\x18\x0c \x01(\x0b\x32\x19.synod.paxos.v1.ReadIndexH\x00\x12:\n\x10read_index_reply\x18\r \x01(\x0b\x32\x1e.synod.paxos.v1.ReadIndexReplyH\x00\x12-\n\ttake_over\x18\x0e \x01(\x0b\x32\x18.synod.paxos.v1.TakeOverH\x00\x12*\n\x07trimmed\x18\x0f \x01(\x0b\x32\x17.synod.paxos.v1.TrimmedH\x00\x12\x33\n\x0csnapshot_ask\x18\x10 \x01(\x0b\x32\x1b.synod.paxos.v1.SnapshotAskH\x00\x12\x37\n\x0esnapshot_chunk\x18\x11 \x01(\x0b\x32\x1d.synod.paxos.v1.SnapshotChunkH\x00\x12;\n\x10snapshot_refused\x18\x12 \x01(\x0b\x32\x1f.synod.paxos.v1.SnapshotRefusedH\x00\x12$\n\x04show\x18\x13 \x01(\x0b\x32\x14.synod.paxos.v1.ShowH\x00\x12&\n\x05shown\x18\x14 \x01(\x0b\x32\x15.synod.paxos.v1.ShownH\x00\x42\t\n\x07message\"%\n\x06\x42\x61llot\x12\r\n\x05round\x18\x01 \x01(\x04\x12\x0c\n\x04node\x18\x02 \x01(\r\"T\n\rAcceptedValue\x12\x0c\n\x04slot\x18\x01 \x01(\x04\x12&\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05value\x18\x03 \x01(\x0c\"A\n\tLostValue\x12\x0c\n\x04slot\x18\x01 \x01(\x04\x12&\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\"7\n\x07Reached\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\r\n\x05start\x18\x02 \x01(\x06\x12\x0f\n\x07\x62\x61tches\x18\x03 \x01(\x04\"A\n\x07PreVote\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"\x81\x01\n\x0cPreVoteReply\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0f\n\x07granted\x18\x02 \x01(\x08\x12(\n\x08promised\x18\x03 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x04 \x01(\x04\"@\n\x07Prepare\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\"\xaa\x01\n\x07Promise\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x03 \x01(\x04\x12/\n\x08\x61\x63\x63\x65pted\x18\x04 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue\x12\'\n\x04lost\x18\x05 \x03(\x0b\x32\x19.synod.paxos.v1.LostValue\"X\n\x04Nack\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12(\n\x08promised\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\"]\n\x06\x41\x63\x63\x65pt\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0c\n\x04slot\x18\x02 \x01(\x04\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63hosen\x18\x04 \x01(\x04\"A\n\x08\x41\x63\x63\x65pted\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05slots\x18\x02 \x03(\x04\"\xa5\x01\n\tHeartbeat\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\x12\r\n\x05probe\x18\x03 \x01(\x04\x12(\n\x07reached\x18\x04 \x03(\x0b\x32\x17.synod.paxos.v1.Reached\x12\x0f\n\x07\x65xcused\x18\x05 \x03(\r\x12\x16\n\x0esnapshot_bytes\x18\x06 \x01(\x04\"\xe8\x01\n\x0eHeartbeatReply\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05probe\x18\x02 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x03 \x01(\x04\x12\x0c\n\x04\x66ull\x18\x04 \x01(\x08\x12(\n\x07reached\x18\x05 \x03(\x0b\x32\x17.synod.paxos.v1.Reached\x12\x12\n\ncompact_to\x18\x06 \x01(\x04\x12\x10\n\x08overfull\x18\x07 \x01(\x08\x12\x10\n\x08\x63\x61n_rest\x18\x08 \x01(\x08\x12\r\n\x05rests\x18\t \x01(\x08\x12\x10\n\x08\x66or_room\x18\n \x01(\x04\"$\n\x05Learn\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04last\x18\x02 \x01(\x04\"I\n\x07Learned\x12\x0e\n\x06\x63hosen\x18\x01 \x01(\x04\x12.\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue\"\x19\n\tReadIndex\x12\x0c\n\x04read\x18\x01 \x01(\x04\":\n\x0eReadIndexReply\x12\x0c\n\x04read\x18\x01 \x01(\x04\x12\x11\n\x04slot\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x07\n\x05_slot\"B\n\x08TakeOver\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"(\n\x07Trimmed\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"*\n\x0bSnapshotAsk\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\x0c\"\\\n\rSnapshotChunk\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\x0c\x12\x0f\n\x07records\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08\x63hecksum\x18\x05 \x01(\r\"=\n\x0fSnapshotRefused\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\x0c\n\x04gone\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\"#\n\x04Show\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04last\x18\x02 \x01(\x04\"7\n\x05Shown\x12.\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue2E\n\x04Peer\x12=\n\x08\x45xchange\x12\x16.synod.paxos.v1.Parcel\x1a\x15.synod.paxos.v1.Empty(\x01\x30\x01\x42\x18Z\x16synod/paxos/v1;paxosv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0bpaxos.proto\x12\x0esynod.paxos.v1\x1a\rjournal.proto\"\x07\n\x05\x45mpty\"m\n\x06Parcel\x12+\n\tenvelopes\x18\x01 \x03(\x0b\x32\x18.synod.paxos.v1.Envelope\x12\x0c\n\x04part\x18\x02 \x01(\x0c\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\x0c\n\x04ping\x18\x04 \x01(\x04\x12\x0c\n\x04pong\x18\x05 \x01(\x04\"\xac\x08\n\x08\x45nvelope\x12+\n\x08pre_vote\x18\x01 \x01(\x0b\x32\x17.synod.paxos.v1.PreVoteH\x00\x12\x36\n\x0epre_vote_reply\x18\x02 \x01(\x0b\x32\x1c.synod.paxos.v1.PreVoteReplyH\x00\x12*\n\x07prepare\x18\x03 \x01(\x0b\x32\x17.synod.paxos.v1.PrepareH\x00\x12*\n\x07promise\x18\x04 \x01(\x0b\x32\x17.synod.paxos.v1.PromiseH\x00\x12$\n\x04nack\x18\x05 \x01(\x0b\x32\x14.synod.paxos.v1.NackH\x00\x12(\n\x06\x61\x63\x63\x65pt\x18\x06 \x01(\x0b\x32\x16.synod.paxos.v1.AcceptH\x00\x12,\n\x08\x61\x63\x63\x65pted\x18\x07 \x01(\x0b\x32\x18.synod.paxos.v1.AcceptedH\x00\x12.\n\theartbeat\x18\x08 \x01(\x0b\x32\x19.synod.paxos.v1.HeartbeatH\x00\x12\x39\n\x0fheartbeat_reply\x18\t \x01(\x0b\x32\x1e.synod.paxos.v1.HeartbeatReplyH\x00\x12&\n\x05learn\x18\n \x01(\x0b\x32\x15.synod.paxos.v1.LearnH\x00\x12*\n\x07learned\x18\x0b \x01(\x0b\x32\x17.synod.paxos.v1.LearnedH\x00\x12/\n\nread_index\x18\x0c \x01(\x0b\x32\x19.synod.paxos.v1.ReadIndexH\x00\x12:\n\x10read_index_reply\x18\r \x01(\x0b\x32\x1e.synod.paxos.v1.ReadIndexReplyH\x00\x12-\n\ttake_over\x18\x0e \x01(\x0b\x32\x18.synod.paxos.v1.TakeOverH\x00\x12*\n\x07trimmed\x18\x0f \x01(\x0b\x32\x17.synod.paxos.v1.TrimmedH\x00\x12\x33\n\x0csnapshot_ask\x18\x10 \x01(\x0b\x32\x1b.synod.paxos.v1.SnapshotAskH\x00\x12\x37\n\x0esnapshot_chunk\x18\x11 \x01(\x0b\x32\x1d.synod.paxos.v1.SnapshotChunkH\x00\x12;\n\x10snapshot_refused\x18\x12 \x01(\x0b\x32\x1f.synod.paxos.v1.SnapshotRefusedH\x00\x12$\n\x04show\x18\x13 \x01(\x0b\x32\x14.synod.paxos.v1.ShowH\x00\x12&\n\x05shown\x18\x14 \x01(\x0b\x32\x15.synod.paxos.v1.ShownH\x00\x12*\n\x07\x66orward\x18\x15 \x01(\x0b\x32\x17.synod.paxos.v1.ForwardH\x00\x12.\n\tforwarded\x18\x16 \x01(\x0b\x32\x19.synod.paxos.v1.ForwardedH\x00\x42\t\n\x07message\"%\n\x06\x42\x61llot\x12\r\n\x05round\x18\x01 \x01(\x04\x12\x0c\n\x04node\x18\x02 \x01(\r\"T\n\rAcceptedValue\x12\x0c\n\x04slot\x18\x01 \x01(\x04\x12&\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05value\x18\x03 \x01(\x0c\"A\n\tLostValue\x12\x0c\n\x04slot\x18\x01 \x01(\x04\x12&\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\"7\n\x07Reached\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\r\n\x05start\x18\x02 \x01(\x06\x12\x0f\n\x07\x62\x61tches\x18\x03 \x01(\x04\"A\n\x07PreVote\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"\x81\x01\n\x0cPreVoteReply\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0f\n\x07granted\x18\x02 \x01(\x08\x12(\n\x08promised\x18\x03 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x04 \x01(\x04\"@\n\x07Prepare\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\"\xaa\x01\n\x07Promise\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x03 \x01(\x04\x12/\n\x08\x61\x63\x63\x65pted\x18\x04 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue\x12\'\n\x04lost\x18\x05 \x03(\x0b\x32\x19.synod.paxos.v1.LostValue\"X\n\x04Nack\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12(\n\x08promised\x18\x02 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\"]\n\x06\x41\x63\x63\x65pt\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0c\n\x04slot\x18\x02 \x01(\x04\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63hosen\x18\x04 \x01(\x04\"A\n\x08\x41\x63\x63\x65pted\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05slots\x18\x02 \x03(\x04\"\xbd\x01\n\tHeartbeat\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\x12\r\n\x05probe\x18\x03 \x01(\x04\x12(\n\x07reached\x18\x04 \x03(\x0b\x32\x17.synod.paxos.v1.Reached\x12\x0f\n\x07\x65xcused\x18\x05 \x03(\r\x12\x16\n\x0esnapshot_bytes\x18\x06 \x01(\x04\x12\x16\n\x0etakes_forwards\x18\x07 \x01(\x08\"\xe8\x01\n\x0eHeartbeatReply\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05probe\x18\x02 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x03 \x01(\x04\x12\x0c\n\x04\x66ull\x18\x04 \x01(\x08\x12(\n\x07reached\x18\x05 \x03(\x0b\x32\x17.synod.paxos.v1.Reached\x12\x12\n\ncompact_to\x18\x06 \x01(\x04\x12\x10\n\x08overfull\x18\x07 \x01(\x08\x12\x10\n\x08\x63\x61n_rest\x18\x08 \x01(\x08\x12\r\n\x05rests\x18\t \x01(\x08\x12\x10\n\x08\x66or_room\x18\n \x01(\x04\"$\n\x05Learn\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04last\x18\x02 \x01(\x04\"I\n\x07Learned\x12\x0e\n\x06\x63hosen\x18\x01 \x01(\x04\x12.\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue\"\x19\n\tReadIndex\x12\x0c\n\x04read\x18\x01 \x01(\x04\":\n\x0eReadIndexReply\x12\x0c\n\x04read\x18\x01 \x01(\x04\x12\x11\n\x04slot\x18\x02 \x01(\x04H\x00\x88\x01\x01\x42\x07\n\x05_slot\"B\n\x08TakeOver\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"(\n\x07Trimmed\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0e\n\x06\x63hosen\x18\x02 \x01(\x04\"*\n\x0bSnapshotAsk\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\x0c\"\\\n\rSnapshotChunk\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\x0c\x12\x0f\n\x07records\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08\x63hecksum\x18\x05 \x01(\r\"=\n\x0fSnapshotRefused\x12\x0c\n\x04view\x18\x01 \x01(\x04\x12\x0c\n\x04gone\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\"#\n\x04Show\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04last\x18\x02 \x01(\x04\"7\n\x05Shown\x12.\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1d.synod.paxos.v1.AcceptedValue\"\x80\x01\n\x07\x46orward\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05start\x18\x02 \x01(\x06\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x0c\n\x04kind\x18\x04 \x01(\r\x12\x10\n\x08\x61rgument\x18\x05 \x01(\x0c\x12\x0e\n\x06\x63\x61ller\x18\x06 \x01(\x0c\"\x9b\x01\n\tForwarded\x12&\n\x06\x62\x61llot\x18\x01 \x01(\x0b\x32\x16.synod.paxos.v1.Ballot\x12\r\n\x05start\x18\x02 \x01(\x06\x12\x0e\n\x06number\x18\x03 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\x04 \x01(\x04\x12\x0e\n\x06result\x18\x05 \x01(\x0c\x12&\n\x05\x65rror\x18\x06 \x01(\x0b\x32\x17.synod.journal.v1.Error2E\n\x04Peer\x12=\n\x08\x45xchange\x12\x16.synod.paxos.v1.Parcel\x1a\x15.synod.paxos.v1.Empty(\x01\x30\x01\x42\x18Z\x16synod/paxos/v1;paxosv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,60 +33,64 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'paxos_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\026synod/paxos/v1;paxosv1'
-  _globals['_EMPTY']._serialized_start=31
-  _globals['_EMPTY']._serialized_end=38
-  _globals['_PARCEL']._serialized_start=40
-  _globals['_PARCEL']._serialized_end=149
-  _globals['_ENVELOPE']._serialized_start=152
-  _globals['_ENVELOPE']._serialized_end=1128
-  _globals['_BALLOT']._serialized_start=1130
-  _globals['_BALLOT']._serialized_end=1167
-  _globals['_ACCEPTEDVALUE']._serialized_start=1169
-  _globals['_ACCEPTEDVALUE']._serialized_end=1253
-  _globals['_LOSTVALUE']._serialized_start=1255
-  _globals['_LOSTVALUE']._serialized_end=1320
-  _globals['_REACHED']._serialized_start=1322
-  _globals['_REACHED']._serialized_end=1377
-  _globals['_PREVOTE']._serialized_start=1379
-  _globals['_PREVOTE']._serialized_end=1444
-  _globals['_PREVOTEREPLY']._serialized_start=1447
-  _globals['_PREVOTEREPLY']._serialized_end=1576
-  _globals['_PREPARE']._serialized_start=1578
-  _globals['_PREPARE']._serialized_end=1642
-  _globals['_PROMISE']._serialized_start=1645
-  _globals['_PROMISE']._serialized_end=1815
-  _globals['_NACK']._serialized_start=1817
-  _globals['_NACK']._serialized_end=1905
-  _globals['_ACCEPT']._serialized_start=1907
-  _globals['_ACCEPT']._serialized_end=2000
-  _globals['_ACCEPTED']._serialized_start=2002
-  _globals['_ACCEPTED']._serialized_end=2067
-  _globals['_HEARTBEAT']._serialized_start=2070
-  _globals['_HEARTBEAT']._serialized_end=2235
-  _globals['_HEARTBEATREPLY']._serialized_start=2238
-  _globals['_HEARTBEATREPLY']._serialized_end=2470
-  _globals['_LEARN']._serialized_start=2472
-  _globals['_LEARN']._serialized_end=2508
-  _globals['_LEARNED']._serialized_start=2510
-  _globals['_LEARNED']._serialized_end=2583
-  _globals['_READINDEX']._serialized_start=2585
-  _globals['_READINDEX']._serialized_end=2610
-  _globals['_READINDEXREPLY']._serialized_start=2612
-  _globals['_READINDEXREPLY']._serialized_end=2670
-  _globals['_TAKEOVER']._serialized_start=2672
-  _globals['_TAKEOVER']._serialized_end=2738
-  _globals['_TRIMMED']._serialized_start=2740
-  _globals['_TRIMMED']._serialized_end=2780
-  _globals['_SNAPSHOTASK']._serialized_start=2782
-  _globals['_SNAPSHOTASK']._serialized_end=2824
-  _globals['_SNAPSHOTCHUNK']._serialized_start=2826
-  _globals['_SNAPSHOTCHUNK']._serialized_end=2918
-  _globals['_SNAPSHOTREFUSED']._serialized_start=2920
-  _globals['_SNAPSHOTREFUSED']._serialized_end=2981
-  _globals['_SHOW']._serialized_start=2983
-  _globals['_SHOW']._serialized_end=3018
-  _globals['_SHOWN']._serialized_start=3020
-  _globals['_SHOWN']._serialized_end=3075
-  _globals['_PEER']._serialized_start=3077
-  _globals['_PEER']._serialized_end=3146
+  _globals['_EMPTY']._serialized_start=46
+  _globals['_EMPTY']._serialized_end=53
+  _globals['_PARCEL']._serialized_start=55
+  _globals['_PARCEL']._serialized_end=164
+  _globals['_ENVELOPE']._serialized_start=167
+  _globals['_ENVELOPE']._serialized_end=1235
+  _globals['_BALLOT']._serialized_start=1237
+  _globals['_BALLOT']._serialized_end=1274
+  _globals['_ACCEPTEDVALUE']._serialized_start=1276
+  _globals['_ACCEPTEDVALUE']._serialized_end=1360
+  _globals['_LOSTVALUE']._serialized_start=1362
+  _globals['_LOSTVALUE']._serialized_end=1427
+  _globals['_REACHED']._serialized_start=1429
+  _globals['_REACHED']._serialized_end=1484
+  _globals['_PREVOTE']._serialized_start=1486
+  _globals['_PREVOTE']._serialized_end=1551
+  _globals['_PREVOTEREPLY']._serialized_start=1554
+  _globals['_PREVOTEREPLY']._serialized_end=1683
+  _globals['_PREPARE']._serialized_start=1685
+  _globals['_PREPARE']._serialized_end=1749
+  _globals['_PROMISE']._serialized_start=1752
+  _globals['_PROMISE']._serialized_end=1922
+  _globals['_NACK']._serialized_start=1924
+  _globals['_NACK']._serialized_end=2012
+  _globals['_ACCEPT']._serialized_start=2014
+  _globals['_ACCEPT']._serialized_end=2107
+  _globals['_ACCEPTED']._serialized_start=2109
+  _globals['_ACCEPTED']._serialized_end=2174
+  _globals['_HEARTBEAT']._serialized_start=2177
+  _globals['_HEARTBEAT']._serialized_end=2366
+  _globals['_HEARTBEATREPLY']._serialized_start=2369
+  _globals['_HEARTBEATREPLY']._serialized_end=2601
+  _globals['_LEARN']._serialized_start=2603
+  _globals['_LEARN']._serialized_end=2639
+  _globals['_LEARNED']._serialized_start=2641
+  _globals['_LEARNED']._serialized_end=2714
+  _globals['_READINDEX']._serialized_start=2716
+  _globals['_READINDEX']._serialized_end=2741
+  _globals['_READINDEXREPLY']._serialized_start=2743
+  _globals['_READINDEXREPLY']._serialized_end=2801
+  _globals['_TAKEOVER']._serialized_start=2803
+  _globals['_TAKEOVER']._serialized_end=2869
+  _globals['_TRIMMED']._serialized_start=2871
+  _globals['_TRIMMED']._serialized_end=2911
+  _globals['_SNAPSHOTASK']._serialized_start=2913
+  _globals['_SNAPSHOTASK']._serialized_end=2955
+  _globals['_SNAPSHOTCHUNK']._serialized_start=2957
+  _globals['_SNAPSHOTCHUNK']._serialized_end=3049
+  _globals['_SNAPSHOTREFUSED']._serialized_start=3051
+  _globals['_SNAPSHOTREFUSED']._serialized_end=3112
+  _globals['_SHOW']._serialized_start=3114
+  _globals['_SHOW']._serialized_end=3149
+  _globals['_SHOWN']._serialized_start=3151
+  _globals['_SHOWN']._serialized_end=3206
+  _globals['_FORWARD']._serialized_start=3209
+  _globals['_FORWARD']._serialized_end=3337
+  _globals['_FORWARDED']._serialized_start=3340
+  _globals['_FORWARDED']._serialized_end=3495
+  _globals['_PEER']._serialized_start=3497
+  _globals['_PEER']._serialized_end=3566
 # @@protoc_insertion_point(module_scope)

@@ -8,6 +8,7 @@ from typing import Any
 
 from journal.errors import ProtocolViolation
 from journal.paxos import messages
+from journal.rpc.errors import pack_error, unpack_error
 from journal.rpc.pb import paxos_pb2 as px
 from journal.types import Ballot, NodeId, Slot
 
@@ -68,7 +69,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
             )
         case messages.Accepted(ballot, slots):
             return px.Envelope(accepted=px.Accepted(ballot=_ballot(ballot), slots=slots))
-        case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes):
+        case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes, takes_forwards):
             return px.Envelope(
                 heartbeat=px.Heartbeat(
                     ballot=_ballot(ballot),
@@ -77,6 +78,29 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     reached=_reached(reached),
                     excused=excused,
                     snapshot_bytes=snapshot_bytes,
+                    takes_forwards=takes_forwards,
+                )
+            )
+        case messages.Forward(ballot, start, number, kind, argument, caller):
+            return px.Envelope(
+                forward=px.Forward(
+                    ballot=_ballot(ballot),
+                    start=start,
+                    number=number,
+                    kind=kind,
+                    argument=argument,
+                    caller=caller,
+                )
+            )
+        case messages.Forwarded(ballot, start, number, applied, result, error):
+            return px.Envelope(
+                forwarded=px.Forwarded(
+                    ballot=_ballot(ballot),
+                    start=start,
+                    number=number,
+                    applied=applied,
+                    result=result,
+                    error=pack_error(error) if error else None,
                 )
             )
         case messages.HeartbeatReply(
@@ -156,6 +180,18 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         _reached_back(m.reached),
         tuple(map(NodeId, m.excused)),
         m.snapshot_bytes,
+        m.takes_forwards,
+    ),
+    "forward": lambda m: messages.Forward(
+        _ballot_back(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
+    ),
+    "forwarded": lambda m: messages.Forwarded(
+        _ballot_back(m.ballot),
+        m.start,
+        m.number,
+        Slot(m.applied),
+        m.result,
+        unpack_error(m.error) if m.HasField("error") else None,
     ),
     "heartbeat_reply": lambda m: messages.HeartbeatReply(
         _ballot_back(m.ballot),

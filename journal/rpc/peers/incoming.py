@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
 
 from google.protobuf.message import DecodeError
 
@@ -24,7 +23,7 @@ _ALREADY_EXISTS = 6
 
 
 class Incoming:
-    """One stream of one peer. ``receive`` what it brings, and ``close`` it."""
+    """One stream of one peer. ``receive_by`` what it brings, and ``close`` it."""
 
     def __init__(
         self, sender: NodeId, deliver: Callable[[NodeId, px.Parcel], None], parcel_bytes_max: int
@@ -42,37 +41,17 @@ class Incoming:
         self._is_direct = False
         """Parcels have come by that."""
 
-    async def receive(self, read: Callable[[], Awaitable[px.Parcel | None]]) -> None:
-        """Deliver what the peer sends until it ends the stream (``read`` gives None).
+    async def receive_by(self, call: Call, answer: Iterable[tuple[str, str]]) -> None:
+        """Deliver what the peer sends. ``answer``: what it is told first. Who ends the stream cancels this.
 
         Raises ``ProtocolViolation`` where the stream cannot be understood any more, and what ``end`` is
         told: the peer has opened a newer stream, or this node stops.
         """
-        reader = asyncio.get_running_loop().create_task(self._read(read))
-        try:
-            futures: set[asyncio.Future[Any]] = {reader, self._ended}
-            await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
-            if self._ended.done():
-                self._ended.result()
-            reader.result()
-        finally:
-            reader.cancel()
-            await asyncio.wait({reader})
-            if not reader.cancelled():
-                reader.exception()
-
-    async def receive_by(self, call: Call, answer: Iterable[tuple[str, str]]) -> None:
-        """The same for a stream that comes by the project's own HTTP/2 from its beginning. ``answer``: what
-        its peer is told. Who ends it cancels this."""
         call.accept(self._take_bytes, lambda: None, answer)
         await self._ended
 
-    async def _read(self, read: Callable[[], Awaitable[px.Parcel | None]]) -> None:
-        while (parcel := await read()) is not None:
-            self._take(parcel)
-
     def end(self, error: Exception) -> None:
-        """Have ``receive`` raise ``error``."""
+        """Have ``receive_by`` raise ``error``."""
         if not self._ended.done():
             self._ended.set_exception(error)
 
@@ -81,7 +60,7 @@ class Incoming:
         if not self._ended.done():
             self._ended.set_result(None)
         elif not self._ended.cancelled():
-            self._ended.exception()  # so that nobody misses it where ``receive`` was never called
+            self._ended.exception()  # so that nobody misses it where ``receive_by`` was never called
         if self._call is not None:
             self._call.end()
 
@@ -93,7 +72,7 @@ class Incoming:
             call.fail(_ALREADY_EXISTS, "this invitation was used already")
             return
         self._call = call
-        call.accept(self._take_bytes, self._left)
+        call.accept(self._take_direct, self._left)
 
     def _left(self) -> None:
         if self._is_direct:
@@ -101,15 +80,18 @@ class Incoming:
         else:  # it had given up by the time it was accepted, and sends by gRPC
             self._call = None
 
+    def _take_direct(self, data: bytes) -> None:
+        self._is_direct = True
+        self._take_bytes(data)
+
     def _take_bytes(self, data: bytes) -> None:
         if self._ended.done():
             return
-        self._is_direct = True
         try:
             self._take(px.Parcel.FromString(data))
         except DecodeError:
             self.end(ProtocolViolation(f"node {self._sender} sent a message that does not decode"))
-        except Exception as error:  # a bug is logged by who runs ``receive``, as on a stream by gRPC
+        except Exception as error:  # a bug is logged by who runs ``receive_by``
             self.end(error)
 
     # -- parcels ----------------------------------------------------------------------------------

@@ -1,8 +1,7 @@
-"""The direct port of a node: which handler serves which call, and what all connections may take together.
+"""A node's listener: which handler serves which call, and what all connections may take together.
 
-What a call is answered with is what gRPC's own server answers, status, text and trailers: both have the same
-handlers and the same table of errors. Offers come and go without a task or a future of their own: a client's
-batch goes to the node at once, and what the node answers in one turn goes out together.
+It serves the main port and the direct port alike. Offers come and go without a task or a future of their own:
+a client's batch goes to the node at once, and what the node answers in one turn goes out together.
 """
 
 from __future__ import annotations
@@ -21,12 +20,13 @@ from journal.errors import JournalError, Overloaded, PermissionDenied, WrongClus
 from journal.open_files import allowed
 from journal.rpc import methods
 from journal.rpc.errors import status_of, trailers
-from journal.rpc.http2.call import Call
+from journal.rpc.http2.call import Call, CallFailed
 from journal.rpc.http2.conversation import DirectConversation, Replies
 from journal.rpc.http2.packing import ENCODINGS, PLAIN, Unpacker
 from journal.rpc.http2.server import LAST_WORDS_S, Connection
 from journal.rpc.methods import Method
 from journal.rpc.server.connections import LIMIT, Connections
+from journal.rpc.server.dialect import Bridged, Http1
 from journal.rpc.server.door import Door, Entering
 from journal.rpc.server.edge import Conversation, Edge, Writer, decoded
 from journal.rpc.server.generic import HEALTH_CHECK
@@ -73,7 +73,7 @@ def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
 
 
 class Listener:
-    """Serves the direct port of one node. ``Acceptor`` to its connections."""
+    """Serves the ports of one node. ``Acceptor`` to its connections."""
 
     def __init__(
         self,
@@ -87,9 +87,11 @@ class Listener:
         health: Callable[[str], int | None],
         peers: Peers,
         door: Door | None = None,
+        http1: Http1 | None = None,
     ) -> None:
         """``handlers``: of the unary methods, but for SubmitOnce. ``health``: the serving status of a
-        service, None for one that is not known. ``door``: None: all who come are heard, and plain."""
+        service, None for one that is not known. ``door``: None: all who come are heard, and plain.
+        ``http1``: with the dialect that is served beside the journal's own API, if any."""
         self._edge = edge
         self._submissions = submissions
         self._routes = {
@@ -108,8 +110,11 @@ class Listener:
         self._health = health
         self._peers = peers
         self._door = door
+        self._http1 = http1
+        if http1 is not None and door is not None:
+            http1.refusal = door.refusal
         self._strangers = Strangers()
-        self._counted = Connections(edge.limits.direct_connections_max)
+        self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
         self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
@@ -175,6 +180,7 @@ class Listener:
         for call in list(self._calls):
             self._fail(call, Edge.stopping(), taken_in=True)
             call.leave()
+        self._end_http1(lambda _connection: True)
         connections = list(self._connections)
         for connection in connections:
             connection.close()
@@ -186,17 +192,23 @@ class Listener:
         is_rotated = self._door is not None and self._door.has_dropped_authority()
         for connection in list(self._connections):
             connection.end_unfinished()
+            connection.check_alive()
             if connection.trusted_until < soon:
                 connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
             elif is_rotated and connection.caller.is_secret:
                 connection.leave("the CA was rotated: reconnect with a certificate from the new one")
+        self._end_http1(lambda each: each.trusted_until < soon or (is_rotated and each.caller.is_secret))
         self._strangers.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
 
     @property
     def plain_callers(self) -> int:
         """How many connections there are that are plain, and heard."""
-        return sum(not (each.caller.is_secret or each in self._strangers) for each in self._connections)
+        by_http2 = sum(not (each.caller.is_secret or each in self._strangers) for each in self._connections)
+        if self._http1 is None:
+            return by_http2
+        callers = [each.caller for each in self._http1.connections]
+        return by_http2 + sum(not (caller.is_secret or self._http1.refusal(caller)) for caller in callers)
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
         """End the connections of some callers, and their calls with ``error``."""
@@ -204,6 +216,11 @@ class Listener:
             # Nothing is done for a stranger with a certificate, and it has yet to be told why.
             if chosen(connection.caller) and connection not in self._strangers:
                 connection.dismiss(status_of(error).value[0], str(error), trailers(error, taken_in=True))
+        self._end_http1(lambda each: chosen(each.caller))
+
+    def _end_http1(self, chosen: Callable[[Bridged], bool]) -> None:
+        for connection in list(filter(chosen, self._http1.connections if self._http1 else ())):
+            connection.abort()
 
     # -- what connections ask of it ---------------------------------------------------------------
 
@@ -230,6 +247,14 @@ class Listener:
         self._connections.discard(connection)
         self._strangers.closed(connection)
         self._counted.closed(connection)
+
+    def hand_over(self, connection: Connection, transport: asyncio.Transport, data: bytes) -> bool:
+        if self._http1 is None:
+            return False
+        bridged = Bridged(transport, connection.caller, connection.trusted_until)
+        bridged.data_received(data)
+        self._http1.take(bridged, is_stranger=connection in self._strangers)
+        return True
 
     def begun(self, call: Call) -> None:
         self._waiting += 1
@@ -265,14 +290,22 @@ class Listener:
             return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", known))
         if path == methods.EXCHANGE.path:
             return self._route_of_peer(metadata)
-        return self._routes.get(path) or _refused(_UNIMPLEMENTED, f"this node has no method {path!r}")
+        return self._routes.get(path) or self._route_of_dialect(path, metadata)
+
+    def _route_of_dialect(self, path: str, metadata: Mapping[str, str]) -> _Route:
+        try:
+            served = self._http1.dialect.serving(path, metadata) if self._http1 is not None else None
+        except CallFailed as failure:
+            return _refused(failure.status, failure.text)
+        if served is None:
+            return _refused(_UNIMPLEMENTED, f"this node has no method {path!r}")
+        if served.method.client_streams:
+            return _Route(begin=partial(self._converse, *served))
+        return _Route(partial(self._answer_in_dialect, *served))
 
     def _route_of_peer(self, metadata: Mapping[str, str]) -> _Route:
         invitation = metadata.get(methods.MD_INVITATION)
         if invitation is None:
-            if self._door is None:
-                where = self._edge.node.config.endpoint
-                return _refused(_UNIMPLEMENTED, f"this port accepts invited peers only: call {where}")
             return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
         invited = self._peers.invited(invitation)
         if invited is None:
@@ -375,6 +408,13 @@ class Listener:
 
         self._work_on(call, answer)
 
+    def _answer_in_dialect(self, method: Method, handler: Handler, call: Call, message: bytes) -> None:
+        async def answer() -> None:
+            reply = await handler(method.decode_request(message), call.caller)
+            call.reply(reply.SerializeToString())
+
+        self._work_on(call, answer)
+
     def _answer_stream(self, method: Method, handler: StreamHandler, call: Call, message: bytes) -> None:
         async def answer() -> None:
             await handler(self._request(method, call, message), Replies(call))
@@ -399,6 +439,8 @@ class Listener:
     async def _run(self, call: Call, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
+        except CallFailed as failure:
+            call.fail(failure.status, failure.text)
         except JournalError as error:
             self._fail(call, error)
         except Exception:

@@ -3,7 +3,7 @@
 Handlers are asyncio coroutines in the node's own thread (guest mode), so they call the
 node's methods directly and its callbacks resolve asyncio futures directly.
 
-A handler raises ``journal.errors`` and nothing else on purpose; ``guarded`` turns them into
+A handler raises ``journal.errors`` and nothing else on purpose; the listener turns them into
 the call's status and trailing metadata. Everything else that a handler raises is a bug of
 this project: it is logged with its traceback and the caller sees INTERNAL.
 """
@@ -11,12 +11,10 @@ this project: it is logged with its traceback and the caller sees INTERNAL.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
-from urllib.parse import unquote
 
-import grpc
 import grpc.aio
 from structlog.typing import FilteringBoundLogger
 
@@ -30,7 +28,6 @@ from journal.errors import (
     WrongCluster,
 )
 from journal.rpc import methods
-from journal.rpc.errors import status_of, trailers
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.audit import Audit
@@ -42,14 +39,15 @@ from journal.witness import read_witness
 if TYPE_CHECKING:
     from journal.node import Node
 
+CONNECTIONS_MAX = 10_000
+
 T = TypeVar("T")
-Context = grpc.aio.ServicerContext[Any, Any]
 Guard = Callable[[Caller, Method, Any], None]
 """Judges a request, decoded, before it is served. Raises ``PermissionDenied``."""
 
 
 class Writer(Protocol):
-    """Where the messages of a reply go that is a stream: by gRPC's own server, or by the project's."""
+    """Where the messages of a reply go that is a stream."""
 
     @property
     def caller(self) -> Caller:
@@ -62,7 +60,7 @@ class Writer(Protocol):
 
 
 class Conversation(Writer, Protocol):
-    """A call whose request is a stream as well: the same two."""
+    """A call whose request is a stream as well."""
 
     async def read(self) -> Any:
         """Return the next message as it was decoded, ``grpc.aio.EOF`` at the end."""
@@ -71,17 +69,6 @@ class Conversation(Writer, Protocol):
     async def send_initial_metadata(self, metadata: Any, /) -> None:
         """Tell the client that the stream is accepted."""
         ...
-
-
-class GrpcConversation:
-    """``Conversation`` of gRPC's own server, which is plain: it knows nobody."""
-
-    def __init__(self, context: Context) -> None:
-        self.read = context.read
-        self.write = context.write
-        self.send_initial_metadata = context.send_initial_metadata
-        _family, _colon, address = context.peer().partition(":")
-        self.caller = Caller(address=unquote(address))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,11 +91,11 @@ class EdgeLimits:
     """Replies that are ready together travel in one message of about this size."""
     get_bytes_max: int = 2 * 1024 * 1024
     """Keys and values of one Get."""
-    grpc_connections_max: int = 10_000
-    """Connections to the main port of a node without an identity; a further one is closed at once."""
-    direct_connections_max: int = 10_000
-    """Connections to the direct port, and to the main port of a node with an identity. A further one replaces
-    an idle one; if all are busy its calls are refused. Peers and operators have places of their own."""
+    grpc_connections_max: int = CONNECTIONS_MAX
+    """Another name of the next limit. If both are set, the lower applies."""
+    direct_connections_max: int = CONNECTIONS_MAX
+    """Connections to the main port and the direct port together. A further one replaces an idle one; if all
+    are busy its calls are refused. Peers and operators have places of their own."""
     direct_calls_max: int = 16_384
     """Open calls on all those connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
@@ -120,6 +107,12 @@ class EdgeLimits:
     that holds the most loses its largest stream."""
     progress_ms: int = 1_000
     """The default interval of an idle tail's progress messages."""
+
+    @property
+    def connections_max(self) -> int:
+        """The limit of connections: the one that was set, or the lower if both were."""
+        named = {self.grpc_connections_max, self.direct_connections_max} - {CONNECTIONS_MAX}
+        return min(named, default=CONNECTIONS_MAX)
 
     def validate(self) -> None:
         """Raise ``ValueError`` where a limit is not positive."""
@@ -140,14 +133,6 @@ def decoded(request: Any) -> Any:
     if isinstance(request, InvalidRequest):
         raise request
     return request
-
-
-class TakenIn(Exception):
-    """What befell offers that the node had taken in: unlike a refusal it may leave their outcome open."""
-
-    def __init__(self, error: JournalError) -> None:
-        super().__init__(str(error))
-        self.error = error
 
 
 class Edge:
@@ -172,14 +157,6 @@ class Edge:
 
     # -- calls ---------------------------------------------------------------------------
 
-    def check_cluster(self, context: Context) -> None:
-        """Raise ``WrongCluster`` where the caller expects another cluster, or is of another history."""
-        for key, value in context.invocation_metadata() or ():
-            if key == methods.MD_CLUSTER:
-                self.check_cluster_named(value)
-            elif key == methods.MD_HISTORY:
-                self.check_history(value)
-
     def check_cluster_named(self, expected: str | bytes | None) -> None:
         """Raise ``WrongCluster`` where the caller expects another cluster; None: it expects nothing."""
         cluster = self.node.config.cluster
@@ -197,35 +174,12 @@ class Edge:
             )
 
     def check_allowed(self, caller: Caller, method: Method, request: Any) -> None:
-        """Have the guard judge a request. All that clients ask for passes here, by whichever server it comes,
-        each message of a stream as well. Raises ``PermissionDenied`` and ``NotLeader``."""
+        """Have the guard judge a request. All that clients ask for passes here, each message of a
+        stream as well. Raises ``PermissionDenied`` and ``NotLeader``."""
         if self.guard is not None:
             self.guard(caller, method, request)
         if method.name in methods.WITH_DATA:
             self.node.check_following()
-
-    async def guarded(self, context: Context, handler: Callable[[], Awaitable[T]]) -> T:
-        """Run a handler; end the call with the status of what it raises."""
-        try:
-            self.check_cluster(context)
-            return await handler()
-        except JournalError as error:
-            await self.abort(context, error)
-            raise AssertionError("abort returned") from None
-        except TakenIn as taken_in:
-            await self.abort(context, taken_in.error, taken_in=True)
-            raise AssertionError("abort returned") from None
-        except (asyncio.CancelledError, grpc.aio.AbortError):
-            raise
-        except (grpc.aio.UsageError, grpc.aio.InternalError, asyncio.InvalidStateError):
-            # The stream is gone under the handler's hands: the client cancelled or vanished.
-            raise asyncio.CancelledError from None
-        except Exception:
-            self.log.exception("rpc.bug")
-            await context.abort(
-                grpc.StatusCode.INTERNAL, "internal error of the node; its log has the details"
-            )
-            raise
 
     def refused(self, error: JournalError) -> None:
         """Count a request that is answered with ``error``."""
@@ -236,11 +190,6 @@ class Edge:
             self.counters.limits_hit["disk_reserve_bytes"] += 1
         elif isinstance(error, RecordDamaged):
             self.node.damaged(error)
-
-    async def abort(self, context: Context, error: JournalError, *, taken_in: bool = False) -> None:
-        """End a call with the status and trailers of ``error``."""
-        self.refused(error)
-        await context.abort(status_of(error), str(error), trailers(error, taken_in=taken_in))
 
     @staticmethod
     async def read(context: Conversation) -> Any:

@@ -1,7 +1,4 @@
-"""What tools ask that know any gRPC server, such as grpcurl and load balancers: health, and reflection.
-
-gRPC's own server has both from gRPC's packages. These are the same for the direct port.
-"""
+"""What tools ask that know any gRPC server, such as grpcurl and load balancers: health, and reflection."""
 
 from __future__ import annotations
 

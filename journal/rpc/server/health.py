@@ -25,10 +25,6 @@ class Health(health.aio.HealthServicer):  # type: ignore[misc]
         self._watchers = 0
         self._looking: asyncio.Task[None] | None = None
 
-    async def Check(self, request: Any, context: Any) -> Any:
-        await self._look()
-        return await super().Check(request, context)
-
     async def Watch(self, request: Any, context: Any) -> None:
         await self._look()
         self._watchers += 1

@@ -358,7 +358,7 @@ class IdentityService:
         offer = pack_offer(0, Offer(mutations=mutations, expect=tuple(expect), label=label))
         data = pack_batch(own.new_client(SystemRandom()), 0, self._node.space.revision, [offer])
         verdicts: list[Verdict] = await self._edge.answer(
-            lambda reply: self._node.submit(data, reply, Caller(own))
+            lambda reply: self._node.submit(data, reply, Caller(own), forward=True)
         )
         if isinstance(verdicts[0], Rejected):
             raise Unavailable(f"a concurrent change came first: {verdicts[0]}")

@@ -1,17 +1,15 @@
-"""Exchange: the streams of this node's peers, at gRPC's own server and at the project's."""
+"""Exchange: the streams of this node's peers."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
-from typing import Any
 
 from journal.rpc import methods
 from journal.rpc.http2.call import Call
-from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.incoming import Incoming
 from journal.rpc.peers.transport import GrpcTransport
-from journal.rpc.server.edge import Context, Edge, GrpcConversation
+from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
 Metadata = tuple[tuple[str, str], ...]
@@ -30,25 +28,9 @@ class Peers:
         return self._transport.invited(invitation)
 
     async def serve(self, call: Call, metadata: Mapping[str, str]) -> None:
-        """Serve a stream of the project's own server until it ends."""
+        """Serve a peer's stream until it ends."""
         async with self._admitted(metadata, call.caller) as (incoming, answer):
             await incoming.receive_by(call, answer)
-
-    async def serve_grpc(self, _requests: AsyncIterator[Any], context: Context) -> None:
-        """The same for gRPC's."""
-        conversation = GrpcConversation(context)
-
-        async def read() -> px.Parcel | None:
-            parcel: px.Parcel | None = await self._edge.read(conversation)
-            return parcel
-
-        async def handler() -> None:
-            metadata = {name: str(value) for name, value in context.invocation_metadata() or ()}
-            async with self._admitted(metadata, conversation.caller) as (incoming, answer):
-                await conversation.send_initial_metadata(answer)
-                await incoming.receive(read)
-
-        await self._edge.guarded(context, handler)
 
     @asynccontextmanager
     async def _admitted(

@@ -1,7 +1,6 @@
 """A node's ports: which handler serves which method, and how they start and stop.
 
-Without an identity gRPC's own server has the main port (``grpc_port``), and the project's HTTP/2 the direct
-one (``direct_port``); with one, that serves both, by TLS.
+The project's own HTTP/2 server (``direct_port``) serves both of its ports, with or without TLS.
 
 Beside the journal's own services it serves ``grpc.health.v1`` and reflection, so that
 generic tools (grpcurl, load balancers) find their way. Health: ``""`` says that the node
@@ -12,7 +11,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -30,10 +29,10 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server import generic
+from journal.rpc.server.dialect import Dialect, Http1
 from journal.rpc.server.direct_port import DuplexHandler, Handler, Listener, StreamHandler
 from journal.rpc.server.door import Door
 from journal.rpc.server.edge import Edge, EdgeLimits
-from journal.rpc.server.grpc_port import GrpcPort
 from journal.rpc.server.health import Health
 from journal.rpc.server.heartbeats import exchange
 from journal.rpc.server.identity import IdentityService
@@ -100,12 +99,17 @@ class Server:
             Registrar(folder, certificate_life) if folder is not None and Keyring(folder).is_there else None
         )
         self._revocations: Revocations | None = None
-        self._grpc: GrpcPort | None = None
         self._health = Health(("", methods.JOURNAL, methods.ADMIN), self._health_of)
         self._direct_listen = direct_listen
-        self._direct: Listener | None = None
+        self._listener: Listener | None = None
+        self._http1: Http1 | None = None
         self.port = 0
         self.direct_port = 0
+
+    def speak(self, dialect: Dialect) -> Callable[[], Awaitable[None]]:
+        """Serve another API as well, from ``start`` on. Return the task of trio that serves its HTTP/1.1."""
+        self._http1 = Http1(dialect, self._log)
+        return self._http1.run
 
     async def start(self) -> None:
         """Begin to serve. Raises ``ListenFailed``, and ``CredentialsUnusable``."""
@@ -136,31 +140,23 @@ class Server:
         }
         if self._access is not None:
             self._revocations = Revocations(self.edge, self._transport, self.disconnect)
-        if self._direct_listen or self._access is not None:
-            self._direct = Listener(
-                self.edge,
-                submissions,
-                unary,
-                {**streams, generic.HEALTH_WATCH: self._health.Watch},
-                {**duplex, generic.REFLECTION: generic.reflecting(self.edge, generic.SERVICES)},
-                request_bytes_max=request_bytes_max,
-                health=self._health_of,
-                peers=peers,
-                door=self._door(),
-            )
+        self._listener = Listener(
+            self.edge,
+            submissions,
+            unary,
+            {**streams, generic.HEALTH_WATCH: self._health.Watch},
+            {**duplex, generic.REFLECTION: generic.reflecting(self.edge, generic.SERVICES)},
+            request_bytes_max=request_bytes_max,
+            health=self._health_of,
+            peers=peers,
+            door=self._door(),
+            http1=self._http1,
+        )
         _check_listen(self._listen)
         if self._direct_listen:
             self.edge.direct_port = self.direct_port = await self._serve(self._direct_listen)
             self._log.info("direct.listening", listen=self._direct_listen, port=self.direct_port)
-        if self._access is not None:
-            self.port = await self._serve(self._listen)
-        else:
-            self._grpc = GrpcPort(self.edge, self._health, request_bytes_max)
-            handlers = self._grpc.handlers(submissions, unary, streams, duplex, peers)
-            try:
-                self.port = await self._grpc.start(self._listen, handlers)
-            except RuntimeError as error:
-                raise ListenFailed(f"cannot listen on {self._listen}: {error}") from None
+        self.port = await self._serve(self._listen)
         self._log.info("rpc.listening", listen=self._listen, port=self.port, tls=str(self.tls))
 
     def _door(self) -> Door | None:
@@ -170,10 +166,10 @@ class Server:
         return Door(self._access, self.edge, self._revocations.concern)
 
     async def _serve(self, listen: str) -> int:
-        """Have the project's own server serve a port; return its number. Raises ``ListenFailed``."""
-        assert self._direct is not None
+        """Serve a port; return its number. Raises ``ListenFailed``."""
+        assert self._listener is not None
         try:
-            return await self._direct.listen(*_check_listen(listen))
+            return await self._listener.listen(*_check_listen(listen))
         except OSError as error:
             raise ListenFailed(f"cannot listen on {listen}: {error}") from None
 
@@ -185,26 +181,20 @@ class Server:
     @property
     def plain_callers(self) -> int:
         """How many connections there are that TLS alone would end. Without TLS nobody counts them."""
-        return self._direct.plain_callers if self._direct is not None and self._access is not None else 0
+        return self._listener.plain_callers if self._listener is not None and self._access is not None else 0
 
     def disconnect(self, chosen: Callable[[Caller], bool], error: JournalError) -> None:
         """End the connections of some callers at once, and their calls with ``error``."""
-        if self._direct is not None:
-            self._direct.disconnect(chosen, error)
+        if self._listener is not None:
+            self._listener.disconnect(chosen, error)
 
     async def aclose(self) -> None:
         """End all calls with ``Unavailable``, and the transport's streams too. Idempotent."""
         if self._revocations is not None:
             self._revocations.close()
         await self._transport.aclose()
-        if self._direct is not None:
-            await self._direct.aclose()
-        grpc_port, self._grpc = self._grpc, None
-        if grpc_port is None:
-            return
-        await self._health.enter_graceful_shutdown()
-        self.edge.close()
-        await grpc_port.aclose()
+        if self._listener is not None:
+            await self._listener.aclose()
 
     # -- health ---------------------------------------------------------------------------
 
@@ -241,7 +231,7 @@ def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handl
 
 
 def _check_listen(listen: str) -> tuple[str, int]:
-    """Return host and port. Say clearly why an address cannot be bound; gRPC's own words do not."""
+    """Return host and port. Raises ``ListenFailed``, which says why an address cannot be bound."""
     try:
         host, port = host_port(listen)
     except ValueError as error:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
+from itertools import accumulate
 
 from journal.errors import (
     InvalidRequest,
@@ -48,7 +50,6 @@ _TURNS_BETWEEN_PARTS = 5
 """How often it does between two parts of a scan: as often as an offer needs on its way through a node. So one
 that comes during a scan waits for one part, not for all of them."""
 
-_LEASE_KEYS_MAX = 10_000
 _RANDOM = random.SystemRandom()
 
 
@@ -204,7 +205,7 @@ class Service:
         offer = pack_offer(0, Offer(mutations=(mutation,)))
         data = pack_batch(client, 0, self._node.space.revision, [offer])
         verdicts: list[Verdict] = await self._edge.answer(
-            lambda reply: self._node.submit(data, reply, caller)
+            lambda reply: self._node.submit(data, reply, caller, forward=True)
         )
         return verdicts[0]
 
@@ -214,11 +215,15 @@ class Service:
         lease = space.leases.get(request.lease)
         if lease is None:
             raise LeaseNotFound(request.lease)
+        keys = sorted(key for key in lease.keys if key >= request.start)
+        sizes = list(accumulate(map(len, keys)))
+        count = max(bisect_right(sizes, request.limit_bytes), 1) if request.limit_bytes else len(keys)
         return pb.LeaseInfoReply(
             lease=request.lease,
             ttl_ms=lease.ttl_ms,
             granted_revision=lease.granted_revision,
-            keys=sorted(lease.keys)[:_LEASE_KEYS_MAX],
+            keys=keys[:count],
+            next=keys[count] if count < len(keys) else None,
             revision=space.revision,
         )
 
@@ -238,7 +243,7 @@ class Service:
 
             try:
                 self._edge.check_allowed(context.caller, methods.LEASE_KEEP_ALIVE, request)
-                self._node.keep_alive(lease, replied)
+                self._node.keep_alive(lease, replied, caller=context.caller, forward=not request.leader_only)
             except JournalError as error:
                 replied(error)
 
@@ -284,25 +289,29 @@ class Service:
         )
 
     async def transfer_leadership(
-        self, request: admin_pb2.TransferLeadershipRequest, _caller: Caller
+        self, request: admin_pb2.TransferLeadershipRequest, caller: Caller
     ) -> admin_pb2.TransferLeadershipReply:
         to = NodeId(request.to) if request.to else None
         if to is not None and to not in {member.node for member in self._node.status().members}:
             raise InvalidRequest("to", f"node {to} is not a member of this cluster")
-        leader: NodeId = await self._edge.answer(lambda reply: self._node.transfer_leadership(to, reply))
+        leader: NodeId = await self._edge.answer(
+            lambda reply: self._node.transfer_leadership(to, reply, caller=caller, forward=True)
+        )
         return admin_pb2.TransferLeadershipReply(leader=leader)
 
-    async def compact(self, request: admin_pb2.CompactRequest, _caller: Caller) -> admin_pb2.CompactReply:
+    async def compact(self, request: admin_pb2.CompactRequest, caller: Caller) -> admin_pb2.CompactReply:
         if not request.revision:  # an empty message must not cost anybody their history
             raise InvalidRequest("revision", "must be given, and above 0")
         revision = Revision(request.revision)
         _at: Revision = await self._edge.answer(
-            lambda reply: self._node.compact(revision, reply, force=request.force)
+            lambda reply: self._node.compact(
+                revision, reply, force=request.force, caller=caller, forward=True
+            )
         )
         return admin_pb2.CompactReply(compacted=self._node.space.compacted)
 
     async def change_members(
-        self, request: admin_pb2.ChangeMembersRequest, _caller: Caller
+        self, request: admin_pb2.ChangeMembersRequest, caller: Caller
     ) -> admin_pb2.ChangeMembersReply:
         kind = request.WhichOneof("change")
         change: MemberChange
@@ -316,7 +325,9 @@ class Service:
             change = Move(NodeId(request.move.node), request.move.endpoint)
         else:
             raise InvalidRequest("change", "must be add, promote, remove or move")
-        _at: Revision = await self._edge.answer(lambda reply: self._node.change_members(change, reply))
+        _at: Revision = await self._edge.answer(
+            lambda reply: self._node.change_members(change, reply, caller=caller, forward=True)
+        )
         members = self._node.newest_members
         return admin_pb2.ChangeMembersReply(
             members=[pb.MemberStatus(**member._asdict()) for member in members]

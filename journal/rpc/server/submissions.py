@@ -6,7 +6,6 @@ the present values of the keys that it lost.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from random import SystemRandom
@@ -19,11 +18,12 @@ from journal.rpc.codec import pack_typed_batch, pack_verdict
 from journal.rpc.errors import pack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
-from journal.rpc.server.edge import Conversation, Edge, TakenIn
+from journal.rpc.server.edge import Conversation, Edge
 from journal.security.identity import Identity
 from journal.security.policy import Caller
 
 _REPLY_OFFERS_MAX = 4_096
+_BYTES_A_WEIGHT = 128
 _RECEIPT_VALUES_BYTES_MAX = 64 * 1024
 _RANDOM = SystemRandom()
 
@@ -36,6 +36,17 @@ class Answer(NamedTuple):
     values: bool
     result: list[Verdict] | JournalError
     taken_in: bool
+
+
+def _weight(result: list[Verdict] | JournalError, packed: bool, values: bool) -> int:
+    """Return about how much of a reply a result takes, where an accepted offer counts 1."""
+    if not isinstance(result, list):
+        return 1
+    if packed or Rejected not in map(type, result):
+        return len(result)
+    # A typed receipt has its key and its winner's label twice: once more in its message.
+    size = sum(2 * (len(each.key) + len(each.label)) for each in result if isinstance(each, Rejected))
+    return len(result) + (size + values * _RECEIPT_VALUES_BYTES_MAX) // _BYTES_A_WEIGHT
 
 
 def _name(batch: pb.Batch, who: Identity) -> None:
@@ -71,30 +82,19 @@ class Submissions:
         number, values = request.id, request.receipt_values
 
         def replied(result: list[Verdict] | JournalError) -> None:
-            weight = len(result) if isinstance(result, list) else 1
-            reply(Answer(number, packed, values, result, True), weight)
+            reply(Answer(number, packed, values, result, True), _weight(result, packed, values))
 
+        compare = not packed and bool(request.batch.client)
         try:
-            self._edge.node.submit(self._packed_batch(request, caller), replied, caller)
+            data = self._packed_batch(request, caller)
+            self._edge.node.submit(
+                data, replied, caller, forward=request.forward or not packed, compare=compare
+            )
         except JournalError as error:
             reply(Answer(number, packed, values, error, False), 1)
 
     def _pack(self, answers: list[Answer]) -> pb.SubmitReply:
         return pb.SubmitReply(results=[self.result(answer) for answer in answers])
-
-    async def once(self, request: pb.SubmitRequest, caller: Caller) -> pb.SubmitResult:
-        """Serve one SubmitOnce of gRPC's server. The direct port has ``take`` and ``result``."""
-        answered: asyncio.Future[Answer] = self._edge.loop.create_future()
-
-        def reply(answer: Answer, _weight: int) -> None:
-            if not answered.done():  # done: the caller was cancelled
-                answered.set_result(answer)
-
-        self.take(request, reply, caller)
-        answer = await answered
-        if isinstance(answer.result, JournalError):
-            raise TakenIn(answer.result) if answer.taken_in else answer.result
-        return self.result(answer)
 
     def _packed_batch(self, request: pb.SubmitRequest, caller: Caller) -> bytes:
         form = request.WhichOneof("form")

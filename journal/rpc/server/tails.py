@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Iterator
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
@@ -52,6 +53,16 @@ class Piece(NamedTuple):
     body: bytes
 
 
+class _Form(Enum):
+    PACKED = auto()
+    TYPED = auto()
+    IN_PARTS = auto()
+
+
+def _form_of(request: pb.TailRequest) -> _Form:
+    return _Form.PACKED if request.packed else _Form.IN_PARTS if request.in_parts else _Form.TYPED
+
+
 class Tails:
     """Serves Tail."""
 
@@ -65,6 +76,8 @@ class Tails:
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
         """Serve one tail until it is cancelled, or raise what ends it."""
         wanted = checked_interest(request)
+        if request.in_parts and request.packed:
+            raise InvalidRequest("in_parts", "cannot be combined with packed")
         hub = self._edge.node.tails
         hub.opened()
         older = () if request.knows_heartbeats else tuple(request.prefixes)
@@ -111,7 +124,7 @@ class Tails:
                     continue
                 if chunk.last < space.revision:
                     watch.note(Revision(chunk.last + 1))
-                pieces = self._pieces(chunk, watch.interest, request.packed, bytes_max)
+                pieces = self._pieces(chunk, watch.interest, _form_of(request), bytes_max)
                 for last, body in pieces:
                     message = self._covers(bell.told, last) + body
                     self._round.told(bell, last)
@@ -135,17 +148,17 @@ class Tails:
                 await writer.write(message)
         raise edge.stopping()
 
-    def _pieces(self, chunk: TailChunk, wanted: Interest, packed: bool, bytes_max: int) -> list[Piece]:
+    def _pieces(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> list[Piece]:
         """Return a chunk's commits, encoded: from the last few made, where they are there. None of them
         where the filter lets nothing through."""
-        key = (chunk.first, chunk.last, wanted, packed)
+        key = (chunk.first, chunk.last, wanted, form)
         found = self._encoded.get(key)
         if not chunk.commits:
             return []
         if found is not None:
             self._encoded.move_to_end(key)
             return found
-        found = list(_encode(chunk, wanted, packed, bytes_max))
+        found = list(_encode(chunk, wanted, form, bytes_max))
         if sum([len(piece.body) for piece in found]) <= _ENCODED_BYTES_MAX:
             self._encoded[key] = found
             if len(self._encoded) > _ENCODED_CHUNKS_MAX:
@@ -195,24 +208,49 @@ def checked_interest(request: pb.TailRequest) -> Interest:
     return interest([prefix for prefix in request.prefixes if prefix not in keys], request.keys)
 
 
-def _encode(chunk: TailChunk, wanted: Interest, packed: bool, bytes_max: int) -> Iterator[Piece]:
+def _encode(chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> Iterator[Piece]:
     """Yield the commits of a chunk for as many messages as are needed; none if the filter hides all."""
     batch: list[tuple[Commit, list[Change]]] = []
-    size, is_all = 0, not wanted
+    size, is_all, packed = 0, not wanted, form is _Form.PACKED
     for commit in chunk.commits:
         changes = [change for change in commit.changes if is_all or wanted.covers(change.key)]
         if (
             not is_all and not changes
         ):  # who wants everything is sent every commit, even one that changed nothing
             continue
-        weight = 64 + sum(len(change.key) + len(change.value or b"") + 16 for change in changes)
+        weight = 64 + len(commit.label) + sum(map(_size, changes))
         if batch and size + weight > bytes_max:
             yield Piece(Revision(commit.revision - 1), _body(batch, packed))
             batch, size = [], 0
+        if weight > bytes_max and form is _Form.IN_PARTS:
+            *parts, changes = _parts(changes, bytes_max)
+            for part in parts:
+                body = pb.TailMessage(part=map(_typed, part)).SerializeToString()
+                yield Piece(Revision(commit.revision - 1), body)
         batch.append((commit, changes))
         size += weight
     if batch:
         yield Piece(chunk.last, _body(batch, packed))
+
+
+def _size(change: Change) -> int:
+    return len(change.key) + len(change.value or b"") + 16
+
+
+def _parts(changes: list[Change], bytes_max: int) -> list[list[Change]]:
+    parts: list[list[Change]] = [[]]
+    room = bytes_max
+    for change in changes:
+        if _size(change) > room and parts[-1]:
+            parts.append([])
+            room = bytes_max
+        parts[-1].append(change)
+        room -= _size(change)
+    return parts
+
+
+def _typed(change: Change) -> pb.Change:
+    return pb.Change(key=change.key, value=change.value, lease=change.lease)
 
 
 def _body(batch: list[tuple[Commit, list[Change]]], packed: bool) -> bytes:
@@ -226,7 +264,7 @@ def _body(batch: list[tuple[Commit, list[Change]]], packed: bool) -> bytes:
             client=commit.client,
             sequence=commit.sequence,
             label=commit.label,
-            changes=[pb.Change(key=change.key, value=change.value, lease=change.lease) for change in changes],
+            changes=map(_typed, changes),
         )
         for commit, changes in batch
     ]

@@ -13,10 +13,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from journal.connection import LINEARIZABLE, LOCAL, Connection, Connector, NotSent, at_least
+from journal.connection import LINEARIZABLE, LOCAL, CanForward, Connection, Connector, NotSent, at_least
 from journal.connection_local import LocalConnector
 from journal.errors import (
-    InvalidRequest,
     LeaseNotFound,
     NotLeader,
     OfferInvalid,
@@ -26,7 +25,7 @@ from journal.errors import (
 )
 from journal.offers import LeaseGrant, Offer, Put, Reason, Rejected, Verdict, pack_batch, pack_offer
 from journal.rpc.client.connection import GrpcConnector
-from journal.types import NodeId, Revision
+from journal.types import Revision
 from synod.local import LocalCluster
 from tests.journal.node.cluster import ByEndpoint, running
 
@@ -215,15 +214,17 @@ async def test_operations(kind: str, clock: object, processes: LocalCluster) -> 
         status = await w.leader.status()
         assert status.role == "leader"
         assert status.endpoint == w.leader.endpoint
-        with pytest.raises(NotLeader):
-            await w.follower.compact(Revision(1))
+        if forwards := isinstance(w.follower, CanForward):
+            w.follower.forwards = True
+        with pytest.raises(RevisionInFuture if forwards else NotLeader):
+            await w.follower.compact(Revision(10**9))
         with pytest.raises(RevisionInFuture):
             await w.leader.compact(Revision(10**9))
         await w.leader.compact(Revision(revision))
         with pytest.raises(RevisionCompacted):
             await w.leader.get([w.prefix + b"a"], at=Revision(revision - 1), consistency=LOCAL)
-        with pytest.raises((Unavailable, InvalidRequest, NotLeader)):
-            await w.follower.transfer_leadership(NodeId(1))
+        await (w.follower if forwards else w.leader).transfer_leadership(status.node)
+        assert (await w.leader.status()).role == "leader"
 
 
 async def test_closing(kind: str, clock: object, processes: LocalCluster) -> None:

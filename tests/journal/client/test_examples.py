@@ -20,6 +20,7 @@ SAID = {
     "replica.py": ["with 1 keys", "deleted", "b'example/replica/b' b'2'"],
     "tail.py": ["step 0", "step 4", "value 4", "read up to revision"],
     "transact.py": ["ann, bob: [b'0', b'10']"],
+    "with_asyncio.py": ["five tasks got 5 numbers", "the block was cancelled: lease"],
     "without_trio.py": ["b'1'", "counted to [1, 2, 3]", "gone with its lease: None", "revisions"],
     "work_queue.py": ["fails at b'1 2'", "b'1 2' makes 3", "b'3 4' makes 7", "sums so far: 2", "a lock"],
 }

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -16,8 +17,11 @@ from journal.connection_local import LocalConnector
 from journal.errors import InvalidRequest
 from journal.offers import Adjust, Offer, Put
 from journal.recipes import LeaseLost, NotInTime
+from journal.types import Revision
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
 
+from .fake import FakeCluster
+from .fake import client as client_of_fake
 from .wire import Wire
 
 
@@ -140,14 +144,13 @@ async def test_what_a_former_holder_offers_late_is_refused(autojump_clock) -> No
     async with two() as (one, other, _wire):
         with pytest.raises(LeaseLost):
             async with recipes.lock(one, b"job") as old:
-                places = await other.scan(b"job/line/", b"job/line0")
-                await other.delete(places.items[0][0])  # as its lease's end would
-                async with recipes.lock(other, b"job") as new:
-                    assert new.revision > old.revision
-                    with pytest.raises(OfferRejected, match="does not exist"):
-                        await one.offer(old.fenced(Put(b"result", b"old")))
-                    await other.offer(new.fenced(Put(b"result", b"new")))
-                raise LeaseLost(old.lease.id)
+                with trio.CancelScope(shield=True):  # like a process that stands still
+                    await other.delete(old.key)  # as its lease's end would
+                    async with recipes.lock(other, b"job") as new:
+                        assert new.revision > old.revision
+                        with pytest.raises(OfferRejected, match="does not exist"):
+                            await one.offer(old.fenced(Put(b"result", b"old")))
+                        await other.offer(new.fenced(Put(b"result", b"new")))
         record = await one.get(b"result")
         assert record is not None and record.value == b"new"
 
@@ -404,3 +407,97 @@ async def test_a_counter_gives_each_its_own_number(autojump_clock) -> None:
         assert sorted(found) == list(range(1, 41))
         assert await recipes.count(one, b"visits", -40) == 0
         assert all(a != b for a, b in pairwise(sorted(found)))
+
+
+# -- names -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("inner", [b"3", b"0" * 13, b"0" * 36, b"\xff", b"0002-" + b"0" * 13])
+async def test_a_name_inside_the_keys_of_another_is_independent_of_it(autojump_clock, inner: bytes) -> None:
+    async with client_of_fake(FakeCluster()) as journal, AsyncExitStack() as stack:
+        for folder in (b"line", b"item", b"taken", b"size", b"permit"):
+            name = b"plant/%s/%s" % (folder, inner)
+            await recipes.enqueue(journal, name, b"theirs", b"theirs too")
+            await stack.enter_async_context(recipes.take(journal, name))
+            await stack.enter_async_context(recipes.lock(journal, name))
+            await stack.enter_async_context(recipes.semaphore(journal, name, 2))
+            await recipes.count(journal, b"plant/%s/visits" % folder)
+        with pytest.raises(NotInTime):
+            await recipes.leader(journal, b"plant", timeout_s=1)
+        with pytest.raises(NotInTime):
+            async with recipes.take(journal, b"plant", timeout_s=1):
+                pass
+        with pytest.raises(NotInTime):
+            async with recipes.double_barrier(journal, b"plant", 2, timeout_s=1):
+                pass
+        await recipes.enqueue(journal, b"plant", b"ours")
+        async with (
+            recipes.lock(journal, b"plant", timeout_s=1),
+            recipes.semaphore(journal, b"plant", 1, timeout_s=1),
+            recipes.double_barrier(journal, b"plant", 1, timeout_s=1),
+            recipes.take(journal, b"plant", timeout_s=1) as job,
+        ):
+            assert job.value == b"ours"
+
+
+async def test_a_long_queue_inside_another_is_not_read(autojump_clock) -> None:
+    cluster = FakeCluster()
+    async with client_of_fake(cluster) as journal:
+        await recipes.enqueue(journal, b"orders/item/0", *[b"theirs"] * 500)
+        await recipes.enqueue(journal, b"orders", b"ours")
+        async with recipes.take(journal, b"orders") as job:
+            assert job.value == b"ours"
+    assert sum(node.calls for node in cluster.nodes.values()) < 30
+
+
+async def test_of_semaphores_that_disagree_and_come_at_once_only_one_kind_enters(autojump_clock) -> None:
+    entered: list[int] = []
+    refused: list[int] = []
+
+    async def work(permits: int) -> None:
+        try:
+            async with recipes.semaphore(journal, b"pool", permits):
+                entered.append(permits)
+                await trio.sleep(1)
+        except InvalidRequest:
+            refused.append(permits)
+
+    async with client_of_fake(FakeCluster()) as journal:
+        async with trio.open_nursery() as nursery:
+            for permits in (1, 2, 1, 2):
+                nursery.start_soon(work, permits)
+        assert sorted([entered, refused]) == [[1, 1], [2, 2]]
+        await work(3)
+        assert entered[-1] == 3, "once nobody uses it, it may have another size"
+
+
+@pytest.mark.parametrize("recipe", [partial(recipes.semaphore, permits=1), recipes.take])
+async def test_the_first_in_line_whose_place_is_gone_is_told(autojump_clock, recipe) -> None:
+    async def wait() -> None:
+        with pytest.raises(LeaseLost):
+            async with recipe(journal, b"job", timeout_s=10):
+                raise AssertionError
+
+    async with (
+        client_of_fake(FakeCluster()) as journal,
+        recipes.semaphore(journal, b"job", 1),
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(wait)
+        await trio.sleep(1)
+        [(place, _record)] = (await journal.scan(b"job/line/", b"job/line0")).items
+        await journal.delete(place)
+
+
+async def test_a_holder_may_change_its_value_and_is_watched_through_a_compaction(autojump_clock) -> None:
+    cluster = FakeCluster()
+    async with client_of_fake(cluster) as journal:
+        with pytest.raises(LeaseLost, match="was deleted"):
+            async with recipes.lock(journal, b"job") as held:
+                await journal.put(held.key, b"news", lease=held.lease.id)
+                await trio.sleep(5)
+                assert held.lease.sure
+                cluster.journal.compacted = Revision(cluster.journal.revision + 1)
+                await journal.delete(held.key)
+                await trio.sleep(5)
+                raise AssertionError

@@ -1,4 +1,4 @@
-"""Recipes for programs without trio: the same ones, each call waiting for its result."""
+"""What recipes do only with ``journal.sync``; ``test_ways`` has the rest."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ import pytest
 
 from journal import recipes
 from journal.connection import TailMessage
-from journal.offers import Put
-from journal.recipes import LeaseLost, NotInTime
+from journal.recipes import LeaseLost
 from journal.sync import SyncJournal, connect
 
 from .fake import FakeCluster
@@ -28,27 +27,6 @@ def cluster() -> FakeCluster:
 def journal(cluster: FakeCluster) -> Iterator[SyncJournal]:
     with connect(cluster.endpoints, connector=cluster, rng=random.Random(1)) as journal:
         yield journal
-
-
-def test_each_recipe(journal: SyncJournal) -> None:
-    with recipes.lock(journal, b"job", value=b"me") as held:
-        journal.offer(held.fenced(Put(b"a", b"1")))
-        assert held.lease.sure
-        assert recipes.leader(journal, b"job").value == b"me"
-        with pytest.raises(NotInTime), recipes.lock(journal, b"job", timeout_s=0.05):
-            pass
-    with recipes.semaphore(journal, b"pool", 2), recipes.semaphore(journal, b"pool", 2):
-        pass
-    assert [recipes.count(journal, b"visits") for _ in range(3)] == [1, 2, 3]
-    recipes.enqueue(journal, b"jobs", b"1", b"2")
-    with pytest.raises(LookupError), recipes.take(journal, b"jobs"):
-        raise LookupError
-    for value in (b"1", b"2"):
-        with recipes.take(journal, b"jobs") as job:
-            assert job.value == value
-    with recipes.double_barrier(journal, b"race", 1):
-        recipes.barrier(journal, b"gate")
-    assert recipes.wait_for(journal, b"a") == journal.get(b"a")
 
 
 def test_a_lock_that_is_lost_is_told_at_the_end_of_the_block(

@@ -110,10 +110,11 @@ async def test_offers_leave_nothing_for_the_collector_of_cycles(autojump_clock: 
     async with client(FakeCluster()) as journal:
         await journal.put(b"before", b"")
         gc.collect()
+        of_other_tests = {one for one in gc.get_objects() if type(one) is Pending}
         gc.disable()
         try:
             await journal.offer_many([put(b"%d" % i) for i in range(100)])
-            left = [one for one in gc.get_objects() if type(one) is Pending]
+            left = [one for one in gc.get_objects() if type(one) is Pending and one not in of_other_tests]
         finally:
             gc.enable()
     assert not left

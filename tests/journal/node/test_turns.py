@@ -213,7 +213,7 @@ def test_much_that_arrives_at_once_waits_for_the_next_turn() -> None:
         lambda data: msgpack.packb([b"c", 0, 0, []]),
         lambda data: msgpack.packb([7, 0, 0, [1]]),
         lambda data: msgpack.packb([b"c", 0, 0, [1]]),
-        lambda data: msgpack.packb([b"c", 0, 0, [[1, "", 0, [], [], [], [[0, b"k", bytes(1 << 20), 0]]]]]),
+        lambda data: msgpack.packb([b"c", 0, 0, [[1, "", 0, [], [], [], [[0, b"k", bytes(1600 << 10), 0]]]]]),
     ],
 )
 def test_what_is_wrong_is_said_at_once_and_in_steps_alike(spoil: Callable[[bytes], bytes]) -> None:

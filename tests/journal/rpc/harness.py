@@ -26,6 +26,7 @@ from journal.paxos.membership import Member, Membership
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
 from journal.rpc.client.connection import GrpcConnection, GrpcConnector
+from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.methods import Method
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.edge import EdgeLimits
@@ -212,6 +213,7 @@ async def served(
     election_timeout_s: float = 0.05,
     direct: bool | None = None,
     access: Access | None = None,
+    etcd: bool = False,
 ) -> AsyncIterator[Served]:
     """Serve a cluster of one real node over memory storage, and wait until it leads.
 
@@ -254,11 +256,15 @@ async def served(
         direct_listen=DIRECT * way.of(direct),
         access=access,
     )
-    async with trio.open_nursery() as nursery, reachable(server, node, log) as found:
-        nursery.start_soon(node.run)
-        await eventually(lambda: node.leader_endpoint[0] == 1)
-        yield found
-        node.stop()
+    http1 = server.speak(Etcd(server.edge)) if etcd else trio.sleep_forever
+    async with trio.open_nursery() as beside:
+        beside.start_soon(http1)
+        async with trio.open_nursery() as nursery, reachable(server, node, log) as found:
+            nursery.start_soon(node.run)
+            await eventually(lambda: node.leader_endpoint[0] == 1)
+            yield found
+            node.stop()
+        beside.cancel_scope.cancel()
 
 
 @asynccontextmanager
@@ -333,7 +339,11 @@ class FakeNode:
         """Its disk is never full."""
 
     def submit(
-        self, data: bytes, reply: Callable[[list[Verdict] | JournalError], None], _caller: Any = None
+        self,
+        data: bytes,
+        reply: Callable[[list[Verdict] | JournalError], None],
+        _caller: Any = None,
+        **_how: Any,
     ) -> None:
         if self.refuse is not None:
             raise self.refuse

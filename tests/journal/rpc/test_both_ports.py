@@ -1,4 +1,4 @@
-"""Every method of every service at both ports: a client finds the same, or is told where to call.
+"""Every method of every service at both ports: a client finds the same.
 
 With requests that end and that stay open, that are right, wrong, missing or given up, in any packing.
 """
@@ -165,8 +165,7 @@ def test_a_missing_message_is_said_alike(method: Method) -> None:
     @guest
     async def run() -> None:
         async with served() as here:
-            ours = method in methods.ALL  # gRPC's own packages leave such a call unanswered
-            for direct_port in (False, True) if ours or method.client_streams else (True,):
+            for direct_port in (False, True):
                 outcome = await ask(here, method.path, [], direct_port=direct_port)
                 if method.client_streams:
                     assert outcome == Outcome([], grpc.StatusCode.OK)
@@ -186,7 +185,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
     @guest
     async def run() -> None:
         async with served() as here:
-            for direct_port in (False, True) if method in methods.ALL else (True,):
+            for direct_port in (False, True):
                 for ends in (True, False):
                     outcome = await ask(
                         here, method.path, [b"\xff\xff\xff"], direct_port=direct_port, ends=ends
@@ -211,9 +210,7 @@ async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
 
         here.server.edge.guard = guard
         for direct_port in (False, True):
-            # gRPC's own packages serve theirs at gRPC's own port, and tell nothing there.
-            judged = methods.ALL if not direct_port else REQUESTS
-            for method in (method for method in judged if method in REQUESTS):
+            for method in REQUESTS:
                 seen.clear()
                 messages = [REQUESTS[method].SerializeToString()]
                 outcome = await ask(here, method.path, messages, direct_port=direct_port)
@@ -250,6 +247,3 @@ async def test_what_nobody_serves_is_said_as_soon_as_it_is_called(ends: bool) ->
                 outcome = await ask(here, path, [], direct_port=direct_port, ends=ends)
                 assert outcome.code is grpc.StatusCode.UNIMPLEMENTED, path
         assert path in outcome.text
-        outcome = await ask(here, methods.EXCHANGE.path, [], direct_port=True, ends=ends)
-        assert outcome.code is grpc.StatusCode.UNIMPLEMENTED
-        assert outcome.text.endswith("call 127.0.0.1:1")

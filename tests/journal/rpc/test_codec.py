@@ -51,7 +51,11 @@ BY_TYPE: dict[Any, st.SearchStrategy[Any]] = {
     bytes: st.binary(max_size=30),
 }
 
-BY_NAME: dict[str, st.SearchStrategy[Any]] = {"checksum": st.integers(0, 2**32 - 1)}
+BY_NAME: dict[str, st.SearchStrategy[Any]] = {
+    "checksum": st.integers(0, 2**32 - 1),
+    "kind": st.integers(0, 2**32 - 1),
+    "error": st.none(),  # errors are never equal: test_forwarding.py sends them
+}
 
 
 def instance_of(kind: Any) -> st.SearchStrategy[Any]:
@@ -65,7 +69,9 @@ def instance_of(kind: Any) -> st.SearchStrategy[Any]:
     if type(None) in parts:
         return st.none() | instance_of(next(part for part in parts if part is not type(None)))
     hints = typing.get_type_hints(kind)
-    return st.builds(kind, **{name: BY_NAME.get(name, instance_of(hints[name])) for name in hints})
+    return st.builds(
+        kind, **{name: BY_NAME[name] if name in BY_NAME else instance_of(hints[name]) for name in hints}
+    )
 
 
 any_message = st.one_of([instance_of(kind) for kind in typing.get_args(messages.Message)])

@@ -202,7 +202,7 @@ REFUSED = [
     ("offers[0].mutations[0].key", "must be bytes", offer(mutations=[[1, "k"]])),
     ("offers[0].mutations[0].value", "must be bytes, not str", offer(mutations=[[0, b"k", "v", 0]])),
     ("offers[0].mutations[0].value", "must be bytes, not NoneType", offer(mutations=[[0, b"k", None, 0]])),
-    ("offers[0].mutations[0].value", "over value_bytes_max=524288", offer(mutations=[[0, b"k", bytes(524289), 0]])),
+    ("offers[0].mutations[0].value", "over value_bytes_max=1572864", offer(mutations=[[0, b"k", bytes(1572865), 0]])),
     ("offers[0].mutations[0].lease", "must be an int, not bool", offer(mutations=[[0, b"k", b"v", False]])),
     ("offers[0].mutations[0].lease", "not within", offer(mutations=[[0, b"k", b"v", -1]])),
     ("offers[0].mutations[0]", "is not below end", offer(mutations=[[2, b"b", b"a"]])),

@@ -15,8 +15,14 @@ SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
 
 
 def listener_of(server: Server) -> Listener:
-    assert server._direct is not None
-    return server._direct
+    assert server._listener is not None
+    return server._listener
+
+
+def at_direct_port(server: Server) -> list[Connection]:
+    """Return the connections that came to the direct port."""
+    open_ones = [each for each in listener_of(server)._connections if each._transport is not None]
+    return [each for each in open_ones if each._transport.get_extra_info("sockname")[1] == server.direct_port]
 
 
 def is_idle(server: Server) -> bool:
@@ -30,7 +36,7 @@ def others_of(here: Served) -> set[Connection]:
     """Return the connections to the direct port, but for the one by which ``here.connection`` submits."""
     own = here.connection._direct._socket
     name = own._socket.getsockname() if own is not None else None
-    return {one for one in listener_of(here.server)._connections if one.peer_name != name}
+    return {one for one in at_direct_port(here.server) if one.peer_name != name}
 
 
 def direct_of(here: Served) -> Socket | None:

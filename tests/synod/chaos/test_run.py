@@ -28,9 +28,9 @@ from tests.support.history_page import the_page_is_enough
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5
-SHORT_SEED = 3916
-"""Draws a node that is put back from an old copy while links lose packets, a loss of power of all nodes, a
-split and a failing disk."""
+SHORT_SEED = 839819
+"""Draws a failing disk while a client is paused, a node that is put back from an old copy, a loss of power of
+all nodes, and links that lose packets."""
 BOUND_S = 30.0
 
 
@@ -78,7 +78,7 @@ def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
     about = json.loads((folder / "run.json").read_text())
     assert about["ok"] is True
     assert about["rounds"] >= 3
-    assert {"put-back", "power-loss"} <= {event["fault"] for event in faults_of(folder)}
+    assert {"put-back", "power-loss", "pause-client"} <= {event["fault"] for event in faults_of(folder)}
     assert about["counts"]["invariants"] > 100
     html = (folder / "report.html").read_text()
     assert "PASSED" in html

@@ -11,6 +11,7 @@ import pytest
 
 from journal.rpc import methods
 from journal.rpc.channels import channel_options
+from journal.rpc.codec import pack_typed_batch
 from journal.rpc.pb import journal_pb2 as pb
 from synod.local import LocalCluster
 from tests.synod.cli.conftest import PATIENT, READY_S, Synod
@@ -53,12 +54,16 @@ def test_status_says_where_each_nodes_direct_port_is(synod: Synod, here: LocalCl
         assert (status.node, status.pid) == (node["node"], node["pid"])
 
 
-def test_a_follower_says_who_leads(here: LocalCluster) -> None:
+def test_a_follower_forwards_a_typed_batch_and_tells_a_packed_one_who_leads(here: LocalCluster) -> None:
     leader = here.leader()
     assert leader is not None
     follower = next(node for node in here.nodes if node != leader)
-    with channel_to(here, follower) as channel, pytest.raises(grpc.RpcError) as failed:
-        unary(channel, methods.SUBMIT_ONCE)(put(b"unary/follower"), timeout=DEADLINE_S)
+    typed = put(b"unary/follower")
+    with channel_to(here, follower) as channel:
+        submit = unary(channel, methods.SUBMIT_ONCE)
+        assert submit(typed, timeout=DEADLINE_S).verdicts.verdicts[0].accepted
+        with pytest.raises(grpc.RpcError) as failed:
+            submit(pb.SubmitRequest(packed=pack_typed_batch(typed.batch, 0)), timeout=DEADLINE_S)
     error: Any = failed.value
     assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
     trailers = dict(error.trailing_metadata())

@@ -206,7 +206,7 @@ def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     site.m3.ok(f"sed -i -E 's/synod-balancer(:|$)/synod\\1/' /etc/systemd/system/{unit}")
     site.m3.ok(f"systemctl start {unit}")
     until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod\n")
-    upgrade, place = manual("synod machine upgrade"), "synod/upgrade/line/1"
+    upgrade, place = manual("synod machine upgrade"), "synod/upgrade/line/0000000000001"
     site.m2.ok(f"synod put {place} {site.m3.machine_name}")  # as a command leaves it that was killed
     assert f"{site.m3.machine_name} is being upgraded" in site.m2.run(upgrade).err
     with ThreadPoolExecutor() as pool:

@@ -150,6 +150,7 @@ def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         quick_keepalive(patch)
+        patch.setattr("journal.rpc.server.direct_port.REQUEST_S", 0.5)
         run()
 
 

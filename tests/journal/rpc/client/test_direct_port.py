@@ -26,7 +26,7 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
 from tests.journal.rpc.harness import batch, guest, served, served_fake
 from tests.support.journal.direct_peers import closed_port, pair, silent_port
-from tests.support.journal.direct_port import direct_of, is_idle, listener_of
+from tests.support.journal.direct_port import at_direct_port, direct_of, is_idle, listener_of
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
@@ -84,7 +84,7 @@ async def test_a_broken_connection_leaves_the_outcome_open_and_the_next_batch_go
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submit)
             await node.submissions(1)
-            (connection,) = listener_of(here.server)._connections
+            (connection,) = at_direct_port(here.server)
             connection.abort()
         was = direct_of(here)
         async with trio.open_nursery() as nursery:
@@ -265,7 +265,7 @@ async def test_a_connection_that_is_closed_fails_what_is_on_it() -> None:
         nursery.start_soon(submit)
         await node.submissions(1)
         await here.connection.aclose()
-        await eventually(lambda: not listener_of(here.server)._connections)
+        await eventually(lambda: not at_direct_port(here.server))
 
 
 @guest
@@ -330,7 +330,7 @@ async def test_what_a_node_says_it_did_not_serve_was_not_sent() -> None:
 
         nursery.start_soon(submit)
         await node.submissions(1)
-        (connection,) = listener_of(here.server)._connections
+        (connection,) = at_direct_port(here.server)
         connection._write(frames.goaway(0, Code.NO_ERROR, "another time"))
 
 
@@ -340,7 +340,7 @@ async def test_the_kernel_ends_a_connection_whose_other_side_is_silent_within_se
         await here.connection.submit(batch(A_PUT))
         opened, stream = direct_of(here), one.transport._links[NodeId(2)]._stream
         assert opened is not None and isinstance(stream, DirectStream)
-        (accepted,) = listener_of(here.server)._connections
+        (accepted,) = at_direct_port(here.server)
         transports: list[Any] = [stream._dialed._transport, accepted._transport]
         for connected in (opened._socket, *(each.get_extra_info("socket") for each in transports)):
             option = partial(connected.getsockopt, socket.IPPROTO_TCP)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -32,7 +32,7 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
 from tests.journal.rpc.harness import Served, guest, served_fake
 from tests.support.journal.direct_peers import closed_port, pair, silent_port, status_of
-from tests.support.journal.direct_port import is_idle, listener_of
+from tests.support.journal.direct_port import at_direct_port, is_idle, listener_of
 from tests.support.journal.http2_client import client_of
 from tests.support.journal.peers import Peer, learn, peer, send
 from tests.support.waiting import eventually
@@ -101,14 +101,14 @@ def test_where_nobody_answers_at_the_direct_port_parcels_go_by_grpc(
 @guest
 async def test_what_ends_the_direct_stream_ends_grpcs_and_both_are_opened_again() -> None:
     async with pair() as (one, two):
-        (connection,) = listener_of(two.server)._connections
+        (connection,) = at_direct_port(two.server)
         connection.abort()
         await eventually(lambda: len(ways(one)) == 2)
         assert ways(one) == ["direct port"] * 2
         assert "the connection was lost" in one.log.named("peer.lost")[0]["reason"]
         send(one.transport, 2, learn(7))
         await eventually(lambda: two.got)
-        assert len(listener_of(two.server)._connections) == 1
+        assert len(at_direct_port(two.server)) == 1
 
 
 @guest
@@ -120,7 +120,7 @@ async def test_what_ends_grpcs_stream_ends_the_direct_one() -> None:
         assert two.hung_up == [1]
         incoming._take_bytes(px.Parcel(envelopes=[pack_message(learn(1))]).SerializeToString())
         assert not two.got, "nothing is delivered that comes late"
-        await eventually(lambda: not listener_of(two.server)._connections)
+        await eventually(lambda: not at_direct_port(two.server))
 
 
 @guest
@@ -139,7 +139,7 @@ async def test_what_the_network_does_not_take_waits_in_the_links_queue_and_arriv
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         await eventually(lambda: one.log.named("peer.connected"))
-        (connection,) = listener_of(two.server)._connections
+        (connection,) = at_direct_port(two.server)
         assert connection._transport is not None
         connection._transport.pause_reading()
         link = one.transport._links[NodeId(2)]
@@ -370,11 +370,8 @@ async def test_a_peer_that_leaves_the_direct_stream_has_left_altogether() -> Non
             assert await status_of(client) == "none"
             await client.send(frames.reset(1, Code.CANCEL))
 
-            async def read() -> None:
-                await asyncio.get_running_loop().create_future()
-
             with pytest.raises(Unavailable, match="node 2 has closed its stream"):
-                await bridge.host().run(incoming.receive, read)
+                await bridge.host().run(incoming.receive_by, Mock(), ())
 
 
 @guest
@@ -388,12 +385,7 @@ async def test_a_direct_stream_that_was_given_up_before_it_was_accepted_leaves_g
                 await client.send(exchange(incoming.invitation))
                 assert await status_of(client) == "none"
             await eventually(lambda: is_idle(here.server))
-            by_grpc = [px.Parcel(ping=1), None]
-
-            async def read() -> px.Parcel | None:
-                return by_grpc.pop(0)
-
-            await bridge.host().run(incoming.receive, read)
+            incoming._take_bytes(px.Parcel(ping=1).SerializeToString())
             assert taken == [px.Parcel(ping=1)]
 
 

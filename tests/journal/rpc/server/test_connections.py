@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import grpc
 import grpc.aio
 
 from journal.rpc import bridge, channels, methods
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import grpc_crowding
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_WATCH
 from journal.security.access import Access
@@ -17,7 +14,7 @@ from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
-from tests.support.journal.direct_port import SUBMIT, listener_of
+from tests.support.journal.direct_port import SUBMIT, at_direct_port
 from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
 
@@ -50,7 +47,7 @@ async def test_a_call_past_the_limit_replaces_an_idle_connection():
         first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
         for each in (first, second):
             assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await eventually(lambda: len(listener_of(here.server)._connections) == 1)
+            await eventually(lambda: len(at_direct_port(here.server)) == 1)
         assert here.node.counters.limits_hit["direct_connections_max"] >= 1
         await close(first, second)
 
@@ -86,27 +83,13 @@ def test_peers_and_operators_have_places_that_clients_cannot_take(tmp_path):
     run()
 
 
-def test_grpc_s_own_port_closes_idle_connections_so_that_others_get_in(monkeypatch):
-    monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", 1_000)
-    monkeypatch.setattr(grpc_crowding, "INTERVAL_S", 0.05)
-    log, watch_port = Mock(), grpc_crowding.watch
-    monkeypatch.setattr(grpc_crowding, "watch", lambda port, most, _: watch_port(port, most, log))
-
-    @guest
-    async def run():
-        async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
-            first, second = plain(here.endpoint), plain(here.endpoint)
-            watch = await keep_busy(first)
-            assert (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).code() is grpc.StatusCode.UNAVAILABLE
-            await eventually(lambda: log.warning.called)
-            assert "grpc_connections_max=1 is reached" in log.warning.call_args.kwargs["reason"]
-
-            async def after_the_first_is_idle():
-                watch.cancel()
-                await second.channel_ready()
-
-            await bridge.host().run(after_the_first_is_idle)
-            assert (await call(second, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await close(first, second)
-
-    run()
+@guest
+async def test_the_main_port_without_tls_has_the_same_limit_under_its_own_name():
+    async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
+        first, second = plain(here.endpoint), plain(here.endpoint)
+        watch = await keep_busy(first)
+        assert (
+            "connections_max=1 is reached" in (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).details()
+        )
+        assert not watch.done()
+        await close(first, second)

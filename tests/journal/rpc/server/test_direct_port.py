@@ -25,7 +25,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_CHECK
 from tests.journal.rpc.harness import FakeNode, Served, guest, served, served_fake
-from tests.support.journal.direct_port import SUBMIT, is_idle, listener_of
+from tests.support.journal.direct_port import SUBMIT, at_direct_port, is_idle, listener_of
 from tests.support.waiting import eventually
 
 
@@ -231,7 +231,7 @@ async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
                 made = raw(channel, methods.SUBMIT_ONCE.path)(SUBMIT.SerializeToString())
                 await soon(lambda: node.submitted)
                 del made
-            await soon(lambda: not listener_of(here.server)._connections)
+            await soon(lambda: not at_direct_port(here.server))
 
         await bridge.host().run(vanish)
         node.submitted[0][1]([1])
@@ -277,7 +277,7 @@ async def test_a_port_that_is_closed_takes_no_more_calls() -> None:
         await bridge.host().run(listener_of(here.server).aclose)
         error = await failing(here, methods.SUBMIT_ONCE, SUBMIT)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
-        assert not listener_of(here.server)._connections
+        assert not at_direct_port(here.server)
         await bridge.host().run(listener_of(here.server).aclose)  # once more does no harm
 
 

@@ -21,7 +21,7 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from tests.journal.rpc.harness import batch, guest, served, served_fake
 from tests.support.journal.direct_peers import status_of
-from tests.support.journal.direct_port import direct_of, is_idle, listener_of, others_of
+from tests.support.journal.direct_port import at_direct_port, direct_of, is_idle, listener_of, others_of
 from tests.support.journal.http2_client import client_of
 from tests.support.waiting import eventually
 
@@ -88,7 +88,7 @@ async def test_a_tail_ends_with_its_connection() -> None:
     async with served() as here:
         async with here.connection.tail(Revision(0), []) as tail:
             await anext(tail)
-            for connection in list(listener_of(here.server)._connections):
+            for connection in list(at_direct_port(here.server)):
                 connection.abort()
             with pytest.raises(Unavailable, match="connection was lost"):
                 while True:

@@ -1,0 +1,301 @@
+"""The client for programs on asyncio.
+
+.. code-block:: python
+
+    async with connect("127.0.0.1:7401,127.0.0.1:7402") as journal:
+        await journal.put(b"greeting", b"hello")
+        print((await journal.get(b"greeting")).value)
+
+A thread runs the trio client (``journal.client.portal``); each method here awaits its namesake there, so it
+takes the same arguments and raises the same errors. What is cancelled here is cancelled there. The client
+belongs to no event loop, and its leases are renewed even while the program's loop is blocked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
+
+from journal.client import Journal, Lease, SnapshotPage, Transaction
+from journal.client.facade import Awaiting, Facade, ReplicaFacade, TailFacade
+from journal.client.journal import DEFAULT, Timeout
+from journal.client.portal import Block, Portal, Settings
+from journal.client.tails import E
+from journal.connection import LINEARIZABLE, Consistency, ScanReply, TailMessage
+
+if TYPE_CHECKING:
+    from journal.client.replica import Listener
+    from journal.commits import Commit
+    from journal.snapshots.serve import SnapshotPart
+    from journal.versions import Record
+
+__all__ = ["AsyncJournal", "AsyncLease", "AsyncReplica", "AsyncTail", "connect"]
+
+T = TypeVar("T")
+
+
+def _in_this_loop(function: Callable[..., object]) -> Callable[..., None]:
+    """Return what has the running loop call ``function``, from any thread; after its end, nothing."""
+    loop = asyncio.get_running_loop()
+
+    def post(*arguments: object) -> None:
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(function, *arguments)
+
+    return post
+
+
+class _AsyncioPortal(Portal):
+    def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
+        event = asyncio.Event()
+        return _in_this_loop(event.set), event.wait
+
+    def caller(self) -> object:
+        return asyncio.current_task()
+
+
+class AsyncJournal(Facade, Awaiting):
+    """``journal.client.Journal`` under asyncio: it has every method and property of that class. Any number
+    of tasks and event loops may share it."""
+
+    async def close(self) -> None:
+        """Close the client: cancel its calls and release what it holds. Idempotent."""
+        await asyncio.to_thread(self._portal.stop().join)
+
+    async def __aenter__(self) -> AsyncJournal:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_details: object) -> None:
+        try:
+            await self.close()
+        except Exception:
+            if kind is None:  # else what the block raised counts
+                raise
+
+    async def call(self, function: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
+        """Run ``function(journal, ...)``, which is written for the trio client, in the client's thread."""
+        return await self._portal.call(function, *args, **kwargs)
+
+    @asynccontextmanager
+    async def hold(
+        self, manager: Callable[..., AbstractAsyncContextManager[T]], *args: Any, **kwargs: Any
+    ) -> AsyncIterator[T]:
+        """Hold ``manager(journal, ...)``, which is written for the trio client, during a block.
+
+        If a lease is lost that would cancel the block under trio, its task is cancelled as by
+        ``asyncio.timeout``, and the block ends with ``LeaseLost``. Until then, that task's calls of this
+        client raise ``LeaseLost``; make those that must clean up with ``asyncio.shield``.
+        """
+        block = Block(self._portal, lambda journal: manager(journal, *args, **kwargs))
+        interruption = _Interruption()
+        value = await block.enter(_in_this_loop(interruption.interrupt))
+        interruption.begin()
+        try:
+            yield value
+        except GeneratorExit:  # forgotten, or in a generator that is closed: it may not wait
+            interruption.end()
+            block.abandon()
+            raise
+        except BaseException as error:
+            is_own = interruption.end() and isinstance(error, asyncio.CancelledError)
+            if not await block.leave(None if is_own else error) and not is_own:
+                raise
+        else:
+            interruption.end()
+            await block.leave(None)
+
+    async def transact(
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        label: str = "",
+        timeout_s: Timeout = DEFAULT,
+    ) -> T:
+        """As ``Journal.transact``; ``function`` runs in the calling task, perhaps several times."""
+        return await self._transact(function, label, timeout_s)
+
+    def scan_pages(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        at: int | None = None,
+        consistency: Consistency = LINEARIZABLE,
+        limit: int | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> AsyncIterator[ScanReply]:
+        return self._pages(start, end, at=at, consistency=consistency, limit=limit, timeout_s=timeout_s)
+
+    async def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart, None]:
+        after, part = self._snapshot(timeout_s), None
+        while part := await after(part):
+            yield part
+
+    @overload
+    def tail(
+        self,
+        after: int | None = None,
+        prefixes: Sequence[bytes] = (),
+        *,
+        keys: Sequence[bytes] = (),
+        snapshot: Literal[False] = False,
+        timeout_s: Timeout = DEFAULT,
+    ) -> AbstractAsyncContextManager[AsyncTail[TailMessage]]: ...
+
+    @overload
+    def tail(
+        self,
+        after: int | None = None,
+        prefixes: Sequence[bytes] = (),
+        *,
+        keys: Sequence[bytes] = (),
+        snapshot: Literal[True],
+        timeout_s: Timeout = DEFAULT,
+    ) -> AbstractAsyncContextManager[AsyncTail[TailMessage | SnapshotPage]]: ...
+
+    @asynccontextmanager
+    async def tail(
+        self,
+        after: int | None = None,
+        prefixes: Sequence[bytes] = (),
+        *,
+        keys: Sequence[bytes] = (),
+        snapshot: bool = False,
+        timeout_s: Timeout = DEFAULT,
+    ) -> AsyncIterator[AsyncTail[Any]]:
+        terms = {"keys": keys, "snapshot": snapshot, "timeout_s": timeout_s}
+        async with self.hold(Journal.tail, after, prefixes, **terms) as tail:
+            yield AsyncTail(tail, self._portal)
+
+    @asynccontextmanager
+    async def replica(
+        self, *prefixes: bytes, keys: Sequence[bytes] = (), timeout_s: Timeout = None
+    ) -> AsyncIterator[AsyncReplica]:
+        """As ``Journal.replica``. The copy may change between any two reads, not only at an ``await``.
+        Listeners run in the event loop that subscribed them, in order; the copy may be ahead by then."""
+        async with self.hold(Journal.replica, *prefixes, keys=keys, timeout_s=timeout_s) as replica:
+            yield AsyncReplica(replica, self._portal)
+
+    @asynccontextmanager
+    async def lease(
+        self, ttl_s: float, *, cancel_on_loss: bool = True, revoke: bool = True, timeout_s: Timeout = DEFAULT
+    ) -> AsyncIterator[AsyncLease]:
+        terms = {"cancel_on_loss": cancel_on_loss, "revoke": revoke, "timeout_s": timeout_s}
+        async with self.hold(Journal.lease, ttl_s, **terms) as lease:
+            yield AsyncLease(lease, self._portal)
+
+
+class _Interruption:
+    """Cancels the task of a block, and tells that cancellation from others."""
+
+    def __init__(self) -> None:
+        self._task: asyncio.Task[Any] | None = None
+        self._cancelling = 0
+        self._has_cancelled = False
+
+    def begin(self) -> None:
+        self._task = asyncio.current_task()
+        assert self._task is not None
+        self._cancelling = self._task.cancelling()
+
+    def interrupt(self) -> None:
+        if self._task is not None:
+            self._has_cancelled = self._task.cancel()
+
+    def end(self) -> bool:
+        """Return whether the task was cancelled by this, and by nobody else."""
+        task, self._task = self._task, None
+        return task is not None and self._has_cancelled and task.uncancel() <= self._cancelling
+
+
+class AsyncTail(TailFacade[E], Awaiting):
+    """``Tail`` under asyncio. A wait that is cancelled, as by a timeout, loses no message."""
+
+    def __aiter__(self) -> AsyncTail[E]:
+        return self
+
+    async def __anext__(self) -> E:
+        return await self._message()
+
+    def commits(self) -> AsyncIterator[Commit]:
+        return _Commits(self._commit)
+
+
+class _Commits:
+    """Not a generator: a cancelled wait would end that."""
+
+    def __init__(self, next_commit: Callable[[], Awaitable[Commit]]) -> None:
+        self._next_commit = next_commit
+
+    def __aiter__(self) -> _Commits:
+        return self
+
+    async def __anext__(self) -> Commit:
+        return await self._next_commit()
+
+
+class AsyncReplica(ReplicaFacade, Awaiting):
+    """``Replica`` under asyncio."""
+
+    def subscribe(self, listener: Listener) -> Callable[[], None]:
+        is_subscribed = True
+
+        def tell(key: bytes, record: Record | None) -> None:
+            if is_subscribed:
+                listener(key, record)
+
+        stop = super().subscribe(_in_this_loop(tell))
+
+        def unsubscribe() -> None:
+            nonlocal is_subscribed
+            is_subscribed = False  # for the changes that are on their way to the loop
+            stop()
+
+        return unsubscribe
+
+
+class AsyncLease:
+    """``Lease`` under asyncio: ``id``, ``ttl_s``, ``sure``, ``is_lost``, ``lost`` and ``hold_surely``."""
+
+    def __init__(self, lease: Lease, portal: Portal) -> None:
+        self.id = lease.id
+        self.ttl_s = lease.ttl_s
+        self.lost = _Lost(lease, portal)
+        self._lease = lease
+        self._run = partial(portal.run, portal.thread)
+
+    @property
+    def sure(self) -> bool:
+        return self._lease.sure
+
+    @property
+    def is_lost(self) -> bool:
+        return self._lease.is_lost
+
+    async def hold_surely(self) -> None:
+        await self._run(self._lease.hold_surely)
+
+
+class _Lost:
+    """``Lease.lost``, to be awaited under asyncio."""
+
+    def __init__(self, lease: Lease, portal: Portal) -> None:
+        self.is_set = lease.lost.is_set
+        self._wait = partial(portal.run, portal.thread, lease.lost.wait)
+
+    async def wait(self) -> None:
+        await self._wait()
+
+
+def connect(endpoints: Sequence[str] | str, **settings: Unpack[Settings]) -> AsyncJournal:
+    """Open a client; arguments as ``journal.client.connect``.
+
+    It needs no running event loop, so a module may call it when it is imported. The end of an ``async with``
+    block closes it, or ``await journal.close()``. A forked child may go on using it: it connects again there,
+    under a client id of its own.
+    """
+    portal = _AsyncioPortal(endpoints, settings)
+    return AsyncJournal(portal.thread.journal, portal)

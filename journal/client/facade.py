@@ -1,0 +1,265 @@
+"""The methods of ``Journal`` outside trio, declared once for ``journal.sync`` and ``journal.aio``.
+
+A method has the signature and the docstring of its namesake, at run time and for type checkers. Whether it
+blocks or is awaited follows from the class that it is called on. Only blocks and iterators are spelled out in
+those two modules, because ``with`` and ``async with`` are different words.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
+
+import trio
+
+from journal.client.journal import Journal, Timeout
+from journal.client.portal import Portal
+from journal.client.reads import Pages, Reads
+from journal.client.tails import E, Tail
+from journal.client.transactions import Transaction, transact
+from journal.types import Revision
+
+if TYPE_CHECKING:
+    from journal.client.replica import Listener, Replica
+    from journal.client.router import Counters
+    from journal.commits import Commit
+    from journal.security.credentials import Credentials
+    from journal.snapshots.serve import SnapshotPart
+    from journal.versions import Record
+
+P = ParamSpec("P")
+T = TypeVar("T")
+R = TypeVar("R", covariant=True)
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that blocks where it waits, and so never suspends."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+    raise AssertionError("a blocking call has suspended")
+
+
+class Blocking:
+    """A facade whose methods return their results."""
+
+    _finish = staticmethod(finish)
+
+
+class Awaiting:
+    """A facade whose methods are awaited."""
+
+    @staticmethod
+    def _finish(coroutine: T) -> T:
+        return coroutine
+
+
+class Method(Protocol[P, R]):
+    """The type of a facade's method."""
+
+    @overload
+    def __get__(self, facade: None, owner: Any = None, /) -> Callable[..., Any]: ...
+    @overload
+    def __get__(self, facade: Blocking, owner: Any = None, /) -> Callable[P, R]: ...
+    @overload
+    def __get__(self, facade: Awaiting, owner: Any = None, /) -> Callable[P, Coroutine[Any, Any, R]]: ...
+
+
+def either(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+    """Make a facade's own coroutine a method that blocks or is awaited."""
+
+    @wraps(function)
+    def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return self._finish(function(self, *args, **kwargs))
+
+    return cast("Method[P, T]", method)
+
+
+def _remote(function: Callable[Concatenate[Journal, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+    @wraps(function)
+    async def method(self: Facade, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._portal.call(function, *args, **kwargs)
+
+    return either(method)
+
+
+class Facade:
+    """What ``SyncJournal`` and ``AsyncJournal`` share."""
+
+    def __init__(self, journal: Journal, portal: Portal) -> None:
+        self._portal = portal  # after a fork it has another ``journal``
+
+    offer = _remote(Journal.offer)
+    offer_many = _remote(Journal.offer_many)
+    put = _remote(Journal.put)
+    delete = _remote(Journal.delete)
+    outcome = _remote(Journal.outcome)
+    get = _remote(Journal.get)
+    get_many = _remote(Journal.get_many)
+    scan = _remote(Journal.scan)
+    scan_page = _remote(Journal.scan_page)
+    revision = _remote(Journal.revision)
+    keep_alive = _remote(Journal.keep_alive)
+    seal = _remote(Journal.seal)
+    open_sealed = _remote(Journal.open_sealed)
+    status = _remote(Journal.status)
+    statuses = _remote(Journal.statuses)
+    heartbeat = _remote(Journal.heartbeat)
+    activity = _remote(Journal.activity)
+    leader = _remote(Journal.leader)
+    transfer_leadership = _remote(Journal.transfer_leadership)
+    members = _remote(Journal.members)
+    change_members = _remote(Journal.change_members)
+    compact = _remote(Journal.compact)
+
+    @property
+    def seen(self) -> Revision:
+        return self._portal.thread.journal.seen
+
+    @property
+    def cluster(self) -> str | None:
+        return self._portal.thread.journal.cluster
+
+    @property
+    def history(self) -> str:
+        return self._portal.thread.journal.history
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        return self._portal.thread.journal.endpoints
+
+    @property
+    def credentials(self) -> Credentials | None:
+        return self._portal.thread.journal.credentials
+
+    @property
+    def counters(self) -> Counters:
+        return self._portal.thread.journal.counters
+
+    # Transactions and iterators keep their state with the caller, and only their reads go to the client's
+    # thread: a result that arrives for a caller who was cancelled moves nothing.
+
+    def _transact(
+        self, function: Callable[[Transaction], Awaitable[T]], label: str, timeout_s: Timeout
+    ) -> Coroutine[Any, Any, T]:
+        portal, journal = self._portal, self._portal.thread.journal
+        offer, sleep = partial(portal.call, Journal.offer), partial(portal.run, portal.thread, trio.sleep)
+        reads = cast("Reads", _RemoteReads(portal))
+        return transact(journal._router, reads, offer, function, label, journal._timeout(timeout_s), sleep)
+
+    def _pages(self, start: bytes, end: bytes, *, timeout_s: Timeout, **terms: Any) -> Pages:
+        reads = cast("Reads", _RemoteReads(self._portal))
+        return Pages(reads, start, end, timeout_s=self._portal.thread.journal._timeout(timeout_s), **terms)
+
+    def _snapshot(
+        self, timeout_s: Timeout
+    ) -> Callable[[SnapshotPart | None], Coroutine[Any, Any, SnapshotPart | None]]:
+        thread = self._portal.thread
+        return partial(self._portal.run, thread, thread.journal._snapshot(timeout_s).after)
+
+
+class _RemoteReads:
+    """``Reads``, each call made in the client's thread."""
+
+    def __init__(self, portal: Portal) -> None:
+        self._portal = portal
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        thread = self._portal.thread
+        return partial(self._portal.run, thread, getattr(thread.journal._reads, name))
+
+
+class TailFacade(Generic[E]):
+    """What ``SyncTail`` and ``AsyncTail`` share."""
+
+    def __init__(self, tail: Tail[E], portal: Portal) -> None:
+        self._tail = tail
+        self._portal = portal
+        self._thread = portal.thread
+        self._taking = threading.Lock()
+        self._waiting = trio.StrictFIFOLock()  # two waits at once could put two messages in the wrong order
+
+    @property
+    def revision(self) -> Revision:
+        return self._tail.revision
+
+    @property
+    def current(self) -> Revision:
+        return self._tail.current
+
+    @property
+    def has_message(self) -> bool:
+        return self._tail.has_message
+
+    async def _next(self, take: Callable[[], T | None], timeout_s: float = float("inf")) -> T | None:
+        while True:
+            self._thread.check_usable()
+            with self._taking:
+                if (taken := take()) is not None:
+                    return taken
+            if not await self._portal.run(self._thread, self._arrival, timeout_s):
+                return None
+
+    async def _arrival(self, timeout_s: float) -> bool:
+        with trio.move_on_after(float("inf") if self._tail.has_message else timeout_s):
+            async with self._waiting:
+                await self._tail.arrival()
+            return True
+        return False
+
+    async def _message(self) -> E:
+        return cast("E", await self._next(self._tail.take))
+
+    async def _commit(self) -> Commit:
+        return cast("Commit", await self._next(self._tail.take_commit))
+
+
+class ReplicaFacade:
+    """What ``SyncReplica`` and ``AsyncReplica`` share."""
+
+    def __init__(self, replica: Replica, portal: Portal) -> None:
+        self._replica = replica
+        self._portal = portal
+        self._thread = portal.thread
+
+    def _read(self, read: Callable[[], T]) -> T:
+        self._thread.check_usable()
+        with self._replica.lock:
+            return read()
+
+    @property
+    def revision(self) -> Revision:
+        return self._replica.revision
+
+    @property
+    def lag(self) -> int:
+        return self._replica.lag
+
+    def get(self, key: bytes) -> Record | None:
+        return self._read(lambda: self._replica.get(key))
+
+    def scan(self, start: bytes = b"", end: bytes = b"") -> list[tuple[bytes, Record]]:
+        return self._read(lambda: list(self._replica.scan(start, end)))
+
+    def __len__(self) -> int:
+        return self._read(self._replica.__len__)
+
+    def __bool__(self) -> bool:
+        return True  # as before it had a length
+
+    def __contains__(self, key: bytes) -> bool:
+        return self.get(key) is not None
+
+    @either
+    async def wait_for(self, revision: int) -> None:
+        await self._portal.run(self._thread, self._replica.wait_for, revision)
+
+    @either
+    async def changed(self, since: int) -> Revision:
+        return await self._portal.run(self._thread, self._replica.changed, since)
+
+    def subscribe(self, listener: Listener) -> Callable[[], None]:
+        return self._read(lambda: self._replica.subscribe(listener))

@@ -1,0 +1,460 @@
+"""The client in a thread of its own, for callers outside trio: ``journal.sync`` and ``journal.aio``.
+
+The caller's side is written once, as coroutines that wait only in ``Portal.signal``. Under asyncio that
+suspends the task. For ``journal.sync`` it blocks the thread, so those coroutines never suspend, and run to
+their end in one step.
+
+**Forks.** A child has its parent's objects, but not the thread. It never touches them: their sockets are
+the parent's, too. A portal starts a new client there at its first call, and a block that the parent entered
+is left without any effect. While a process forks its clients stand still between two tasks, so that the
+child inherits no lock that one of them held, of OpenSSL or of a module that was being imported.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from contextvars import ContextVar, copy_context
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+
+import outcome
+import trio
+
+from journal.client.errors import LeaseLost
+from journal.client.journal import Journal, connect
+from journal.client.leases import CANCELLING, Lease
+from journal.connection import Connector, NotSent
+from journal.endpoints import parse_endpoints
+from journal.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    import random
+    from pathlib import Path
+
+    from journal.client.config import ClientConfig
+    from journal.security.credentials import Credentials
+
+T = TypeVar("T")
+
+CLOSE_TIMEOUT_S = 5.0
+"""So long the interpreter's end waits for clients that were forgotten."""
+FORK_TIMEOUT_S = 1.0
+"""So long a fork waits for a client to stand still: it may be waiting for something that the forker holds."""
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of ``journal.client.connect``."""
+
+    cluster: str | None
+    config: ClientConfig | None
+    connector: Connector | None
+    rng: random.Random | None
+    identity: str | Path | Credentials | None
+    tls: str | None
+
+
+def _closed() -> NotSent:
+    return NotSent("this client is closed")
+
+
+# -- the thread -----------------------------------------------------------------------
+
+
+class ClientThread:
+    """One client of one process, until it is told to stop."""
+
+    def __init__(self, endpoints: Sequence[str] | str, settings: Settings, seen: int = 0) -> None:
+        """Raises what ``connect`` raises."""
+        if settings.get("connector") is None:
+            from journal.rpc.client.connector import new_connector
+
+            endpoints = parse_endpoints(endpoints)
+            terms = settings.get("cluster"), settings.get("identity"), settings.get("tls")
+            settings = {**settings, "connector": new_connector(*terms, may_fork=True)}
+        self.process = _process()
+        self.journal: Journal
+        self.nursery: trio.Nursery
+        self.blocks: set[Block[Any]] = set()
+        self.is_stopped = False
+        self._token: trio.lowlevel.TrioToken
+        self._error: BaseException | None = None
+        self._stop = trio.Event()
+        self._started = threading.Event()
+        self._thread = threading.Thread(
+            target=self._run, args=(connect(endpoints, **settings), seen), name="journal-client", daemon=True
+        )
+        self._thread.start()
+        self._started.wait()
+        if self._error is not None:
+            raise self._error
+
+    @property
+    def is_inherited(self) -> bool:
+        return self.process != _process()
+
+    @property
+    def is_current(self) -> bool:
+        return threading.current_thread() is self._thread
+
+    def check_usable(self) -> None:
+        if self.is_stopped:
+            raise _closed()
+        if self.is_inherited:
+            raise NotSent("this was opened before a fork, and belongs to the parent process: open it again")
+
+    def soon(self, function: Callable[[], object]) -> bool:
+        """Have the thread call a function; return whether it will. Never waits: the garbage collector calls
+        this, too."""
+        if not self.is_inherited:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(function)
+                return True
+        return False
+
+    def stop(self) -> None:
+        self.is_stopped = True
+        self.soon(self._stop.set)
+
+    def join(self, timeout_s: float | None = None) -> None:
+        """Wait for the end after ``stop``. Raises what the client has failed with."""
+        if not self.is_inherited and not self.is_current:
+            self._thread.join(timeout_s)
+            if self._error is not None:
+                raise self._error
+
+    def _run(self, opening: connect, seen: int) -> None:
+        try:
+            trio.run(self._main, opening, seen)
+        except BaseException as error:
+            self._error = error
+        finally:
+            self.is_stopped = True
+            _running.pop(self, None)
+            self._started.set()
+
+    async def _main(self, opening: connect, seen: int) -> None:
+        async with opening as self.journal, trio.open_nursery() as self.nursery:
+            self.journal._router.saw(seen)
+            self._token = trio.lowlevel.current_trio_token()
+            _running[self] = None
+            self._started.set()
+            try:
+                await self._stop.wait()
+            finally:
+                self.is_stopped = True
+                self.nursery.cancel_scope.cancel()
+                for block in self.blocks:
+                    block.patience.cancel()
+
+
+_running: dict[ClientThread, None] = {}
+"""With those of the parent process, which must not be collected: that would run their ``finally`` clauses."""
+_forks = 0
+_forking = threading.local()
+
+
+def _process() -> tuple[int, int]:
+    """Return what tells this process from those that it was forked from; a pid may be used again."""
+    return os.getpid(), _forks
+
+
+def _stop_all(threads: Iterable[ClientThread]) -> None:
+    for thread in threads:
+        thread.stop()
+
+
+@atexit.register
+def _end_the_forgotten() -> None:
+    threads = list(_running)
+    _stop_all(threads)
+    for thread in threads:
+        with suppress(Exception):
+            thread.join(CLOSE_TIMEOUT_S)
+
+
+def _before_fork() -> None:
+    forked = _forking.forked = threading.Event()
+
+    def stand_still(standing: threading.Event) -> None:
+        standing.set()
+        forked.wait()
+
+    for thread in list(_running):
+        standing = threading.Event()
+        if not thread.is_current and thread.soon(partial(stand_still, standing)):
+            standing.wait(FORK_TIMEOUT_S)
+
+
+def _in_child() -> None:
+    global _forks
+    _forks += 1
+
+
+os.register_at_fork(
+    before=_before_fork, after_in_parent=lambda: _forking.forked.set(), after_in_child=_in_child
+)
+
+
+# -- the caller's side ------------------------------------------------------------------
+
+
+class Portal(ABC):
+    """The way to a client's thread. Whoever needs the client holds this; without it, the client ends."""
+
+    def __init__(self, endpoints: Sequence[str] | str, settings: Settings) -> None:
+        self._endpoints = endpoints
+        self._settings = settings
+        self._latest = ClientThread(endpoints, settings)
+        self._threads = threads = {self._latest.process: self._latest}
+        weakref.finalize(self, _stop_all, threads.values()).atexit = False
+
+    @abstractmethod
+    def signal(self) -> tuple[Callable[[], object], Callable[[], Awaitable[object]]]:
+        """Return a function to call once, from any thread, and one that waits for that call."""
+
+    def caller(self) -> object:
+        """Return what tells the calling task from others that have inherited its context."""
+        return None
+
+    @property
+    def thread(self) -> ClientThread:
+        """This process's client; after a fork, a new one."""
+        if self._latest.is_inherited and not self._latest.is_stopped:
+            started = self._after_fork(self._latest.journal)
+            self._latest = self._threads.setdefault(started.process, started)
+            if self._latest is not started:  # another thread was faster
+                started.stop()
+        return self._latest
+
+    def _after_fork(self, parent: Journal) -> ClientThread:
+        if self._settings.get("connector") is not None:
+            raise InvalidRequest("connector", "cannot be used after a fork: connect again in this process")
+        # The parent's generator would give the parent's ids.
+        settings: Settings = {**self._settings, "rng": None, "cluster": parent.history or parent.cluster}
+        return ClientThread(self._endpoints, settings, parent.seen)
+
+    def stop(self) -> ClientThread:
+        """Begin to close the client; return what to ``join``."""
+        self._latest.stop()
+        return self._latest
+
+    async def call(self, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any) -> T:
+        """Run ``function(journal, ...)`` in this process's client."""
+        thread = self.thread
+        return await self.run(thread, function, thread.journal, *args, **kwargs)
+
+    async def run(
+        self, thread: ClientThread, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
+    ) -> T:
+        """Run a function in ``thread``; it is cancelled if the wait for it is, or is interrupted.
+
+        In a block whose lease is lost it raises ``LeaseLost``, as trio would raise ``Cancelled``.
+        """
+        thread.check_usable()
+        around = [block for block in _entered.get() if block.thread is thread and block.is_around(self)]
+        return await self.unguarded(thread, partial(function, *args, **kwargs), around)
+
+    async def unguarded(
+        self, thread: ClientThread, function: Callable[[], Awaitable[T]], around: Sequence[Block[Any]] = ()
+    ) -> T:
+        if thread.is_current:
+            raise RuntimeError(
+                "a condition or listener runs in the client's thread, and cannot call the client"
+            )
+        wake, woken = self.signal()
+        call = _Call(function, wake, around)
+        try:
+            if not thread.soon(call.start):
+                raise _closed()
+            await woken()
+        except BaseException:
+            thread.soon(call.scope.cancel)
+            raise
+        return call.result.unwrap()
+
+
+class _Call(Generic[T]):
+    """One call, on the thread's side."""
+
+    def __init__(
+        self, function: Callable[[], Awaitable[T]], wake: Callable[[], object], around: Sequence[Block[Any]]
+    ) -> None:
+        self.scope = trio.CancelScope()
+        self.result: outcome.Outcome[T]
+        self._function = function
+        self._wake = wake
+        self._around = around
+        self._context = copy_context()
+
+    def start(self) -> None:
+        # A system task outlives the client: so an offer in flight at ``close`` ends with ``OfferUnknown``.
+        try:
+            trio.lowlevel.spawn_system_task(self._run, context=self._context)
+        except RuntimeError:  # trio is ending
+            self._end(outcome.Error(_closed()))
+
+    async def _run(self) -> None:
+        result = await outcome.acapture(self._guarded)
+        is_cancelled = isinstance(result, outcome.Error) and isinstance(result.error, trio.Cancelled)
+        self._end(outcome.Error(_closed()) if is_cancelled else result)
+
+    async def _guarded(self) -> T:
+        for block in self._around:
+            block.calls.add(self.scope)
+        try:
+            if self._loss() is None:
+                with self.scope:
+                    return await self._function()
+            raise self._loss() or NotSent("the call was interrupted")
+        finally:
+            for block in self._around:
+                block.calls.discard(self.scope)
+
+    def _loss(self) -> LeaseLost | None:
+        leases = (lease for block in self._around for lease in block.leases)
+        return next((lease.loss() for lease in leases if lease.scope.cancel_called), None)
+
+    def _end(self, result: outcome.Outcome[T]) -> None:
+        self.result = result
+        self._wake()
+
+
+_entered: ContextVar[tuple[Block[Any], ...]] = ContextVar("journal.client.portal", default=())
+"""The blocks around the caller that a lease can cancel."""
+
+
+class Block(Generic[T]):
+    """A context manager of the client's, around a block that runs outside its thread.
+
+    One task there enters and leaves it, as the cancel scopes in it demand. If a lease cancels that task, it
+    waits for the block before it leaves: as under trio, nothing is released while the block still runs.
+    """
+
+    def __init__(self, portal: Portal, manager: Callable[[Journal], AbstractAsyncContextManager[T]]) -> None:
+        self.thread = portal.thread
+        self.leases: list[Lease] = []
+        self.calls: set[trio.CancelScope] = set()
+        """Those that the block is waiting for."""
+        self.patience = trio.CancelScope(shield=True)
+        self._portal = portal
+        self._manager = manager
+        self._caller = portal.caller()
+        self._on_loss: Callable[[], object] = lambda: None
+        self._is_interrupted = False
+        self._is_over = False
+        self._scope = trio.CancelScope()
+        self._entered = trio.Event()
+        self._leave = trio.Event()
+        self._left = trio.Event()
+        self._is_started = False
+        self._value: T
+        self._of_block: BaseException | None = None
+        self._is_swallowed = False
+        self._error: BaseException | None = None
+
+    def is_around(self, portal: Portal) -> bool:
+        return not self._is_over and self._caller is portal.caller()
+
+    async def enter(self, on_loss: Callable[[], object] = lambda: None) -> T:
+        """Enter the manager. ``on_loss`` is called in the client's thread to cancel the block."""
+        self._on_loss = on_loss
+        try:
+            await self._portal.run(self.thread, self._start)
+        except GeneratorExit:
+            self.abandon()
+            raise
+        except BaseException:  # it may be that only the wait has ended, and the manager is entered
+            self.abandon()
+            if not self.thread.is_inherited and not self.thread.is_current:
+                with suppress(NotSent):
+                    await self._portal.unguarded(self.thread, self._await_end)
+            raise
+        if self._is_interrupted:  # before there was a block to interrupt
+            await self.leave(None)
+        if self.leases:
+            _entered.set((*(block for block in _entered.get() if not block._is_over), self))
+        return self._value
+
+    async def leave(self, error: BaseException | None) -> bool:
+        """The block has ended, with ``error`` or well. Return whether the manager has swallowed that."""
+        self._is_over = True
+        _entered.set(tuple([block for block in _entered.get() if not block._is_over]))
+        if self.thread.is_inherited:
+            return False
+        self._of_block = error
+        self.thread.soon(self._leave.set)
+        try:
+            await self._portal.unguarded(self.thread, self._left.wait)
+        except NotSent:
+            if error is None:
+                raise
+            return False
+        if self._error is not None and self._error is not error:
+            raise self._error
+        return self._is_swallowed
+
+    def abandon(self) -> None:
+        """End it like a cancelled block, without waiting."""
+        self._is_over = True
+        self.thread.soon(self._scope.cancel)
+        self.thread.soon(self.patience.cancel)
+
+    # In the client's thread:
+
+    async def _start(self) -> None:
+        if self.thread.is_stopped:
+            raise _closed()
+        self._is_started = True
+        self.thread.blocks.add(self)
+        self.thread.nursery.start_soon(self._stay)
+        await self._entered.wait()
+        if self._error is not None:
+            raise self._error
+
+    async def _await_end(self) -> None:
+        await trio.lowlevel.checkpoint()  # ``_start`` may have been spawned in the same round
+        if self._is_started:
+            await self._left.wait()
+
+    async def _stay(self) -> None:
+        CANCELLING.set(self.leases)
+        try:
+            with self._scope:
+                async with self._manager(self.thread.journal) as self._value:
+                    self._entered.set()
+                    await self._await_block()
+                self._is_swallowed = self._of_block is not None
+        except BaseException as error:
+            if isinstance(error, trio.Cancelled) and error is not self._of_block:
+                self._error = _closed()
+                raise
+            self._error = error
+        finally:
+            self.thread.blocks.discard(self)
+            self._entered.set()
+            self._left.set()
+
+    async def _await_block(self) -> None:
+        try:
+            await self._leave.wait()
+        except trio.Cancelled:
+            if self.leases:
+                self._is_interrupted = True
+                self._on_loss()
+                if (
+                    not self.thread.is_stopped
+                ):  # else the calls end by themselves, and say what became of them
+                    for call in self.calls:
+                        call.cancel()
+                with self.patience:
+                    await self._leave.wait()
+            if self._of_block is None:
+                raise
+        if self._of_block is not None:
+            raise self._of_block

@@ -1,0 +1,315 @@
+"""How a node passes on to the leader what only that can serve. PURE.
+
+The network may lose, repeat, delay and reorder messages, and leaders change. Four rules cope with that:
+
+* **One hop.** A node serves a forwarded call itself or refuses it, so no call can go round in a loop.
+* **At most once a message.** A message names the leader's ballot, and has a number that rises at its sender.
+  The leader ignores other ballots, and numbers that it has passed. A restarted leader has another ballot.
+* **Only what is harmless is sent again**: a call that was refused, and offers that have ids.
+* **A refusal is true.** Once an earlier message may have been served, any refusal becomes "unknown".
+
+A result is held back until this node has folded as far as the leader had, so its caller reads its own writes
+here, as it would there.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any
+
+from journal.errors import (
+    InvalidRequest,
+    JournalError,
+    NotLeader,
+    OfferInvalid,
+    Overloaded,
+    PermissionDenied,
+    ProtocolViolation,
+    Unavailable,
+)
+from journal.intake.admission import RETRY_AFTER_MS
+from journal.node import leader_calls
+from journal.node.config import Environment
+from journal.node.leader_calls import ABOUT_LEASES, SUBMITS, Call, Kind
+from journal.node.standing import Standing
+from journal.offers import EXPIRED, has_client
+from journal.paxos.core import Paxos
+from journal.paxos.messages import Envelope, Forward, Forwarded, Heartbeat
+from journal.security.policy import Caller
+from journal.security.records import is_revoked
+from journal.space import Space
+from journal.types import Ballot, NodeId, Slot
+
+CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
+"""Of the calls that one node has taken and not answered. They share a queue with its votes."""
+ELECTION_S = 5.0
+"""How long offers wait for a leader. Other calls do not wait."""
+ANSWER_S, CHANGE_S = 10.0, 120.0
+"""How long a call waits in all; and a change of the members, which has several steps."""
+RESEND_S = 2.0
+"""It doubles each time: the leader may only be slow."""
+LAST_WORDS_S = 1.0
+"""How long a replaced leader's answer is waited for, where the call cannot be sent again."""
+STARTS_MAX = 1_000
+"""Runs of other nodes whose numbers a leader remembers."""
+
+Serve = Callable[[Call], None]
+"""Serves a call at this node, or raises ``JournalError``."""
+
+
+@dataclass(slots=True, eq=False)
+class _Pending:
+    call: Call
+    argument: bytes
+    taken_at: float
+    deadline: float
+    is_repeatable: bool
+    sent_at: float = inf
+    number: int = 0
+    earlier: list[int] = field(default_factory=list)
+    """The numbers of its messages that went unanswered."""
+    refused_by: Ballot | None = None
+    is_in_doubt: bool = False
+    """Whether an earlier message of it may have been served."""
+
+
+class Forwarder:
+    """The side of the node that a client has called. Its messages gather in ``outbox``."""
+
+    def __init__(self, env: Environment, core: Paxos, space: Space, standing: Standing, start: int) -> None:
+        """``start``: a random number of this run of the node."""
+        self.outbox: list[Envelope] = []
+        self._node, self._clock, self._counters = env.config.node, env.clock, env.counters
+        self._fold_s, self._batch_bytes_max = env.config.read_timeout_s, env.config.limits.batch_bytes_max
+        self._core, self._space, self._standing, self._start = core, space, standing, start
+        self._heard = Ballot.ZERO
+        """That of the newest leader whose heartbeat came."""
+        self._is_older = False
+        """Whether that is of a version which takes no forwarded calls."""
+        self._target: Ballot | None = None
+        """Where the calls in ``_sent`` went."""
+        self._number = self._bytes = self._count = 0
+        self._unsent: deque[_Pending] = deque()
+        self._sent: dict[int, _Pending] = {}
+        self._earlier: dict[int, _Pending] = {}
+        """A late result counts as well, or a slow leader could never answer in time."""
+        self._answered: deque[tuple[Slot, float, _Pending, Any]] = deque()
+        """Results, each with the slot that it waits for, and for how long."""
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, call: Call) -> None:
+        """Take a call. Raises ``NotLeader``, ``OfferInvalid`` or ``Overloaded``, or replies later."""
+        is_unled = self._leader is None and call.kind not in SUBMITS
+        if is_unled or self._is_led_by_older:
+            raise self._standing.leader_error()
+        argument = leader_calls.pack_argument(call)
+        if len(argument) > self._batch_bytes_max:
+            raise OfferInvalid(
+                "batch", f"{len(argument)} bytes is over batch_bytes_max={self._batch_bytes_max}"
+            )
+        if self._count >= CALLS_MAX:
+            raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
+        if self._count and self._bytes + len(argument) > BYTES_MAX:
+            raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
+        now = self._clock.now()
+        deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)
+        is_repeatable = call.kind in ABOUT_LEASES or (call.kind in SUBMITS and has_client(argument))
+        self._unsent.append(_Pending(call, argument, now, deadline, is_repeatable))
+        self._count, self._bytes = self._count + 1, self._bytes + len(argument)
+
+    def heard(self, heartbeat: Heartbeat) -> None:
+        if heartbeat.ballot >= self._heard:
+            self._heard, self._is_older = heartbeat.ballot, not heartbeat.takes_forwards
+
+    @property
+    def _is_led_by_older(self) -> bool:
+        return self._is_older and self._core.leader == self._heard.node
+
+    @property
+    def _leader(self) -> Ballot | None:
+        """Return the ballot to send calls to."""
+        return self._heard if self._core.leader == self._heard.node and not self._is_older else None
+
+    def work(self, now: float, serve: Serve) -> None:
+        """Send what can be sent, and answer what has been folded."""
+        leader = self._leader
+        if leader != self._target:
+            self._leave_target(now)
+            self._target = leader
+        if self._standing.leads:
+            while self._unsent:
+                self._serve_here(self._unsent.popleft(), serve)
+        elif leader is not None:
+            unsent, self._unsent = self._unsent, deque()
+            for pending in unsent:
+                if pending.refused_by == leader:  # it is handing over
+                    self._unsent.append(pending)
+                else:
+                    self._send(pending, leader, now)
+        answered = self._answered
+        while answered and (answered[0][0] <= self._space.applied or answered[0][1] <= now):
+            slot, _deadline, pending, result = answered.popleft()
+            if slot > self._space.applied and pending.call.kind in (Kind.COMPACT, Kind.CHANGE_MEMBERS):
+                result = Unavailable("it is done, but this node lags and cannot say what came of it")
+            self._finish(pending, result)
+
+    def _leave_target(self, now: float) -> None:
+        for number, pending in list(self._sent.items()):
+            if pending.is_repeatable:
+                self._take_back(number)
+            else:
+                pending.deadline = min(pending.deadline, now + LAST_WORDS_S)
+
+    def _take_back(self, number: int) -> None:
+        pending = self._sent.pop(number)
+        pending.is_in_doubt, self._earlier[number] = True, pending
+        pending.earlier.append(number)
+        self._unsent.append(pending)
+
+    def _forget_earlier(self, pending: _Pending) -> None:
+        while pending.earlier:
+            del self._earlier[pending.earlier.pop()]
+
+    def _send(self, pending: _Pending, leader: Ballot, now: float) -> None:
+        self._number += 1
+        self._sent[self._number], pending.number, pending.sent_at = pending, self._number, now
+        self._counters.calls_forwarded += 1
+        call = pending.call
+        caller = leader_calls.pack_caller(call.caller)
+        message = Forward(leader, self._start, self._number, call.kind, pending.argument, caller)
+        self.outbox.append(Envelope(self._node, leader.node, message))
+
+    def _serve_here(self, pending: _Pending, serve: Serve) -> None:
+        def reply(result: Any) -> None:
+            self._finish(pending, result)
+
+        self._forget_earlier(pending)
+        try:
+            serve(pending.call._replace(reply=reply))
+        except JournalError as error:
+            reply(error)
+
+    def step(self, message: Forwarded, now: float) -> None:
+        """Take in a leader's answer. Raises ``ProtocolViolation``."""
+        late = self._earlier.get(message.number) if message.error is None else None
+        pending = self._sent.get(message.number, late) if message.start == self._start else None
+        if pending is None:
+            return
+        kind, error = pending.call.kind, message.error
+        result = leader_calls.unpack_result(kind, message.result) if error is None else error
+        if self._sent.pop(pending.number, None) is None:
+            self._unsent.remove(pending)
+        is_unknown = type(error) is Unavailable and kind in SUBMITS and pending.is_repeatable
+        if isinstance(error, NotLeader) or is_unknown:
+            pending.refused_by, pending.is_in_doubt = message.ballot, pending.is_in_doubt or is_unknown
+            self._unsent.append(pending)
+        elif error is not None or kind in ABOUT_LEASES:
+            self._finish(pending, result)
+        else:
+            self._forget_earlier(pending)
+            self._answered.append((message.applied, now + self._fold_s, pending, result))
+
+    def tick(self, now: float) -> None:
+        for number, pending in list(self._sent.items()):
+            if now >= pending.deadline:
+                del self._sent[number]
+                self._finish(pending, Unavailable(_unknown(pending.call, "the leader did not answer")))
+            elif pending.is_repeatable and now >= pending.sent_at + RESEND_S * 2 ** len(pending.earlier):
+                self._take_back(number)
+        if self._standing.leads:
+            return
+        unsent, self._unsent = self._unsent, deque()
+        for pending in unsent:
+            is_stuck = self._leader in (None, pending.refused_by)
+            patience_s = 0.0 if pending.call.kind in ABOUT_LEASES or self._is_led_by_older else ELECTION_S
+            if now >= pending.deadline or (is_stuck and now >= pending.taken_at + patience_s):
+                self._finish(pending, self._standing.leader_error())
+            else:
+                self._unsent.append(pending)
+
+    def fail(self, error: JournalError) -> None:
+        """Answer everybody, because this node stops. ``error`` must leave outcomes open."""
+        results = [(pending, result) for _slot, _deadline, pending, result in self._answered]
+        results += [(pending, error) for pending in (*self._sent.values(), *self._unsent)]
+        self._answered.clear()
+        self._sent.clear()
+        self._unsent.clear()
+        for pending, result in results:
+            self._finish(pending, result)
+
+    def _finish(self, pending: _Pending, result: Any) -> None:
+        self._forget_earlier(pending)
+        self._count, self._bytes = self._count - 1, self._bytes - len(pending.argument)
+        if pending.is_in_doubt and pending.call.kind in SUBMITS:
+            if isinstance(result, list) and EXPIRED in result:  # its caller knows of one try only
+                result = Unavailable(_unknown(pending.call, "the journal has forgotten this client"))
+            elif isinstance(result, JournalError) and type(result) not in (Unavailable, InvalidRequest):
+                result = Unavailable(_unknown(pending.call, str(result)))
+        pending.call.reply(result)
+
+
+def _unknown(call: Call, why: str) -> str:
+    if call.kind in SUBMITS:
+        return f"the outcome is unknown ({why}); offer it again under the same id, or ask for its outcome"
+    return f"{why}, so the call may or may not have taken effect"
+
+
+class Receiver:
+    """The leader's side. Its answers gather in ``outbox``."""
+
+    def __init__(self, env: Environment, core: Paxos, space: Space, standing: Standing) -> None:
+        self.outbox: list[Envelope] = []
+        self._node, self._core, self._space, self._standing = env.config.node, core, space, standing
+        self._ballot: Ballot | None = None
+        """The last one that this run has led and taken calls in. It can still refuse them truthfully."""
+        self._numbers: dict[tuple[NodeId, int], int] = {}
+
+    def step(self, sender: NodeId, message: Forward, serve: Serve) -> None:
+        """Raises ``ProtocolViolation``."""
+        leads = self._standing.leads
+        if leads and self._ballot != self._core.ballot:
+            self._ballot, self._numbers = self._core.ballot, {}
+        origin = sender, message.start
+        if message.ballot != self._ballot or message.number <= self._numbers.get(origin, 0):
+            return
+        if origin not in self._numbers and len(self._numbers) >= STARTS_MAX:
+            del self._numbers[next(iter(self._numbers))]
+        self._numbers[origin] = message.number
+
+        def reply(result: Any) -> None:
+            error = result if isinstance(result, JournalError) else None
+            packed = b"" if error else leader_calls.pack_result(Kind(message.kind), result)
+            answer = Forwarded(
+                message.ballot, message.start, message.number, self._space.applied, packed, error
+            )
+            self.outbox.append(Envelope(self._node, sender, answer))
+
+        try:
+            call = leader_calls.unpack_call(message.kind, message.argument, message.caller, reply)
+            self._check_certificate(call.caller)
+            serve(call)
+        except ProtocolViolation as violation:
+            reply(violation)
+            raise
+        except JournalError as error:
+            reply(error)
+
+    def _check_certificate(self, caller: Caller | None) -> None:
+        """The node that took the call may lag, and not know of a revocation yet."""
+
+        def read(key: bytes) -> bytes | None:
+            record = self._space.get(key)
+            return record.value if record is not None else None
+
+        if (
+            caller
+            and caller.is_secret
+            and caller.identity
+            and is_revoked(read, caller.identity, caller.serial)
+        ):
+            raise PermissionDenied(f"the certificate of {caller} was revoked")

@@ -1,0 +1,104 @@
+"""Which handler serves which of etcd's methods, and what is said of the others."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from journal.rpc.errors import Status
+from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.errors import Error
+from journal.rpc.etcd.kv import Kv
+from journal.rpc.etcd.leases import Leases
+from journal.rpc.etcd.members import Members
+from journal.rpc.etcd.watch import Watches
+from journal.rpc.http2.call import CallFailed
+from journal.rpc.methods import Method
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server.dialect import Served
+from journal.rpc.server.edge import Conversation, Edge, decoded
+from journal.security.policy import Caller
+
+METHODS: Final[Mapping[str, Method]] = {
+    f"{service.name}/{method.name}": Method(
+        service.full_name,
+        method.name,
+        getattr(pb, method.input_type.name),
+        getattr(pb, method.output_type.name),
+        method.client_streaming,
+        method.server_streaming,
+    )
+    for service in pb.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+}
+
+_PACKAGES: Final = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
+_INSTEAD: Final = {
+    "Auth": "callers are known by their certificates: `synod token`, `synod ca issue`, `synod revoke`",
+    "Cluster/MemberAdd": "use `synod member add`",
+    "Cluster/MemberRemove": "use `synod member remove`",
+    "Cluster/MemberUpdate": "use `synod member move`",
+    "Cluster/MemberPromote": "use `synod member promote`",
+    "Maintenance/Snapshot": "use `synod snapshot save`",
+    "Maintenance/MoveLeader": "use `synod transfer-leader`",
+    "Maintenance/Defragment": "space is given back by itself after `synod compact`",
+    "Maintenance/Hash": "use `synod verify`",
+    "Maintenance/HashKV": "use `synod verify`",
+    "Lock": "lock by Txn, Watch and Lease, as `etcdctl lock` does",
+    "Election": "elect by Txn, Watch and Lease, as `etcdctl elect` does",
+}
+
+
+def refusal(name: str) -> CallFailed:
+    """Return what is said of ``Service/Method``, which is not served."""
+    if name == "Auth/Authenticate":  # a client that has a password goes on without it after this error
+        return Error.NO_AUTH.failure()
+    instead = _INSTEAD.get(name) or _INSTEAD.get(name.partition("/")[0], "see docs/etcd.md")
+    return CallFailed(Status.UNIMPLEMENTED, f"synod: etcd's {name[:100]} is not served; {instead}")
+
+
+class Api:
+    """etcd's methods at one node. All that they raise on purpose is ``CallFailed``."""
+
+    def __init__(self, edge: Edge) -> None:
+        self.backend = backend = Backend(edge)
+        kv, leases, members = Kv(backend), Leases(backend), Members(backend)
+        self._unary: dict[str, Callable[[Any, Caller], Awaitable[Any]]] = {
+            **dict.fromkeys(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"), kv.serve),
+            "KV/Compact": kv.compact,
+            "Lease/LeaseGrant": leases.grant,
+            "Lease/LeaseRevoke": leases.revoke,
+            "Lease/LeaseTimeToLive": leases.time_to_live,
+            "Lease/LeaseLeases": leases.list,
+            "Cluster/MemberList": members.list,
+            "Maintenance/Status": members.status,
+            "Maintenance/Alarm": members.alarm,
+        }
+        self._streams = {"Watch/Watch": Watches(backend).serve, "Lease/LeaseKeepAlive": leases.keep_alive}
+        assert {*self._unary, *self._streams} == METHODS.keys()
+
+    def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
+        """See ``Dialect``."""
+        if not path.startswith(_PACKAGES):
+            return None
+        name = path.partition(".")[2]
+        if name not in METHODS:
+            raise refusal(name)
+        handler = self.converse if name in self._streams else self.call
+        return Served(METHODS[name], partial(handler, name, metadata.get("hasleader") == "true"))
+
+    async def call(self, name: str, needs_leader: bool, request: Any, caller: Caller) -> Any:
+        """``needs_leader``: the client would rather try another node than wait for an election."""
+        with self.backend.translating():
+            self._check_leader(needs_leader)
+            return await self._unary[name](decoded(request), caller)
+
+    async def converse(self, name: str, needs_leader: bool, conversation: Conversation) -> None:
+        with self.backend.translating():
+            self._check_leader(needs_leader)
+            await self._streams[name](conversation, needs_leader)
+
+    def _check_leader(self, needs_leader: bool) -> None:
+        if needs_leader and not self.backend.has_leader:
+            raise Error.NO_LEADER.failure()

@@ -1,0 +1,106 @@
+"""What is wrong with a request whatever the keys hold. Each check raises ``CallFailed``. No I/O."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final
+
+from journal.rpc.etcd import keys
+from journal.rpc.etcd.errors import Error, invalid
+from journal.rpc.pb import etcd_pb2 as pb
+
+REQUEST_BYTES_MAX: Final = 1536 * 1024
+OPERATIONS_MAX: Final = 128
+"""Compares, and operations of each branch. A nested transaction has what its parent leaves."""
+NESTED_MAX: Final = 1_024
+"""All of them together, of both branches. It bounds the time that these checks take."""
+
+Operation = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest
+
+
+def operations(branch: Sequence[pb.RequestOp]) -> list[Operation]:
+    kinds = [each.WhichOneof("request") for each in branch]
+    if None in kinds:
+        raise Error.NO_KEY.failure()
+    return [getattr(each, str(kind)) for each, kind in zip(branch, kinds, strict=True)]
+
+
+def check(request: Operation) -> None:
+    if isinstance(request, pb.TxnRequest):
+        _check_count(request)
+    _check(request, OPERATIONS_MAX)
+    if isinstance(request, pb.TxnRequest):
+        _written([request])
+    if not isinstance(request, pb.RangeRequest) and request.ByteSize() > REQUEST_BYTES_MAX:
+        raise Error.TOO_LARGE.failure()
+
+
+def _check_count(request: pb.TxnRequest) -> None:
+    unseen, count = [request], 0
+    while unseen:
+        txn = unseen.pop()
+        count += len(txn.compare) + len(txn.success) + len(txn.failure)
+        if count > NESTED_MAX:
+            raise Error.TOO_MANY_OPERATIONS.failure()
+        unseen += [each.request_txn for each in (*txn.success, *txn.failure) if each.HasField("request_txn")]
+
+
+def _check(request: Operation, operations_max: int) -> None:
+    if isinstance(request, pb.TxnRequest):
+        _check_txn(request, operations_max)
+    elif not request.key:
+        raise Error.EMPTY_KEY.failure()
+    elif isinstance(request, pb.PutRequest):
+        _check_put(request)
+    elif isinstance(request, pb.RangeRequest) and not (
+        0 <= request.sort_order <= request.DESCEND and 0 <= request.sort_target <= request.VALUE
+    ):
+        raise Error.INVALID_SORT.failure()
+
+
+def _check_put(request: pb.PutRequest) -> None:
+    if request.ignore_value and request.value:
+        raise Error.VALUE_PROVIDED.failure()
+    if request.ignore_lease and request.lease:
+        raise Error.LEASE_PROVIDED.failure()
+    if len(request.key) > keys.ETCD_KEY_BYTES_MAX:
+        raise invalid(f"a key may have {keys.ETCD_KEY_BYTES_MAX} bytes, got {len(request.key)}")
+
+
+def _check_txn(request: pb.TxnRequest, operations_max: int) -> None:
+    count = max(len(request.compare), len(request.success), len(request.failure))
+    if count > operations_max:
+        raise Error.TOO_MANY_OPERATIONS.failure()
+    for compare in request.compare:
+        if not compare.key:
+            raise Error.EMPTY_KEY.failure()
+        if not (0 <= compare.result <= compare.NOT_EQUAL and 0 <= compare.target <= compare.LEASE):
+            raise invalid(f"a compare has an unknown result ({compare.result}) or target ({compare.target})")
+    for operation in (*operations(request.success), *operations(request.failure)):
+        _check(operation, operations_max - count)
+
+
+def _written(branch: Sequence[Operation]) -> tuple[set[bytes], set[keys.Span]]:
+    """Return what a branch may put and delete. No key that one operation puts may be written by another: a
+    revision has one version of each key. The two branches of a transaction never both run."""
+    puts: list[tuple[bytes, int]] = []
+    deletes: list[tuple[keys.Span, int]] = []
+    for index, operation in enumerate(branch):
+        if isinstance(operation, pb.PutRequest):
+            puts.append((keys.PREFIX + operation.key, index))
+        elif isinstance(operation, pb.DeleteRangeRequest):
+            deletes.append((keys.span(operation.key, operation.range_end), index))
+        elif isinstance(operation, pb.TxnRequest):
+            for nested in (operation.success, operation.failure):
+                nested_puts, nested_deletes = _written(operations(nested))
+                puts += [(key, index) for key in nested_puts]
+                deletes += [(deleted, index) for deleted in nested_deletes]
+    puts.sort()
+    if any(key == other and index != by for (key, index), (other, by) in pairwise(puts)):
+        raise Error.DUPLICATE_KEY.failure()
+    for (start, end), index in deletes:
+        if any(by != index for _key, by in puts[bisect_left(puts, (start,)) : bisect_left(puts, (end,))]):
+            raise Error.DUPLICATE_KEY.failure()
+    return {key for key, _index in puts}, {deleted for deleted, _index in deletes}

@@ -1,0 +1,276 @@
+"""etcd's JSON gateway: the same methods, as POST requests over HTTP/1.1.
+
+HTTP is served on trio and the handlers run on asyncio, in one thread (``journal.rpc.bridge``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
+
+import grpc.aio
+import trio
+from google.protobuf import json_format
+from google.protobuf.message import Message
+
+from journal.http import Reply, Request, json_reply, text
+from journal.rpc import bridge, methods
+from journal.rpc.errors import Status
+from journal.rpc.etcd.api import METHODS, Api, refusal
+from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
+from journal.rpc.etcd.errors import Error, invalid
+from journal.rpc.etcd.members import CLUSTER_VERSION, VERSION
+from journal.rpc.http2.call import CallFailed
+from journal.rpc.server.edge import Edge
+from journal.security.policy import Caller
+
+T = TypeVar("T")
+
+BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3 + 256 * 1024
+"""The largest request in base64, and the names of its fields."""
+STREAM_REQUESTS_MAX: Final = 1_024
+FIRST_RESPONSE_S: Final = 20.0
+"""A stream whose requests get no response ends after this long: nobody sees its client leave before."""
+INLINE_BYTES_MAX: Final = 16 * 1024
+"""Larger messages are converted in a thread: protobuf does that in Python, and the node must not wait."""
+UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Of such responses, from before their conversion until they are sent. JSON takes several times that."""
+
+_PATH: Final = re.compile(r"/v3(?:beta|alpha)?/(.*)")
+_NAMES: Final = {
+    "kv/range": "KV/Range",
+    "kv/put": "KV/Put",
+    "kv/deleterange": "KV/DeleteRange",
+    "kv/txn": "KV/Txn",
+    "kv/compaction": "KV/Compact",
+    "watch": "Watch/Watch",
+    "lease/grant": "Lease/LeaseGrant",
+    "lease/keepalive": "Lease/LeaseKeepAlive",
+    **dict.fromkeys(("lease/revoke", "kv/lease/revoke"), "Lease/LeaseRevoke"),
+    **dict.fromkeys(("lease/timetolive", "kv/lease/timetolive"), "Lease/LeaseTimeToLive"),
+    **dict.fromkeys(("lease/leases", "kv/lease/leases"), "Lease/LeaseLeases"),
+    **{f"cluster/member/{verb.lower()}": f"Cluster/Member{verb}" for verb in ("List", "Add", "Remove")},
+    **{f"cluster/member/{verb.lower()}": f"Cluster/Member{verb}" for verb in ("Update", "Promote")},
+    **{f"maintenance/{verb.lower()}": f"Maintenance/{verb}" for verb in ("Status", "Alarm", "Snapshot")},
+    **{f"maintenance/{verb.lower()}": f"Maintenance/{verb}" for verb in ("Defragment", "Hash", "HashKV")},
+    "maintenance/transfer-leadership": "Maintenance/MoveLeader",
+    "auth/authenticate": "Auth/Authenticate",
+}
+_HTTP_STATUSES: Final = {
+    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
+    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+}
+_THREAD: Final = trio.CapacityLimiter(1)
+_SPACES: Final = re.compile(r"\s*")
+
+
+class Etcd(Api):
+    """etcd's API with its gateway: a ``Dialect``."""
+
+    body_bytes_max = BODY_BYTES_MAX
+
+    def __init__(self, edge: Edge) -> None:
+        super().__init__(edge)
+        self._unsent: dict[_Pieces, int] = {}
+
+    def oversized(self, _head: Request, _why: str) -> Reply:
+        return _failure(Error.TOO_LARGE.failure())
+
+    async def respond(self, request: Request) -> Reply:
+        if request.path == "/version":
+            return json_reply({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})
+        if request.path == "/health":
+            if self.backend.node.not_ready():
+                return replace(json_reply({"health": "false"}), status=HTTPStatus.SERVICE_UNAVAILABLE)
+            return json_reply({"health": "true"})
+        path = _PATH.fullmatch(request.path)
+        if path is None:
+            why = (
+                "not found: this is a journal node, which serves gRPC, and etcd's /v3/, /version and /health"
+            )
+            return text(why, HTTPStatus.NOT_FOUND)
+        if request.method != "POST":
+            return text("only POST", HTTPStatus.METHOD_NOT_ALLOWED)
+        try:
+            return await self._post(_NAMES.get(path[1]) or path[1].capitalize(), request)
+        except CallFailed as failure:
+            return _failure(failure)
+
+    async def _post(self, name: str, request: Request) -> Reply:
+        if "origin" in request.headers:  # any web page may post to loopback, where no certificate is needed
+            raise CallFailed(Status.PERMISSION_DENIED, "synod: requests from web pages (Origin) are refused")
+        if name not in METHODS:
+            raise refusal(name)
+        method, needs_leader = METHODS[name], request.headers.get("grpc-metadata-hasleader") == "true"
+        with self.backend.translating():  # before the body is parsed, which is slow
+            if name.startswith(("Cluster/", "Maintenance/")):
+                self.backend.edge.check_allowed(request.caller, methods.STATUS, None)
+            else:
+                self.backend.check_may_read(request.caller)
+        requests = await _converted(len(request.body), partial(parse, request.body, method.request))
+        if method.client_streams:
+            stream = _Stream(requests, request.caller, self._unsent)
+            first = await stream.open(partial(self.converse, name, needs_leader))
+            return Reply(first, content_type="application/json", stream=stream)
+        if len(requests) > 1:
+            raise invalid(f"expected one JSON object, got {len(requests)}")
+        message = requests[0] if requests else method.request()
+        response = await bridge.host().run(self.call, name, needs_leader, message, request.caller)
+        if response.ByteSize() <= INLINE_BYTES_MAX:
+            return Reply(await _json(response, "%s"), content_type="application/json")
+        pieces = _Pieces(self._unsent)
+        try:
+            # Only after a timeout does a client expect that its write may have happened.
+            pieces.hold(response, Error.TOO_MANY_REQUESTS if name == "KV/Range" else Error.TIMED_OUT)
+            return Reply(await _json(response, "%s"), content_type="application/json", stream=pieces)
+        except BaseException:
+            pieces.release()
+            raise
+
+
+class _Pieces:
+    """What follows the first piece of a reply: here, nothing. Its last piece counts as unsent meanwhile."""
+
+    def __init__(self, unsent: dict[_Pieces, int]) -> None:
+        self._unsent = unsent
+
+    def hold(self, response: Message, otherwise: Error) -> None:
+        if (size := response.ByteSize()) > INLINE_BYTES_MAX:
+            if sum(self._unsent.values()) + size > UNSENT_BYTES_MAX:
+                raise otherwise.failure()
+            self._unsent[self] = size
+
+    def release(self) -> None:
+        self._unsent.pop(self, None)
+
+    def __aiter__(self) -> _Pieces:
+        return self
+
+    async def __anext__(self) -> bytes:
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        self.release()
+
+
+class _Stream(_Pieces):
+    """A ``Conversation`` to its handler, and the pieces of a reply to the HTTP server."""
+
+    def __init__(self, requests: list[Message], caller: Caller, unsent: dict[_Pieces, int]) -> None:
+        super().__init__(unsent)
+        self.caller = caller
+        self._requests = deque(requests)
+        self._responses: asyncio.Queue[Message | Exception | None] = asyncio.Queue(1)
+        self._has_ended = False
+
+    async def read(self) -> Any:
+        return self._requests.popleft() if self._requests else grpc.aio.EOF
+
+    async def write(self, message: Message, /) -> None:
+        await self._responses.put(message)
+
+    async def send_initial_metadata(self, _metadata: Any, /) -> None:
+        """HTTP's head waits for the first response, so that a refusal has its status."""
+
+    async def open(self, handler: Callable[[_Stream], Any]) -> bytes:
+        """Start the handler; return the first line. Raises ``CallFailed``. Else ``aclose`` must follow."""
+
+        async def serve() -> None:
+            try:
+                await handler(self)
+            except Exception as error:
+                await self._responses.put(error)
+            else:
+                await self._responses.put(None)
+
+        if not self._requests:
+            raise invalid("expected at least one JSON object, got none")
+        self._serving = bridge.host().loop.create_task(serve())
+        try:
+            with trio.move_on_after(FIRST_RESPONSE_S):
+                return await self._line()
+        except BaseException:
+            await self.aclose()
+            raise
+        await self.aclose()
+        raise Error.TIMED_OUT.failure()
+
+    async def _line(self) -> bytes:
+        """Return the next line; empty at the end."""
+        self.release()
+        response = await bridge.host().run(self._responses.get)
+        self._has_ended = not isinstance(response, Message)
+        if isinstance(response, Exception):
+            raise response
+        if response is None:
+            return b""
+        self.hold(response, Error.TOO_MANY_REQUESTS)
+        return await _json(response, '{"result":%s}\n')
+
+    async def __anext__(self) -> bytes:
+        if self._has_ended:
+            raise StopAsyncIteration
+        try:
+            return await self._line()
+        except CallFailed as failure:
+            self._has_ended = True  # or a watch would go on past the events that it has dropped
+            status = _http_status(failure)
+            error = {"grpc_code": failure.status, "http_code": status, "message": failure.text}
+            return json.dumps({"error": {**error, "http_status": status.phrase}}).encode() + b"\n"
+
+    async def aclose(self) -> None:
+        self.release()
+        self._serving.cancel()
+
+
+def parse(body: bytes, kind: type[Message]) -> list[Message]:
+    """Return the messages of a body: JSON objects, one after the other. Raises ``CallFailed``."""
+    messages: list[Message] = []
+    try:
+        source, decoder = body.decode().strip(), json.JSONDecoder()
+        at = 0
+        while at < len(source) and len(messages) < STREAM_REQUESTS_MAX:
+            fields, at = decoder.raw_decode(source, at)
+            if not isinstance(fields, dict):
+                raise TypeError(f"expected an object, got {type(fields).__name__}")
+            messages.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
+            at = _SPACES.match(source, at).end()  # type: ignore[union-attr]  # it matches the empty string
+    except Exception as error:  # protobuf has no one class for bad input: a lone surrogate is a SystemError
+        raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]!a}") from None
+    if at < len(source):
+        raise invalid(f"a body may hold {STREAM_REQUESTS_MAX} requests")
+    return messages
+
+
+async def _json(message: Message, form: str) -> bytes:
+    def convert() -> bytes:
+        fields = json_format.MessageToDict(message, preserving_proto_field_name=True)
+        return (form % json.dumps(fields, separators=(",", ":"))).encode()
+
+    return await _converted(message.ByteSize(), convert)
+
+
+async def _converted(size: int, convert: Callable[[], T]) -> T:
+    return convert() if size <= INLINE_BYTES_MAX else await trio.to_thread.run_sync(convert, limiter=_THREAD)
+
+
+def _http_status(failure: CallFailed) -> HTTPStatus:
+    return _HTTP_STATUSES[Status(failure.status)]
+
+
+def _failure(failure: CallFailed) -> Reply:
+    fields = {"error": failure.text, "message": failure.text, "code": failure.status}
+    return replace(json_reply(fields), status=_http_status(failure))

@@ -1,0 +1,111 @@
+"""Serves KV: decide, offer, and decide again after a conflict."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from journal.errors import JournalError
+from journal.offers import Offer, Put, Reason
+from journal.rpc import methods
+from journal.rpc.etcd import keys
+from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.checks import Operation, check, operations
+from journal.rpc.etcd.errors import Error, over_limit
+from journal.rpc.etcd.plan import LABEL, Action, Plan
+from journal.rpc.etcd.results import Results
+from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, View
+from journal.rpc.http2.call import CallFailed
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.security.policy import Caller
+
+_RESPONSES = {
+    pb.RangeRequest: pb.RangeResponse,
+    pb.PutRequest: pb.PutResponse,
+    pb.DeleteRangeRequest: pb.DeleteRangeResponse,
+    pb.TxnRequest: pb.TxnResponse,
+}
+
+
+class Kv:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    async def serve(self, request: Operation, caller: Caller) -> Any:
+        """Serve Range, Put, DeleteRange or Txn."""
+        backend = self._backend
+        backend.check_may_read(caller)
+        check(request)
+        began, splits = backend.edge.loop.time(), False
+        # What writes is decided on a view that may be stale: the fold checks it. Anything else must wait
+        # for a current one.
+        reads = _reads(request)
+        is_current = reads is not None
+        is_local = bool(reads) and all(each.serializable for each in reads or ())
+        view = await backend.current(linearizable=not is_local) if is_current else backend.view()
+        while True:
+            plan = Plan(view, splits=splits)
+            try:
+                action = await backend.run(plan.decide(request))
+                offer = plan.offer
+            except CallFailed:
+                if is_current:
+                    raise
+                offer = None
+            if offer is not None:
+                verdict = await backend.commit(offer, caller)
+                if isinstance(verdict, int):
+                    return await self._committed(request, action, verdict)
+                splits = splits or verdict.reason is Reason.LIMIT
+                view = await backend.after_conflict(verdict, began)
+            elif is_current:
+                return await self._response(request, action, view, view.revision)
+            else:
+                view = await backend.current()
+            is_current = True
+
+    async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
+        """Return the response to a write. No error may suggest now that it did not happen."""
+        try:
+            return await self._response(
+                request, action, View(self._backend.node.space, revision - 1), revision
+            )
+        except JournalError as error:  # such as a compaction of the journal at this very moment
+            self._backend.edge.refused(error)
+            raise Error.TIMED_OUT.failure() from None
+        except CallFailed:
+            why = f"committed at revision {revision}, but the response is over {RESPONSE_BYTES_MAX} bytes"
+            raise over_limit(why) from None
+
+    async def _response(self, request: Operation, action: Action, before: View, revision: int) -> Any:
+        response: Any = _RESPONSES[type(request)]()
+        await self._backend.run(Results(before).write(action, response))
+        self._backend.sign(response.header, revision)
+        return response
+
+    async def compact(self, request: pb.CompactionRequest, caller: Caller) -> pb.CompactionResponse:
+        backend = self._backend
+        backend.edge.check_allowed(caller, methods.SUBMIT, None)
+        backend.check_may_read(caller)
+        began, view = backend.edge.loop.time(), await backend.current()
+        while True:
+            view.check_readable(request.revision)
+            if request.revision <= view.compacted():
+                raise Error.COMPACTED.failure()
+            record = view.get(keys.COMPACTED)
+            expect = ((keys.COMPACTED, record.mod if record else 0),)
+            offer = Offer((Put(keys.COMPACTED, b"%d" % request.revision),), expect=expect, label=LABEL)
+            verdict = await backend.commit(offer, caller)
+            if isinstance(verdict, int):
+                response = pb.CompactionResponse()
+                backend.sign(response.header, verdict)
+                return response
+            view = await backend.after_conflict(verdict, began)
+
+
+def _reads(request: Operation) -> list[pb.RangeRequest] | None:
+    """Return the operations of a request that only reads, whatever its compares say; else None."""
+    if isinstance(request, pb.TxnRequest):
+        nested = [*operations(request.success), *operations(request.failure)]
+        reads = [each for each in nested if isinstance(each, pb.RangeRequest)]
+        return reads if len(reads) == len(nested) else None
+    return [request] if isinstance(request, pb.RangeRequest) else None

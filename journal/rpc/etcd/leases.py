@@ -1,0 +1,157 @@
+"""Serves Lease. They are the journal's own leases; ``keys.LEASES`` says which of those are this API's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from random import SystemRandom
+from typing import Final
+
+from journal.errors import JournalError, LeaseNotFound
+from journal.limits import LEASE_ID_BITS, LEASE_TTL_MS_MAX
+from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, Reason, prefix_range
+from journal.rpc import methods
+from journal.rpc.etcd import keys
+from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.errors import Error, invalid
+from journal.rpc.etcd.plan import LABEL
+from journal.rpc.etcd.view import View
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.pb import journal_pb2
+from journal.rpc.server.duplex import Duplex
+from journal.rpc.server.edge import Conversation
+from journal.security.policy import Caller
+from journal.space.work import Steps
+
+TTL_S_MIN: Final = 2
+TTL_S_REFUSED_ABOVE: Final = 9_000_000_000
+
+_RANDOM: Final = SystemRandom()
+
+_Renewal = asyncio.Task[pb.LeaseKeepAliveResponse]
+
+
+class Leases:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._edge = backend.edge
+
+    async def grant(self, request: pb.LeaseGrantRequest, caller: Caller) -> pb.LeaseGrantResponse:
+        backend = self._backend
+        backend.check_may_read(caller)
+        if request.TTL > TTL_S_REFUSED_ABOVE:
+            raise Error.TTL_TOO_LARGE.failure()
+        if request.ID < 0:
+            raise invalid(f"a lease id must not be negative, got {request.ID}")
+        began, ttl_s = self._edge.loop.time(), min(max(request.TTL, TTL_S_MIN), LEASE_TTL_MS_MAX // 1000)
+        while True:
+            lease = request.ID or _RANDOM.getrandbits(LEASE_ID_BITS) | 1
+            mutations = LeaseGrant(lease, ttl_s * 1000), Put(keys.lease_key(lease), b"", lease)
+            verdict = await backend.commit(Offer(mutations, label=LABEL), caller)
+            if isinstance(verdict, int):
+                response = pb.LeaseGrantResponse(ID=lease, TTL=ttl_s)
+                backend.sign(response.header, verdict)
+                return response
+            if request.ID and verdict.reason is Reason.LEASE:
+                raise Error.LEASE_EXISTS.failure()
+            await backend.after_conflict(verdict, began)
+
+    async def revoke(self, request: pb.LeaseRevokeRequest, caller: Caller) -> pb.LeaseRevokeResponse:
+        backend, began = self._backend, self._edge.loop.time()
+        backend.check_may_read(caller)
+        while granted_at := await self._granted_at(request.ID):
+            expect = ((keys.lease_key(request.ID), granted_at),)
+            verdict = await backend.commit(
+                Offer((LeaseRevoke(request.ID),), expect=expect, label=LABEL), caller
+            )
+            if isinstance(verdict, int):
+                response = pb.LeaseRevokeResponse()
+                backend.sign(response.header, verdict)
+                return response
+            await backend.after_conflict(verdict, began)
+        raise Error.NO_LEASE.failure()
+
+    async def _granted_at(self, lease: int) -> int:
+        """As ``View.lease_granted_at``. Only its 0 is sure to be current."""
+        backend = self._backend
+        return backend.view().lease_granted_at(lease) or (await backend.current()).lease_granted_at(lease)
+
+    async def keep_alive(self, conversation: Conversation, _needs_leader: bool) -> None:
+        """Serve one stream. An error, such as that there is no leader, ends it."""
+        renewals: set[_Renewal] = set()
+
+        def take(request: pb.LeaseKeepAliveRequest, reply: Callable[[_Renewal, int], None]) -> None:
+            def done(renewal: _Renewal) -> None:
+                renewals.discard(renewal)
+                if not renewal.cancelled():
+                    renewal.exception()  # it may never be sent
+                    reply(renewal, 1)
+
+            renewal = self._edge.loop.create_task(self._renew(request.ID, conversation.caller))
+            renewal.add_done_callback(done)
+            renewals.add(renewal)
+
+        self._backend.check_may_read(conversation.caller)
+        try:
+            await Duplex[_Renewal](
+                self._edge, conversation, take, lambda done: done[0].result(), message_weight_max=1
+            ).run()
+        finally:
+            for renewal in renewals:
+                renewal.cancel()
+
+    async def _renew(self, lease: int, caller: Caller) -> pb.LeaseKeepAliveResponse:
+        node, response = self._backend.node, pb.LeaseKeepAliveResponse(ID=lease)
+        native = journal_pb2.LeaseKeepAliveRequest(lease=max(lease, 0))
+        self._edge.check_allowed(caller, methods.LEASE_KEEP_ALIVE, native)
+        if await self._granted_at(lease):
+            response.TTL = await self._seconds(
+                partial(node.keep_alive, caller=caller, forward=True), lease, otherwise=0
+            )
+        self._backend.sign(response.header, node.space.revision)
+        return response
+
+    async def _seconds(
+        self, ask: Callable[[int, Callable[[int | JournalError], None]], None], lease: int, *, otherwise: int
+    ) -> int:
+        """Return the time that the leader gives for a lease; ``otherwise`` if it has ended."""
+        try:
+            milliseconds: int = await self._edge.answer(lambda reply: ask(lease, reply))
+        except LeaseNotFound:
+            return otherwise
+        return milliseconds // 1000
+
+    async def time_to_live(
+        self, request: pb.LeaseTimeToLiveRequest, caller: Caller
+    ) -> pb.LeaseTimeToLiveResponse:
+        backend, response = self._backend, pb.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
+        backend.check_may_read(caller)
+        view = await backend.current()
+        backend.sign(response.header, view.revision)
+        if view.lease_granted_at(request.ID):
+            lease = view.space.leases[request.ID]
+            bound = sorted(key for key in lease.keys if key.startswith(keys.PREFIX)) if request.keys else []
+            response.TTL = await self._seconds(backend.node.lease_left, request.ID, otherwise=-1)
+            if response.TTL >= 0:
+                response.grantedTTL = lease.ttl_ms // 1000
+                response.keys.extend(map(keys.outside, bound))
+        return response
+
+    async def list(self, _request: pb.LeaseLeasesRequest, caller: Caller) -> pb.LeaseLeasesResponse:
+        backend = self._backend
+        backend.check_may_read(caller)
+        view = await backend.current()
+        response = await backend.run(_listed(view))
+        backend.sign(response.header, view.revision)
+        return response
+
+
+def _listed(view: View) -> Steps[pb.LeaseLeasesResponse]:
+    response = pb.LeaseLeasesResponse()
+    for part in view.parts(prefix_range(keys.LEASES)):
+        for key, record in part.rows:
+            if key == keys.lease_key(record.lease):
+                response.leases.add(ID=record.lease)
+        yield part.work
+    return response

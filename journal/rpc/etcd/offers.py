@@ -1,0 +1,113 @@
+"""Offers on behalf of etcd's clients, which have no offer ids: this node gives them some.
+
+So the node may send an offer again after a change of leader, and it still takes effect once. Callers with the
+same certificate share a client id, and their offers of one turn of the loop share a batch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from random import SystemRandom
+from typing import Final, NamedTuple
+
+from journal.errors import JournalError, OfferInvalid, PermissionDenied, SpaceFull
+from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
+from journal.offers import Offer, Verdict, pack_batch, pack_offer
+from journal.rpc.server.edge import Edge
+from journal.security.policy import Caller
+
+SESSIONS_MAX: Final = 256
+"""Client ids in use at once. The one that was idle longest is given up; its caller gets a new one."""
+BATCH_OFFERS_MAX: Final = 256
+BATCH_BYTES: Final = 256 * 1024
+"""Offers share a batch up to this size."""
+
+_RANDOM: Final = SystemRandom()
+
+
+class _Waiting(NamedTuple):
+    sequence: int
+    packed: bytes
+    verdict: asyncio.Future[Verdict | JournalError]
+
+
+class _Session:
+    """One client id."""
+
+    def __init__(self, edge: Edge, caller: Caller) -> None:
+        self._edge = edge
+        self._caller = caller
+        identity = caller.identity
+        self._client = identity.new_client(_RANDOM) if identity else b"etcd-%032x" % _RANDOM.getrandbits(128)
+        self._next = 1
+        self._unanswered: OrderedDict[int, None] = OrderedDict()
+        self._batch: list[_Waiting] = []
+        self._batch_bytes = 0
+
+    @property
+    def _acked(self) -> int:
+        return next(iter(self._unanswered), self._next)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether an old offer without a verdict leaves no room for further sequences."""
+        return self._next - self._acked >= FOLD_SESSION_WINDOW_OFFERS_MAX
+
+    def add(self, offer: Offer, caller: Caller) -> asyncio.Future[Verdict | JournalError]:
+        loop = self._edge.loop
+        waiting = _Waiting(self._next, pack_offer(self._next, offer), loop.create_future())
+        self._unanswered[self._next] = None
+        self._next += 1
+        if self._batch_bytes + len(waiting.packed) > BATCH_BYTES or len(self._batch) >= BATCH_OFFERS_MAX:
+            self._flush()
+        if not self._batch:
+            self._caller = caller
+            loop.call_soon(self._flush)
+        self._batch.append(waiting)
+        self._batch_bytes += len(waiting.packed)
+        return waiting.verdict
+
+    def _flush(self) -> None:
+        batch, self._batch, self._batch_bytes = self._batch, [], 0
+        if batch:
+            self._submit(batch, self._edge.node.space.revision, self._caller)
+
+    def _submit(self, batch: list[_Waiting], base: int, caller: Caller) -> None:
+        def replied(result: list[Verdict] | JournalError) -> None:
+            if isinstance(result, OfferInvalid | PermissionDenied | SpaceFull) and len(batch) > 1:
+                for waiting in batch:  # one offer may be the reason, and the others are other callers'
+                    self._edge.loop.call_soon(self._submit, [waiting], base, caller)
+                return
+            for index, waiting in enumerate(batch):
+                del self._unanswered[waiting.sequence]
+                if not waiting.verdict.done():  # done: the call was cancelled
+                    waiting.verdict.set_result(result[index] if isinstance(result, list) else result)
+
+        data = pack_batch(self._client, self._acked, base, [waiting.packed for waiting in batch])
+        try:
+            self._edge.node.submit(data, replied, caller, forward=True)
+        except JournalError as error:
+            replied(error)
+
+
+class Offers:
+    """Of one node."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+        self._sessions: OrderedDict[object, _Session] = OrderedDict()
+
+    async def submit(self, offer: Offer, caller: Caller) -> Verdict:
+        """Return the verdict, once this node has folded it. Raises what ``Node.submit`` does."""
+        name = caller.identity, caller.serial, caller.is_secret
+        session = self._sessions.get(name)
+        if session is None or session.is_exhausted:
+            session = self._sessions[name] = _Session(self._edge, caller)
+        self._sessions.move_to_end(name)
+        if len(self._sessions) > SESSIONS_MAX:
+            self._sessions.popitem(last=False)
+        verdict = await session.add(offer, caller)
+        if isinstance(verdict, JournalError):
+            raise verdict
+        return verdict

@@ -1,0 +1,168 @@
+"""A transaction as one offer. No I/O.
+
+The compares are decided here, on whatever revision this node has, and the offer is conditional on all that
+the decision was made from. So a stale decision is rejected by the fold, and made again. What the operations
+return is no condition: it is read afterwards, at the revision before the commit (``results``). A plain put or
+delete therefore reads nothing first, and never conflicts.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
+from journal.offers import Delete, DeleteRange, Mutation, Offer, Put
+from journal.rpc.etcd import keys
+from journal.rpc.etcd.checks import REQUEST_BYTES_MAX, Operation, operations
+from journal.rpc.etcd.errors import Error
+from journal.rpc.etcd.view import PAGE_KEYS, View, work_of
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.space import Record
+from journal.space.work import Steps
+from journal.types import Revision
+
+LABEL: Final = "etcd"
+
+_OPERATORS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
+    operator.eq,
+    operator.gt,
+    operator.lt,
+    operator.ne,
+)
+"""By ``Compare.CompareResult``."""
+_FIELDS: Final = (
+    ("version", "version"),
+    ("create", "create_revision"),
+    ("mod", "mod_revision"),
+    ("value", "value"),
+    ("lease", "lease"),
+)
+"""Of a record and of a compare, by ``Compare.CompareTarget``."""
+_ABSENT: Final = Record(Revision(0), Revision(0), 0, 0, b"")
+_PIECE_PAGES_MAX: Final = FOLD_SCAN_RECORDS_MAX // (2 * (4 * PAGE_KEYS + 1_000))
+"""A page looks at a bounded number of deleted keys (``Space.page``): so many pages, at half of the limit."""
+
+
+class Write(NamedTuple):
+    """A put, with the value and the lease that it comes to."""
+
+    put: Put
+    prev_kv: bool
+
+
+class Branch(NamedTuple):
+    """A transaction whose compares are decided."""
+
+    succeeded: bool
+    actions: list[Action]
+
+
+Action = pb.RangeRequest | pb.DeleteRangeRequest | Write | Branch
+
+
+class Plan:
+    """Collects the offer while ``decide`` runs."""
+
+    def __init__(self, view: View, *, splits: bool = False) -> None:
+        """``splits``: a range to delete may hold more than the fold deletes by one mutation."""
+        self._view = view
+        self._splits = splits
+        self._mutations: list[Mutation] = []
+        self._put_bytes = 0
+        self._expect: dict[bytes, int] = {}
+        self._past_revisions: list[int] = []
+        self._ranges: dict[keys.Span, None] = {}
+
+    @property
+    def offer(self) -> Offer | None:
+        """None: it writes nothing."""
+        if not self._mutations:
+            return None
+        expect, ranges = tuple(self._expect.items()), tuple(self._ranges)
+        return Offer(tuple(self._mutations), (), ranges, expect, self._view.revision if ranges else 0, LABEL)
+
+    def decide(self, request: Operation) -> Steps[Action]:
+        """Raises ``CallFailed``, which is the response only if the view is current."""
+        action = yield from self._decide(request)
+        for revision in self._past_revisions:  # etcd reports what is wrong with the puts first
+            self._read(keys.COMPACTED)
+            self._view.check_readable(revision)
+        return action
+
+    def _decide(self, request: Operation) -> Steps[Action]:
+        if isinstance(request, pb.PutRequest):
+            write = Write(self._put(request), request.prev_kv)
+            self._mutations.append(write.put)
+            return write
+        if isinstance(request, pb.TxnRequest):
+            succeeded = True
+            for compare in request.compare:
+                succeeded = succeeded and (yield from self._holds(compare))
+            actions = []
+            for operation in operations(request.success if succeeded else request.failure):
+                actions.append((yield from self._decide(operation)))
+                yield 1
+            return Branch(succeeded, actions)
+        if isinstance(request, pb.DeleteRangeRequest):
+            yield from self._delete(keys.span(request.key, request.range_end))
+        elif request.revision > 0:
+            self._past_revisions.append(request.revision)
+        return request
+
+    def _read(self, key: bytes) -> Record | None:
+        record = self._view.get(key)
+        self._expect[key] = record.mod if record else 0
+        return record
+
+    def _put(self, request: pb.PutRequest) -> Put:
+        key, value, lease = keys.PREFIX + request.key, request.value, request.lease
+        if request.ignore_value or request.ignore_lease:
+            record = self._read(key)
+            if record is None:
+                raise Error.NO_KEY.failure()
+            value = record.value if request.ignore_value else value
+            lease = record.lease if request.ignore_lease else lease
+        if request.lease:
+            granted_at = self._expect[keys.lease_key(lease)] = self._view.lease_granted_at(lease)
+            if not granted_at:
+                raise Error.NO_LEASE.failure()
+        self._put_bytes += len(value)  # with ``ignore_value`` more than the request has
+        if self._put_bytes > REQUEST_BYTES_MAX:
+            raise Error.TOO_LARGE.failure()
+        return Put(key, value, lease)
+
+    def _holds(self, compare: pb.Compare) -> Steps[bool]:
+        relation, (field, operand_field) = _OPERATORS[compare.result], _FIELDS[compare.target]
+        operand, span = getattr(compare, operand_field), keys.span(compare.key, compare.range_end)
+        is_empty = True
+        if keys.is_single(span):
+            record = self._read(span[0])
+            yield work_of(record)
+            if record is not None:
+                return relation(getattr(record, field), operand)
+        elif span[0] < span[1]:
+            self._ranges[span] = None
+            for part in self._view.parts(span):
+                if not all(relation(getattr(record, field), operand) for _key, record in part.rows):
+                    return False
+                is_empty = is_empty and not part.rows
+                yield part.work
+        return not is_empty or (field != "value" and relation(getattr(_ABSENT, field), operand))
+
+    def _delete(self, span: keys.Span) -> Steps[None]:
+        start, end = span
+        if keys.is_single(span):
+            self._mutations.append(Delete(start))
+            return
+        if self._splits:  # the fold's limits are for each mutation, and the offer is atomic all the same
+            count = pages = 0
+            for part in self._view.parts(span):
+                count, pages = count + len(part.rows), pages + 1
+                if count >= FOLD_DELETE_RANGE_KEYS_MAX // 2 or pages >= _PIECE_PAGES_MAX:
+                    self._mutations.append(DeleteRange(start, part.span[1]))
+                    start, count, pages = part.span[1], 0, 0
+                yield part.work
+        if start < end:
+            self._mutations.append(DeleteRange(start, end))

@@ -1,0 +1,228 @@
+"""Serves Watch. As with a tail, a watch is only a position: nothing queues up for a slow reader.
+
+One task serves all watches of a stream, and is the only one to write. So ``created`` precedes a watch's
+events, and progress never overtakes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from journal.errors import RevisionCompacted
+from journal.node.watches import Watch
+from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.errors import Error
+from journal.rpc.etcd.events import Wanted, responses
+from journal.rpc.http2.call import CallFailed
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server.edge import Conversation
+from journal.types import Revision
+
+WATCHES_MAX: Final = 10_000
+"""On one node. They are counted apart from tails, so that the cluster's processes keep their places."""
+TICK_S: Final = 1.0
+PROGRESS_TICKS: Final = 5
+"""Between two progress notifications of an idle watch."""
+LEADERLESS_TICKS_MAX: Final = 3
+"""After so many ticks without a leader, a stream that asked for one ends. An election takes less."""
+CHUNK_BYTES: Final = 256 * 1024
+"""Of the log, read for one watch before the next has its turn."""
+NO_WATCH: Final = -1
+
+
+@dataclass(slots=True)
+class _Watcher:
+    wanted: Wanted
+    watch: Watch
+    notifies: bool
+    is_idle: bool = True
+    """It had no events since the last round of progress notifications."""
+
+
+class Watches:
+    """Of one node."""
+
+    def __init__(self, backend: Backend) -> None:
+        self.backend = backend
+        self.count = 0
+
+    async def serve(self, conversation: Conversation, needs_leader: bool) -> None:
+        self.backend.check_may_read(conversation.caller)
+        await self.backend.current(linearizable=False)
+        await self.backend.edge.accept(conversation)
+        await _Stream(self, conversation, needs_leader).run()
+
+
+class _Stream:
+    def __init__(self, watches: Watches, conversation: Conversation, needs_leader: bool) -> None:
+        self._watches = watches
+        self._backend = backend = watches.backend
+        self._edge, self._hub = backend.edge, backend.node.tails
+        self._conversation = conversation
+        self._needs_leader = needs_leader
+        self._watchers: dict[int, _Watcher] = {}
+        self._behind: dict[int, None] = {}
+        """Watches that may have events, in the order in which they are served."""
+        self._next_id = 0
+        self._owes_progress = False
+        self._ticks = self._leaderless_ticks = 0
+        self._news = asyncio.Event()
+
+    async def run(self) -> None:
+        """Serve until the client leaves. Watches go on after its last request."""
+        edge, loop = self._edge, self._edge.loop
+        reading: asyncio.Task[Any] | None = self._read()
+        tick = loop.call_later(TICK_S, self._news.set)
+        edge.closing.add_done_callback(self._wake)
+        try:
+            while not edge.closing.done():
+                self._news.clear()
+                if reading is not None and reading.done():
+                    request = reading.result()
+                    reading = None if request is None else self._read()
+                    await self._take(request or pb.WatchRequest())
+                if self._behind:
+                    await self._send_events(next(iter(self._behind)))
+                if loop.time() >= tick.when():
+                    tick.cancel()
+                    tick = loop.call_later(TICK_S, self._news.set)
+                    await self._tick()
+                if (
+                    self._owes_progress
+                    and not self._behind
+                    and all(map(self._has_begun, self._watchers.values()))
+                ):
+                    self._owes_progress = False
+                    await self._send(pb.WatchResponse(watch_id=NO_WATCH))
+                await (asyncio.sleep(0) if self._behind else self._news.wait())
+            raise edge.stopping()
+        finally:
+            tick.cancel()
+            edge.closing.remove_done_callback(self._wake)
+            if reading is not None and not reading.cancel() and not reading.cancelled():
+                reading.exception()
+            for watch_id in list(self._watchers):
+                self._remove(watch_id)
+
+    def _read(self) -> asyncio.Task[Any]:
+        reading = self._edge.loop.create_task(self._edge.read(self._conversation))
+        reading.add_done_callback(self._wake)
+        return reading
+
+    def _wake(self, _done: object) -> None:
+        self._news.set()
+
+    async def _send(self, response: pb.WatchResponse) -> None:
+        """Send a response; unless it names a revision, as of the present one."""
+        self._backend.sign(response.header, response.header.revision or self._hub.revision)
+        await self._conversation.write(response)
+
+    # -- requests ---------------------------------------------------------------------------------
+
+    async def _take(self, request: pb.WatchRequest) -> None:
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            await self._create(request.create_request)
+        elif kind == "progress_request":
+            self._owes_progress = True
+        elif kind == "cancel_request" and request.cancel_request.watch_id in self._watchers:
+            await self._cancel(request.cancel_request.watch_id)
+
+    async def _create(self, request: pb.WatchCreateRequest) -> None:
+        view = self._backend.view()
+        wanted = Wanted.of(request, view.revision)
+        if why := self._refusal(request):
+            await self._send(
+                pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
+            )
+            return
+        watch_id = request.watch_id or self._new_id()
+        compacted = view.compacted()
+        after = Revision(min(max(wanted.first - 1, 0), view.revision))
+        watch = self._hub.watch(wanted.interest, partial(self._note, watch_id), after)
+        self._watchers[watch_id] = _Watcher(wanted, watch, request.progress_notify)
+        self._watches.count += 1
+        self._note(watch_id)
+        await self._send(pb.WatchResponse(watch_id=watch_id, created=True))
+        if wanted.first < compacted:
+            await self._cancel(watch_id, compact_revision=max(compacted, view.space.compacted + 1))
+
+    def _refusal(self, request: pb.WatchCreateRequest) -> str:
+        if request.range_end not in (b"", b"\0") and (request.key or b"\0") >= request.range_end:
+            return "mvcc: watcher range is empty"
+        if request.watch_id and request.watch_id in self._watchers:
+            return "mvcc: duplicate watch ID provided on the WatchStream"
+        if self._watches.count >= WATCHES_MAX:
+            return f"synod: this node has {WATCHES_MAX} watches, which is its limit"
+        return ""
+
+    def _new_id(self) -> int:
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    async def _cancel(self, watch_id: int, **why: Any) -> None:
+        self._remove(watch_id)
+        await self._send(pb.WatchResponse(watch_id=watch_id, canceled=True, **why))
+
+    def _remove(self, watch_id: int) -> None:
+        self._hub.unwatch(self._watchers.pop(watch_id).watch)
+        self._behind.pop(watch_id, None)
+        self._watches.count -= 1
+
+    # -- events and progress ----------------------------------------------------------------------
+
+    def _note(self, watch_id: int) -> None:
+        self._behind[watch_id] = None
+        self._news.set()
+
+    async def _send_events(self, watch_id: int) -> None:
+        """Send one chunk's events."""
+        del self._behind[watch_id]
+        watcher, node = self._watchers[watch_id], self._backend.node
+        first = watcher.watch.take()
+        if first is None:
+            return
+        try:
+            chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
+            if chunk.last < self._hub.revision:
+                watcher.watch.note(Revision(chunk.last + 1))
+            for response in responses(node.space, watcher.wanted, chunk.commits):
+                if response is None:
+                    await asyncio.sleep(0)
+                else:
+                    response.watch_id, watcher.is_idle = watch_id, False
+                    await self._send(response)
+                node.check_readable()
+            watcher.watch.delivered()
+        except RevisionCompacted:
+            await self._cancel(watch_id, compact_revision=node.space.compacted + 1)
+        except CallFailed as failure:
+            await self._cancel(watch_id, cancel_reason=failure.text)
+
+    def _has_begun(self, watcher: _Watcher) -> bool:
+        """A client resumes after the revision that it was told last. One before the watch's start, as on a
+        node that lags, would bring it events twice."""
+        return watcher.wanted.first <= self._hub.revision + 1
+
+    async def _tick(self) -> None:
+        self._backend.node.check_following()
+        self._leaderless_ticks = 0 if self._backend.has_leader else self._leaderless_ticks + 1
+        if self._needs_leader and self._leaderless_ticks >= LEADERLESS_TICKS_MAX:
+            raise Error.NO_LEADER.failure()
+        self._ticks += 1
+        if self._ticks % PROGRESS_TICKS:
+            return
+        for watch_id, watcher in list(self._watchers.items()):
+            if (
+                watcher.notifies
+                and watcher.is_idle
+                and watch_id not in self._behind
+                and self._has_begun(watcher)
+            ):
+                await self._send(pb.WatchResponse(watch_id=watch_id))
+            watcher.is_idle = True

@@ -1,0 +1,152 @@
+"""Another system's API at a node's ports: its gRPC methods, and HTTP/1.1 beside HTTP/2.
+
+The listener lets a connection in as any other, and hands it over here if its first bytes are HTTP/1's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any, NamedTuple, Protocol
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from journal.http import HttpServer, Limits, Reply, Request, text
+from journal.rpc.methods import Method
+from journal.security.policy import Caller
+
+CONNECTIONS_MAX, CONNECTIONS_SHARE = 512, 3 / 16
+STRANGERS_MAX, STRANGERS_SHARE = 64, 1 / 64
+"""Callers without an identity where one is needed have places of their own, and may send next to nothing."""
+_UNREAD_BYTES = 64 * 1024
+_ARRIVALS_MAX = 1_024
+
+
+class Served(NamedTuple):
+    method: Method
+    handler: Callable[..., Awaitable[Any]]
+    """A ``Handler``, or a ``DuplexHandler`` if the client streams. It has each request judged itself."""
+
+
+class Dialect(Protocol):
+    body_bytes_max: int
+
+    def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
+        """Return what serves a gRPC call; None: it is not of this API. Raises ``CallFailed`` to refuse it."""
+
+    async def respond(self, request: Request) -> Reply:
+        """Serve a request of HTTP/1.1, on trio."""
+
+    def oversized(self, head: Request, why: str) -> Reply:
+        """Return the reply to one whose body is over ``body_bytes_max``."""
+
+
+class Http1:
+    """The HTTP/1.1 connections of a node's ports. Nothing is served unless ``run`` runs."""
+
+    def __init__(self, dialect: Dialect, log: FilteringBoundLogger) -> None:
+        self.dialect = dialect
+        self.refusal: Callable[[Caller], str] = lambda _caller: ""
+        """Why nothing is done for a caller. It is asked for each request."""
+        self.connections: set[Bridged] = set()
+        limits = Limits(
+            connections_max=CONNECTIONS_MAX,
+            files_share=CONNECTIONS_SHARE,
+            body_bytes_max=dialect.body_bytes_max,
+        )
+        self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
+        few = replace(Limits(), connections_max=STRANGERS_MAX, files_share=STRANGERS_SHARE)
+        self._for_strangers = HttpServer(self._respond, log, few)
+        self._arrive, self._arrivals = trio.open_memory_channel[tuple[HttpServer, Bridged]](_ARRIVALS_MAX)
+
+    def take(self, connection: Bridged, *, is_stranger: bool) -> None:
+        """From asyncio's side."""
+        try:
+            self._arrive.send_nowait((self._for_strangers if is_stranger else self._server, connection))
+        except trio.WouldBlock:
+            connection.abort()
+        else:
+            self.connections.add(connection)
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            async for server, connection in self._arrivals:
+                nursery.start_soon(self._serve, server, connection)
+
+    async def _serve(self, server: HttpServer, connection: Bridged) -> None:
+        try:
+            await server.serve_entered(connection, connection.caller, connection.abort)
+        finally:
+            self.connections.discard(connection)
+
+    async def _respond(self, request: Request) -> Reply:
+        why = self.refusal(request.caller)
+        return text(why, HTTPStatus.FORBIDDEN) if why else await self.dialect.respond(request)
+
+
+class Bridged(asyncio.Protocol, trio.abc.Stream):
+    """A connection of asyncio's as a stream of trio's. Both run in one thread (``journal.rpc.bridge``)."""
+
+    def __init__(self, transport: asyncio.Transport, caller: Caller, trusted_until: float) -> None:
+        self.caller = caller
+        self.trusted_until = trusted_until
+        self._transport = transport
+        self._unread = bytearray()
+        self._is_paused = self._is_lost = False
+        self._readable, self._writable = trio.Event(), trio.Event()
+        transport.set_write_buffer_limits(high=0)  # so a send ends when the kernel has all of it
+        transport.set_protocol(self)
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    # -- asyncio's side ---------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        self._unread += data
+        if len(self._unread) > _UNREAD_BYTES:
+            self._transport.pause_reading()
+        self._readable.set()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._is_lost = True
+        self._readable.set()
+        self._writable.set()
+
+    def pause_writing(self) -> None:
+        self._is_paused, self._writable = True, trio.Event()
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        self._writable.set()
+
+    # -- trio's side ------------------------------------------------------------------------------
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        await trio.lowlevel.checkpoint()
+        if not (self._unread or self._is_lost):
+            self._readable = trio.Event()
+            self._transport.resume_reading()
+            await self._readable.wait()
+        data = bytes(self._unread[:max_bytes])
+        del self._unread[: len(data)]
+        return data
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await trio.lowlevel.checkpoint()
+        if self._transport.is_closing():
+            raise trio.BrokenResourceError("the client has disconnected")
+        self._transport.write(data)
+        await self.wait_send_all_might_not_block()
+
+    async def wait_send_all_might_not_block(self) -> None:
+        if self._is_paused:
+            await self._writable.wait()
+
+    async def aclose(self) -> None:
+        self._transport.close()
+        if self._transport.get_write_buffer_size():  # nobody reads it
+            self.abort()

@@ -1,0 +1,173 @@
+"""The client kind ``etcd``: etcd's JSON gateway at any node, recorded as the offers and reads that it means.
+
+So the same rules judge it. etcd's transactions have no label: each puts its own to ``ETCD_LABEL_KEY``.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from functools import cache, partial
+from typing import Any
+
+import httpx
+import trio
+
+from journal.errors import JournalError, Unavailable
+from journal.offers import DeleteRange, Mutation, Offer, Put, Reason, Rejected
+from journal.security.access import Access, find_access
+from journal.security.credentials import host_name_of
+from journal.security.identity import Role
+from synod.history.client import ETCD_LABEL_KEY, offer_json, text, verdict_json
+from synod.history.kinds import DIRECT_TIMEOUT_S, Kind
+
+PREFIX = b"etcd/"
+KEYS = [PREFIX + b"k/%d" % number for number in range(4)]
+RANGE = PREFIX + b"k/", PREFIX + b"k0"
+WATCH_S = 1.0
+OUTCOME_OPEN = "etcdserver: request timed out"
+"""After any other error of the gateway, a write has not happened. The check holds it to that."""
+
+Fields = dict[str, Any]
+
+
+class NoResponse(Unavailable):
+    """The request may have been served."""
+
+
+class WatchBroken(Exception):
+    """A watch skipped or repeated an event. It ends the process, which fails the run."""
+
+
+class Etcd(Kind):
+    watched = 0
+    """The revision of the last event."""
+
+    async def step(self) -> None:
+        draw, key = self.rng.random(), self.rng.choice(KEYS)
+        if draw < 0.3:
+            await self._scan()
+        elif draw < 0.5:
+            await self._write(key, clears=draw < 0.35)
+        elif draw < 0.97:
+            if (revisions := await self._scan()) is not None:
+                await self._write(key, expected=revisions.get(key, 0))
+        else:
+            with suppress(JournalError), trio.move_on_after(WATCH_S):
+                await self._watch()
+
+    async def _scan(self) -> dict[bytes, int] | None:
+        """Return the modification revision of each key; None: there was no response."""
+        with self._recording("scan", start=text(RANGE[0]), end=text(RANGE[1])) as complete:
+            response = await self._post("kv/range", _span(*RANGE))
+            complete(revision=int(response["header"]["revision"]), items=_items(response), next=None)
+            return {_key(kv): int(kv["mod_revision"]) for kv in response.get("kvs", ())}
+        return None
+
+    async def _write(self, key: bytes, *, clears: bool = False, expected: int | None = None) -> None:
+        value = b"%s %d" % (self.name.encode(), self.rng.randrange(10**6))
+        number = self.client._recorder.number()
+        label = f"{self.client.name}/{number}"
+        change = DeleteRange(key, RANGE[1]) if clears else Put(key, value)
+        expect = () if expected is None else ((key, expected),)
+        offer = Offer((change, Put(ETCD_LABEL_KEY, label.encode())), expect=expect, label=label)
+        request = {
+            "compare": [{**_span(key), "target": "MOD", "mod_revision": mod} for key, mod in expect],
+            "success": [*map(_operation, offer.mutations), {"request_range": _span(*RANGE)}],
+            "failure": [{"request_range": _span(key)}],
+        }
+        self.client._recorder.invoke(self.client.name, number, "offer", **offer_json(offer))
+        complete = partial(self.client._recorder.complete, self.client.name, number)
+        try:
+            response = await self._post("kv/txn", request)
+        except Unavailable as error:
+            complete(**{"unknown" if isinstance(error, NoResponse) else "refused": str(error)})
+            return
+        revision, read = int(response["header"]["revision"]), response["responses"][-1]["response_range"]
+        if not response.get("succeeded"):
+            winner = int(read["kvs"][0]["mod_revision"]) if "kvs" in read else 0
+            complete(**verdict_json(Rejected(Reason.EXPECT, "expect[0]", key, winner)))
+            return
+        complete(accepted=revision)
+        with self._recording("scan", start=text(RANGE[0]), end=text(RANGE[1]), at=revision) as complete_scan:
+            complete_scan(revision=revision, items=_items(read), next=None)
+
+    async def _watch(self) -> None:
+        """Go on where the last watch ended, at any node. Each event must have replaced the one before it."""
+        create = {
+            **_span(ETCD_LABEL_KEY),
+            "start_revision": self.watched and self.watched + 1,
+            "prev_kv": True,
+        }
+        async with self._calling("watch", {"create_request": create}) as response:
+            async for line in response.aiter_lines():
+                result = json.loads(line).get("result", {})
+                if result.get("compact_revision"):
+                    self.watched = 0
+                for event in result.get("events", ()):
+                    if self.watched and int(event["prev_kv"]["mod_revision"]) != self.watched:
+                        raise WatchBroken(f"{self.name}: after revision {self.watched} came {event}")
+                    self.watched = int(event["kv"]["mod_revision"])
+                    with self._recording("get", keys=[text(ETCD_LABEL_KEY)], at=self.watched) as complete:
+                        complete(revision=self.watched, records=[_record(event["kv"])])
+
+    def _recording(self, kind: str, **asked: Any) -> AbstractContextManager[Callable[..., None]]:
+        return self.client._operation(self.client.name, kind, consistency="linearizable", **asked)
+
+    async def _post(self, path: str, request: Fields) -> Fields:
+        async with self._calling(path, request) as response:
+            fields: Fields = json.loads(await response.aread())
+            return fields
+
+    @asynccontextmanager
+    async def _calling(self, path: str, request: Fields) -> AsyncIterator[httpx.Response]:
+        """Raises ``NoResponse``, or another ``Unavailable`` if the request was certainly not served."""
+        access, node = _access(), self.rng.choice(self.client.nodes)
+        url = f"{'https' if access else 'http'}://{node.endpoint}/v3/{path}"
+        verify = access.credentials.client_context() if access else False
+        named = {"sni_hostname": host_name_of(Role.NODE)}
+        try:
+            async with (
+                httpx.AsyncClient(verify=verify, trust_env=False, timeout=DIRECT_TIMEOUT_S) as http,
+                http.stream("POST", url, json=request, extensions=named) as response,
+            ):
+                if not response.is_success:
+                    why = (await response.aread()).decode()
+                    raise (NoResponse if OUTCOME_OPEN in why else Unavailable)(why)
+                yield response
+        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            raise Unavailable(f"{node.endpoint}: {error!r}") from None
+        except httpx.TransportError as error:
+            raise NoResponse(f"{node.endpoint}: {error!r}") from None
+
+
+@cache
+def _access() -> Access | None:
+    return find_access()
+
+
+def _span(start: bytes, end: bytes = b"") -> Fields:
+    key, range_end = (b64encode(bound.removeprefix(PREFIX)).decode() for bound in (start, end))
+    return {"key": key, "range_end": range_end}
+
+
+def _operation(mutation: Mutation) -> Fields:
+    if isinstance(mutation, DeleteRange):
+        return {"request_delete_range": _span(mutation.start, mutation.end)}
+    assert isinstance(mutation, Put)
+    return {"request_put": {"key": _span(mutation.key)["key"], "value": b64encode(mutation.value).decode()}}
+
+
+def _key(kv: Fields) -> bytes:
+    return PREFIX + b64decode(kv["key"])
+
+
+def _record(kv: Fields) -> list[Any]:
+    numbers = [int(kv.get(name, 0)) for name in ("create_revision", "mod_revision", "version", "lease")]
+    return [*numbers, text(b64decode(kv.get("value", "")))]
+
+
+def _items(response: Fields) -> list[Any]:
+    return [[text(_key(kv)), _record(kv)] for kv in response.get("kvs", ())]

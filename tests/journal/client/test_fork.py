@@ -1,0 +1,36 @@
+"""Clients in forked processes: inherited, opened there, and closed before."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from synod.local import LocalCluster
+
+
+def forks(cluster: LocalCluster) -> None:
+    # By name, too: resolving it takes a thread of trio's, which a child does not have.
+    endpoints = ",".join(cluster.endpoints).replace("127.0.0.1", "localhost")
+    command = [sys.executable, "-P", Path(__file__).with_name("forking.py"), endpoints, "fork/"]
+    with cluster.as_operator():
+        done = subprocess.run(command, capture_output=True, text=True, timeout=200, env=dict(os.environ))
+    assert (done.returncode, done.stdout, done.stderr) == (0, "ok\n", "")
+
+
+def test_in_plaintext(processes: LocalCluster) -> None:
+    forks(processes)
+
+
+@pytest.mark.slow
+def test_by_tls(tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path, nodes=1, tls="require")
+    cluster.start()
+    try:
+        cluster.wait_ready(60.0)
+        forks(cluster)
+    finally:
+        cluster.stop()

@@ -1,0 +1,346 @@
+"""The client is cancelled, or paused, at every step of its tasks: each guarantee holds all the same.
+
+A scenario runs on virtual time, from a seed (``SEED``), once for every step of its tasks. Before that step
+either the call that the program waits for is cancelled, or the clock jumps as it does for a stopped process.
+The nodes are passive, so only the client stands still.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from contextlib import suppress
+
+import pytest
+import trio
+
+from cluster import keys
+from cluster.feed import follow, share
+from cluster.records import Cluster
+from journal import recipes
+from journal.client import Lease, LeaseLost, OfferUnknown, SnapshotPage, Unavailable
+from journal.offers import Delete, LeaseRevoke, Offer, Put
+from tests.sim import determinism
+
+from .fake import FakeCluster, FakeConnection, Fate, client
+
+SEED = int(os.environ.get("SEED") or 1)
+TTL_S = 9.0
+CANCEL, SHORT, LONG = 0.0, 0.6 * TTL_S, 60.0
+"""A short pause outlasts a tail's silence and a try's timeout, but no lease; a long one outlasts all."""
+
+
+class Harm(trio.abc.Instrument):
+    """Cancels, or pauses for ``pause_s``, before one step."""
+
+    def __init__(self, step, pause_s):
+        self.steps_left, self.pause_s = step, pause_s
+        self.scope = trio.CancelScope()
+
+    def before_task_step(self, task):
+        self.steps_left -= 1
+        if self.steps_left == -1:
+            self.scope.cancel()
+            trio.lowlevel.current_clock().jump(self.pause_s)
+
+    def call(self):
+        """Return the scope for something that the program does."""
+        if self.pause_s:
+            return trio.CancelScope()
+        self.scope = trio.CancelScope()
+        return self.scope
+
+    async def again(self, function, *arguments):
+        """Return the result of a call that is made again when it was cancelled."""
+        while True:
+            with self.call():
+                return await function(*arguments)
+
+
+class Nodes(FakeCluster):
+    """Their leases expire, and others write to them."""
+
+    def __init__(self):
+        super().__init__()
+        self.ends_at = {}
+        self._sequence = itertools.count(1)
+        fold = self.journal.fold
+
+        def fold_and_start_terms(raw):
+            verdicts = fold(raw)
+            self.expire()
+            return verdicts
+
+        self.journal.fold = fold_and_start_terms
+
+    def commit(self, *mutations):
+        self.journal._apply(b"other", next(self._sequence), Offer(mutations))
+        moved, self.journal._moved = self.journal._moved, trio.Event()
+        moved.set()
+
+    def expire(self):
+        for lease in list(self.journal.leases):
+            if self.ends_at.setdefault(lease, trio.current_time() + TTL_S) <= trio.current_time():
+                self.commit(LeaseRevoke(lease))
+
+    async def connect(self, endpoint):
+        await trio.lowlevel.checkpoint()
+        return Expiring(self, self.nodes[endpoint])
+
+    async def write(self, offers):
+        """Commit bursts of offers; after the second one the tail's node fails."""
+        for number, burst in enumerate(offers):
+            await trio.sleep(0.1)
+            for mutations in burst:
+                self.commit(*mutations)
+            if number == 1:
+                for node in self.nodes.values():
+                    node.up = not node.tails
+
+
+class Expiring(FakeConnection):
+    async def _travel(self):
+        await super()._travel()
+        self._cluster.expire()
+
+    async def lease_keep_alive(self, lease):
+        ttl_ms = await super().lease_keep_alive(lease)
+        self._cluster.ends_at[lease] = trio.current_time() + TTL_S
+        await trio.sleep(0.001)  # the response's way
+        return ttl_ms
+
+
+# -- scenarios ------------------------------------------------------------------------------
+
+BURSTS = [
+    [(Put(b"k%d" % (revision % 3), b"%d" % revision),) for revision in burst]
+    for burst in ([1], [2, 3, 4], [5, 6])
+]
+
+
+async def tail_by_commits(nodes, journal, harm):
+    nodes.nursery.start_soon(nodes.write, BURSTS)
+    async with journal.tail(0) as tail:
+        for revision in range(1, 7):
+            commit = await harm.again(anext, tail.commits())
+            assert commit.revision == tail.revision == revision
+
+
+async def tail_resumed_where_it_stood(nodes, journal, harm):
+    nodes.nursery.start_soon(nodes.write, BURSTS)
+    position, delivered = 0, []
+    while position < 6:
+        with harm.call():
+            async with journal.tail(position) as tail:
+                while position < 6:
+                    delivered += [commit.revision for commit in (await anext(tail)).commits]
+                    position = tail.revision
+    assert delivered == [1, 2, 3, 4, 5, 6]
+
+
+async def tail_with_snapshots(nodes, journal, harm):
+    for node in nodes.nodes.values():
+        node.limits = type(node.limits)(scan_keys_max=1)
+    nodes.commit(Put(b"k0", b""), Put(b"gone", b""))
+    copy = {}
+
+    async def write():
+        await nodes.write(BURSTS[:2])
+        nodes.commit(Delete(b"gone"))
+        nodes.journal.compacted = nodes.journal.revision
+        await nodes.write(BURSTS[2:])
+
+    nodes.nursery.start_soon(write)
+    async with journal.tail(snapshot=True) as tail:
+        while tail.revision < 8:
+            message = await harm.again(anext, tail)
+            if isinstance(message, SnapshotPage):
+                copy = ({} if message.first else copy) | {key: record.value for key, record in message.items}
+                if not message.last:
+                    continue
+            else:
+                copy |= {key: value for commit in message.commits for key, value, _ in commit.changes}
+            truth = {key: record.value for key, record in nodes.journal.scan(b"", b"", tail.revision)}
+            assert {key: value for key, value in copy.items() if value is not None} == truth
+
+
+async def offers(nodes, journal, harm):
+    """Each is committed at most once, and its caller is told the truth. A cancellation harms no other."""
+    nodes.faults.script = [Fate.WELL, Fate.REPLY_LOST, Fate.REQUEST_LOST]
+    told = {}
+
+    async def put(key, scope):
+        with scope:
+            try:
+                told[key] = await journal.put(key, b"")
+            except OfferUnknown as unknown:
+                told[key] = await journal.outcome(unknown.id)
+            except Unavailable:
+                told[key] = None
+
+    for round_ in range(2):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(put, b"%d cancelled" % round_, harm.call())
+            nursery.start_soon(put, b"%d beside" % round_, trio.CancelScope())
+        assert harm.pause_s == LONG or told[b"%d beside" % round_]
+    await trio.sleep(5)
+    assert journal._submitter.acked == 5, "every offer is settled"
+    assert set(nodes.journal.applied.values()) <= {1}
+    assert told == {key: nodes.journal.modified(key) or None for key in told}
+
+
+async def lease(nodes, journal, harm):
+    """It is alive while it is sure, outlives a short pause, and its keys go with its block."""
+    held = None
+    with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
+        async with journal.lease(TTL_S) as held:
+            for _ in range(4):
+                await trio.sleep(TTL_S / 4)
+                nodes.expire()
+                assert not held.sure or held.id in nodes.journal.leases
+                assert harm.pause_s == LONG or held.id in nodes.journal.leases
+    if held is not None:
+        assert not held.sure
+        assert harm.pause_s or held.id not in nodes.journal.leases
+
+
+async def lock(nodes, journal, harm):
+    """Whoever is sure of it holds it; who lost it is told; who gave up is in nobody's way."""
+
+    async def work(scope):
+        with scope, suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s == LONG else ()):
+            async with recipes.lock(journal, b"job", ttl_s=TTL_S) as held:
+                await trio.sleep(0.1)
+                nodes.expire()
+                places = nodes.journal.scan(b"job/", b"job0", nodes.journal.revision)
+                is_held = bool(places) and min(places, key=lambda place: place[1].create)[0] == held.key
+                assert is_held or not held.lease.sure
+            assert is_held, "or the block would have raised"
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(work, harm.call())
+        nursery.start_soon(work, trio.CancelScope())
+    assert harm.pause_s or not nodes.journal.scan(b"job/", b"job0", nodes.journal.revision)
+
+
+async def queue(nodes, journal, harm):
+    nodes.commit(*(Put(b"jobs/item/%036x" % number, b"%d" % number) for number in range(2)))
+    while nodes.journal.scan(b"jobs/item/", b"jobs/item0", nodes.journal.revision):
+        with harm.call(), suppress(*(LeaseLost, OfferUnknown, Unavailable) if harm.pause_s else ()):
+            async with recipes.take(journal, b"jobs", ttl_s=TTL_S, timeout_s=100) as job:
+                job.results.append(Put(b"done", job.value))
+        await trio.sleep(0.1)
+    assert sorted(record.value for _, record in nodes.journal.history[b"done"]) == [b"0", b"1"]
+
+
+def clusters(bursts):
+    return [
+        [(Put(keys.cluster(f"c{n}"), Cluster(cluster_name=f"c{n}").pack()),) for n in burst]
+        for burst in bursts
+    ]
+
+
+async def feed(nodes, journal, harm):
+    nodes.commit(*clusters([[1]])[0][0])
+    nodes.nursery.start_soon(nodes.write, clusters([[2], [3, 4], [5]]))
+    async with follow(journal) as followed:
+        told = []
+        followed.listener = lambda commit: told.append(commit.revision)
+        began = followed.state.revision
+        for revision in range(1, 6):
+            state = await harm.again(followed.reached, revision)
+            assert len(state.clusters) == state.revision >= revision
+        assert told == list(range(began + 1, 6))
+
+
+async def shared_feed(nodes, journal, harm):
+    nodes.nursery.start_soon(nodes.write, clusters([[1], [2, 3], [4]]))
+    async with share(journal) as shared, trio.open_nursery() as nursery:
+        nursery.start_soon(shared.reached, 4)
+        nursery.start_soon(shared.until, lambda state: len(state.clusters) == 4)
+        for revision in range(1, 5):
+            state = await harm.again(shared.reached, revision)
+            assert len(state.clusters) == state.revision >= revision
+        with trio.move_on_after(1):
+            await shared.reached(100)
+        assert not shared._waiting, "who gave up is forgotten"
+
+
+SCENARIOS = [
+    tail_by_commits,
+    tail_resumed_where_it_stood,
+    tail_with_snapshots,
+    offers,
+    lease,
+    lock,
+    queue,
+    feed,
+    shared_feed,
+]
+
+
+def run(scenario, step, pause_s):
+    """Return whether the scenario has that many steps."""
+    harm = Harm(step, pause_s)
+
+    async def main():
+        nodes = Nodes()
+        with trio.fail_after(300):
+            async with client(nodes, seed=SEED, messages_inflight_max=2) as journal:
+                await trio.testing.wait_all_tasks_blocked()
+                trio.lowlevel.add_instrument(harm)
+                await scenario(nodes, journal, harm)
+                trio.lowlevel.remove_instrument(harm)
+
+    try:
+        determinism.run(SEED, main)
+    except BaseException as error:
+        error.add_note(f"again: run({scenario.__name__}, {step}, {pause_s})")
+        raise
+    return harm.steps_left < 0
+
+
+@pytest.mark.parametrize("pause_s", [CANCEL, SHORT, LONG], ids=["cancel", "short pause", "long pause"])
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_at_every_step(scenario, pause_s):
+    steps = next(step for step in itertools.count() if not run(scenario, step, pause_s))
+    assert steps > 20
+
+
+@pytest.mark.parametrize("late", ["submit", "lease_keep_alive"])
+async def test_a_lease_is_renewed_at_once_after_a_pause_that_it_has_survived(
+    autojump_clock, monkeypatch, late
+):
+    """The pause comes between a response and the client's reading it."""
+    call = getattr(Expiring, late)
+
+    async def pausing(*arguments):
+        monkeypatch.undo()
+        result = await call(*arguments)
+        autojump_clock.jump(0.9 * TTL_S)
+        return result
+
+    monkeypatch.setattr(Expiring, late, pausing)
+    async with client(Nodes()) as journal, journal.lease(TTL_S):
+        await trio.sleep(3 * TTL_S)
+
+
+async def test_a_lease_that_expires_before_its_place_is_taken_is_lost(autojump_clock, monkeypatch):
+    async def never(_lease, _cancel_on_loss):
+        nodes.journal.leases.clear()
+
+    monkeypatch.setattr(Lease, "keep", never)
+    async with client(nodes := Nodes()) as journal:
+        for recipe in (recipes.lock(journal, b"job"), recipes.semaphore(journal, b"job", 1)):
+            with pytest.raises(LeaseLost):
+                async with recipe:
+                    raise AssertionError
+
+
+async def test_a_holder_that_never_waits_is_told_at_the_end_that_it_was_paused(autojump_clock):
+    async with client(nodes := Nodes()) as journal:
+        with pytest.raises(LeaseLost, match="no node renewed it"):
+            async with recipes.lock(journal, b"job", ttl_s=TTL_S):
+                autojump_clock.jump(LONG)
+                for node in nodes.nodes.values():
+                    node.up = False

@@ -1,0 +1,106 @@
+"""A client that reaches one address, and perhaps no node by its own."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from journal.client import connect
+from journal.connection_local import LocalConnection
+from tests.journal.node.cluster import endpoint_of, running
+
+BALANCER = "balancer:7401"
+
+
+class Silent:
+    """An address behind a firewall that drops."""
+
+    def __getattr__(self, _name):
+        return self._wait
+
+    async def _wait(self, *_arguments, **_options):
+        await trio.sleep_forever()
+
+    async def aclose(self):
+        pass
+
+
+class Routes:
+    def __init__(self, cluster, behind):
+        self.cluster, self.behind, self.reachable = cluster, behind, set()
+
+    async def connect(self, endpoint):
+        if endpoint == BALANCER:
+            return LocalConnection(endpoint, lambda: self.cluster.nodes.get(self.behind))
+        [number] = (number for number in self.cluster.storages if endpoint_of(number) == endpoint)
+        local = LocalConnection(endpoint, lambda: self.cluster.nodes.get(number))
+        return Switch(lambda: local if number in self.reachable else Silent())
+
+    async def aclose(self):
+        pass
+
+
+class Switch:
+    def __init__(self, choose):
+        self._choose = choose
+
+    def __getattr__(self, name):
+        return getattr(self._choose(), name)
+
+
+@asynccontextmanager
+async def behind_balancer(*, at_leader=False):
+    async with running(3) as cluster:
+        leader = (await cluster.leader()).config.node
+        await trio.sleep(1)
+        routes = Routes(cluster, leader if at_leader else leader % 3 + 1)
+        async with connect([BALANCER], connector=routes) as journal:
+            yield cluster, routes, journal
+
+
+async def test_no_call_waits_for_a_leader_that_is_out_of_reach(autojump_clock):
+    async with behind_balancer() as (cluster, _routes, journal):
+        leader = cluster.leader_now().config.node
+        for _ in range(30):
+            with trio.fail_after(0.2):
+                await journal.put(b"a", b"1")
+                assert await journal.leader() == leader and len(await journal.members()) == 3
+            await trio.sleep(1)
+        await journal.compact(5)
+        await journal.transfer_leadership()
+        assert await journal.put(b"a", b"2") == 31
+
+
+@pytest.mark.parametrize("at_leader", [False, True])
+async def test_a_short_lease_outlasts_a_handover_and_the_death_of_a_node(autojump_clock, at_leader):
+    async with behind_balancer(at_leader=at_leader) as (cluster, routes, journal), journal.lease(3) as lease:
+        await lease.hold_surely()
+        await trio.sleep(5)
+        cluster.leader_now().transfer_leadership(None, lambda _result: None)
+        await trio.sleep(5)
+        follower = cluster.leader_now().config.node % 3 + 1
+        routes.behind = follower
+        await cluster.kill(follower)
+        await trio.sleep(1.2)
+        routes.behind = follower % 3 + 1
+        await trio.sleep(10)
+        with trio.fail_after(0.2):
+            await journal.put(b"a", b"1", lease=lease.id)
+
+
+async def test_it_moves_to_the_leader_once_that_can_be_reached_and_back_when_not(autojump_clock):
+    async def forwards():
+        await journal.put(b"a", b"1")
+        before = follower.counters.calls_forwarded
+        await journal.put(b"a", b"2")
+        return follower.counters.calls_forwarded > before
+
+    async with behind_balancer() as (cluster, routes, journal):
+        follower = cluster.nodes[routes.behind]
+        assert await forwards()
+        await trio.sleep(5)
+        routes.reachable = {cluster.leader_now().config.node}
+        await trio.sleep(15)
+        assert not await forwards()
+        routes.reachable = set()
+        assert await forwards()

@@ -1,0 +1,380 @@
+"""``journal.client``, ``journal.aio`` and ``journal.sync`` are one client: the same tests pass with each."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import pickle
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+from journal import aio, client, recipes, sync
+from journal.client import LeaseLost, OfferId, OfferRejected, OffersUnresolved, OfferUnknown, SnapshotPage
+from journal.client.portal import Settings
+from journal.client.replica import Replica
+from journal.connection import NotSent
+from journal.errors import InvalidRequest, JournalError, RevisionInFuture, Unavailable
+from journal.offers import LeaseRevoke, Offer, Put, Reason, Rejected, prefix_range
+from journal.recipes import NotInTime
+from tests.support.waiting import until
+
+from .fake import FakeCluster, Fate
+from .ways import done, each, entered, every_way, following, in_ways
+
+
+@pytest.fixture
+def cluster():
+    return FakeCluster()
+
+
+def opened(way, cluster):
+    return way.connect(cluster.endpoints, connector=cluster)
+
+
+def public(cls):
+    return {name: member for name, member in inspect.getmembers(cls) if not name.startswith("_")}
+
+
+def parameters(function):
+    return [(each.name, each.kind, each.default) for each in inspect.signature(function).parameters.values()]
+
+
+# -- the same methods ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("facade", [aio.AsyncJournal, sync.SyncJournal])
+def test_every_method_is_there_with_its_parameters(facade):
+    differing = []
+    for name, method in public(client.Journal).items():
+        if isinstance(method, property):
+            assert isinstance(getattr(facade, name), property)
+            continue
+        assert "timeout_s" in inspect.signature(method).parameters, name
+        ours, theirs = parameters(getattr(facade, name)), parameters(method)
+        assert [each[:2] for each in ours] == [each[:2] for each in theirs], name
+        differing += [f"{name} {one[0]}" for one, other in zip(ours, theirs, strict=True) if one != other]
+    released = ["lease cancel_on_loss", "replica timeout_s"]
+    assert differing == (released if facade is sync.SyncJournal else [])
+    assert {*Settings.__annotations__, "endpoints"} == {*inspect.signature(client.connect).parameters}
+
+
+@pytest.mark.parametrize(
+    ("original", "facades", "internal"),
+    [
+        (client.Tail, (aio.AsyncTail, sync.SyncTail), {"arrival", "take", "take_commit", "prepare", "run"}),
+        (Replica, (aio.AsyncReplica, sync.SyncReplica), {"run", "wait_ready"}),
+        (client.Transaction, (sync.SyncTransaction,), {"offer"}),
+    ],
+)
+def test_so_is_every_method_of_what_a_client_gives(original, facades, internal):
+    for facade in facades:
+        assert public(original).keys() - public(facade).keys() == internal
+
+
+TYPED = """
+from typing import assert_type
+from journal import aio, recipes, sync
+from journal.client import TailMessage
+from journal.versions import Record
+
+def blocking(journal: sync.SyncJournal) -> None:
+    assert_type(journal.get(b"a", timeout_s=1), Record | None)
+    assert_type(recipes.count(journal, b"a"), int)
+    journal.put("a", b"")  # type: ignore[arg-type]
+
+async def awaiting(journal: aio.AsyncJournal) -> None:
+    assert_type(await journal.get(b"a", timeout_s=1), Record | None)
+    await journal.members(timeout=1)  # type: ignore[call-arg]
+    aio.connect("", tsl="off")  # type: ignore[call-arg]
+    async with recipes.lock(journal, b"a") as held, journal.tail() as tail:
+        assert_type(held, recipes.Held)
+        assert_type(await anext(tail), TailMessage)
+"""
+
+
+@pytest.mark.slow
+def test_a_type_checker_sees_them(tmp_path):
+    (tmp_path / "program.py").write_text(TYPED)
+    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "--cache-dir", tmp_path / "cache"]
+    checked = subprocess.run(
+        [*command, tmp_path / "program.py"], cwd=Path(__file__).parents[3], capture_output=True, text=True
+    )
+    assert checked.returncode == 0, checked.stdout
+
+
+@every_way
+async def test_calls_of_real_nodes(way, processes):
+    prefix = b"ways/%s/" % way.module.__name__.encode()
+    async with way.connect(processes.endpoints) as journal:
+        revision = await done(journal.put(prefix + b"a", b"1", timeout_s=30))
+        assert await done(journal.offer_many([Offer((Put(prefix + b"b", b"2"),))])) > [revision]
+        assert (await done(journal.get(prefix + b"a", timeout_s=30))).value == b"1"
+        assert (await done(journal.scan_page(*prefix_range(prefix), limit_keys=1))).next_key is not None
+        [page] = await each(journal.scan_pages(*prefix_range(prefix)))
+        assert [record.value for _key, record in page.items] == [b"1", b"2"]
+        assert (await each(journal.snapshot()))[-1].end is not None
+        assert await done(journal.leader()) in [member.node for member in await done(journal.members())]
+        assert (await done(journal.status())).cluster == journal.cluster == processes.cluster_id
+        assert journal.seen > revision and journal.history and journal.counters.offers >= 2
+        async with entered(journal.lease(5.0)) as lease, entered(journal.tail(keys=[prefix + b"c"])) as tail:
+            assert await done(journal.keep_alive(lease.id)) == 5_000
+            revision = await done(journal.put(prefix + b"c", b"", lease=lease.id))
+            assert (await following(tail.commits())).revision == revision
+        assert not lease.sure
+        assert await done(journal.get(prefix + b"c")) is None
+        with pytest.raises(RevisionInFuture):
+            await done(journal.get(prefix, at=10**9))
+
+
+@every_way
+async def test_a_timeout_ends_a_call(way, cluster):
+    for node in cluster.nodes.values():
+        node.silent = True
+    async with opened(way, cluster) as journal:
+        for call in (journal.revision, journal.members, lambda **terms: journal.put(b"a", b"", **terms)):
+            with pytest.raises(Unavailable):
+                await done(call(timeout_s=0.01))
+        with pytest.raises(Unavailable):
+            async with entered(journal.tail(timeout_s=0.01)):
+                pass
+
+
+@every_way
+async def test_a_transaction_runs_again_after_a_conflict_in_the_callers_thread(way, cluster):
+    threads = []
+
+    async def increment(transaction):
+        count = int(await done(transaction.get(b"count")) or b"0") + 1
+        if not threads:
+            await done(journal.put(b"count", b"10"))
+        threads.append(threading.current_thread())
+        transaction.put(b"count", b"%d" % count)
+        return count
+
+    async with opened(way, cluster) as journal:
+        assert await done(journal.transact(way.function(increment))) == 11
+    assert threads == [threading.current_thread()] * 2
+
+
+@every_way
+async def test_a_tail_stands_at_the_last_commit_that_it_delivered(way, cluster):
+    """Else who stores ``tail.revision`` after each commit, and resumes there, skips the rest of a message."""
+    async with opened(way, cluster) as journal:
+        await done(journal.offer_many([Offer((Put(b"a", b""),))] * 5))
+        async with entered(journal.tail(0)) as tail:
+            for revision in (1, 2):
+                assert (await following(tail.commits())).revision == tail.revision == revision
+            assert tail.has_message
+            rest = await following(tail)
+            assert (rest.first, [commit.revision for commit in rest.commits]) == (3, [3, 4, 5])
+        async with entered(journal.tail(snapshot=True)) as tail:
+            assert isinstance(await following(tail), SnapshotPage)
+
+
+@every_way
+async def test_a_replica(way, cluster):
+    changes = []
+    async with opened(way, cluster) as journal, entered(journal.replica(b"p/")) as replica:
+        replica.subscribe(lambda key, record: changes.append((key, record.value)))
+        revision = await done(journal.put(b"p/a", b"1"))
+        assert await done(replica.changed(revision - 1)) == revision
+        assert (len(replica), b"p/a" in replica, replica.lag) == (1, True, 0)
+        assert [(key, record.value) for key, record in replica.scan()] == [(b"p/a", b"1")]
+        await way.until(lambda: changes == [(b"p/a", b"1")])
+
+
+# -- recipes ------------------------------------------------------------------------------
+
+
+@every_way
+async def test_each_recipe(way, cluster):
+    async with opened(way, cluster) as journal:
+        async with entered(recipes.lock(journal, b"job", value=b"me")) as held:
+            await done(journal.offer(held.fenced(Put(b"a", b"1"))))
+            assert held.lease.sure
+            assert (await done(recipes.leader(journal, b"job"))).value == b"me"
+            with pytest.raises(NotInTime):
+                async with entered(recipes.lock(journal, b"job", timeout_s=0.02)):
+                    pass
+        async with entered(recipes.semaphore(journal, b"pool", 2)):
+            async with entered(recipes.semaphore(journal, b"pool", 2)):
+                pass
+            with pytest.raises(InvalidRequest, match="in use with 2 permits, not 3"):
+                async with entered(recipes.semaphore(journal, b"pool", 3)):
+                    pass
+        assert [await done(recipes.count(journal, b"visits")) for _ in range(3)] == [1, 2, 3]
+        await done(recipes.enqueue(journal, b"jobs", b"1", b"2"))
+        with pytest.raises(LookupError):
+            async with entered(recipes.take(journal, b"jobs")):
+                raise LookupError
+        for value in (b"1", b"2"):
+            async with entered(recipes.take(journal, b"jobs")) as job:
+                assert job.value == value
+        async with entered(recipes.double_barrier(journal, b"race", 1)):
+            await done(recipes.barrier(journal, b"gate"))
+        assert (await done(recipes.wait_for(journal, b"a"))).value == b"1"
+    assert not cluster.journal.leases
+
+
+HOLDS = {
+    "lock": lambda journal: recipes.lock(journal, b"job", ttl_s=0.5),
+    "semaphore": lambda journal: recipes.semaphore(journal, b"job", 2, ttl_s=0.5),
+    "take": lambda journal: recipes.take(journal, b"job", ttl_s=0.5),
+}
+
+
+@every_way
+@pytest.mark.parametrize(
+    ("recipe", "how"),
+    [("lock", "revoked"), ("lock", "cut off"), *((recipe, "deleted") for recipe in HOLDS)],
+)
+async def test_a_holder_that_waits_learns_of_its_loss(way, cluster, recipe, how):
+    async with opened(way, cluster) as journal:
+        await done(recipes.enqueue(journal, b"job", b"item"))
+        with pytest.raises(LeaseLost):
+            async with entered(HOLDS[recipe](journal)) as value:
+                held = getattr(value, "held", value)
+                if how == "revoked":
+                    await done(journal.offer(Offer((LeaseRevoke(held.lease.id),))))
+                elif how == "deleted":
+                    await done(journal.delete(held.key))
+                else:
+                    cluster.lead(None)
+                try:
+                    await done(recipes.wait_for(journal, b"never", timeout_s=30))
+                finally:
+                    assert not held.lease.sure
+                    cluster.lead("n1:1")
+        assert not cluster.journal.leases
+
+
+@every_way
+async def test_a_holder_writes_nothing_more_after_its_loss(way, cluster):
+    async with opened(way, cluster) as journal:
+        with pytest.raises(LeaseLost, match="its key b'job/line/"):
+            async with entered(recipes.lock(journal, b"job")) as held:
+                await done(journal.delete(held.key))
+                await way.until(lambda: not held.lease.sure)
+                await done(journal.put(b"late", b""))
+        assert await done(journal.get(b"late")) is None
+
+
+@every_way
+async def test_a_loss_whose_news_has_not_arrived_is_told_at_the_end(way, cluster):
+    for node in cluster.nodes.values():
+        node.spoil_tail = lambda _message: []
+    async with opened(way, cluster) as journal:
+        with pytest.raises(LeaseLost):
+            async with entered(recipes.lock(journal, b"job")) as held:
+                await done(journal.delete(held.key))
+
+
+@every_way
+async def test_the_blocks_own_error_counts_and_nothing_is_released_before_it_ends(way, cluster):
+    async with opened(way, cluster) as journal:
+        with pytest.raises(LookupError):
+            async with entered(recipes.lock(journal, b"job")) as held:
+                try:
+                    await done(journal.delete(held.key))
+                    await done(recipes.wait_for(journal, b"never", timeout_s=30))
+                finally:
+                    calls = sum(node.calls for node in cluster.nodes.values())
+                    if way.module is not client:  # the client's thread goes on meanwhile
+                        other = threading.Thread(target=way.run, args=(lambda: done(journal.revision()),))
+                        other.start()
+                        other.join()
+                        assert sum(node.calls for node in cluster.nodes.values()) > calls
+                    assert held.lease.id in cluster.journal.leases
+                    raise LookupError
+
+
+@every_way
+async def test_a_lease_that_does_not_cancel(way, cluster):
+    async with opened(way, cluster) as journal, entered(journal.lease(0.5, cancel_on_loss=False)) as lease:
+        cluster.journal.leases.clear()
+        await (way.until(lambda: lease.is_lost) if way.module is sync else lease.lost.wait())
+        assert lease.lost.is_set() and await done(journal.put(b"a", b""))
+
+
+# -- closing ------------------------------------------------------------------------------
+
+
+@in_ways("aio", "sync")
+async def test_close_inside_a_transaction(way, cluster):
+    async def close(transaction):
+        await done(journal.close())
+        transaction.put(b"a", b"")
+
+    async with opened(way, cluster) as journal:
+        with pytest.raises(NotSent, match="closed"):
+            await done(journal.transact(way.function(close)))
+
+
+@in_ways("aio", "sync")
+async def test_close_inside_a_lock_releases_it_and_says_so(way, cluster):
+    async with opened(way, cluster) as journal:
+        with pytest.raises(NotSent, match="closed"):
+            async with entered(recipes.lock(journal, b"job")):
+                await done(journal.close())
+    assert not cluster.journal.leases
+
+
+@in_ways("aio", "sync")
+async def test_an_offer_in_flight_at_close_is_unknown(way, cluster):
+    def close():
+        until(lambda: cluster.journal.revision == 1, "the commit")
+        way.run(lambda: done(journal.close()))
+
+    cluster.faults.script = [Fate.SILENT_REPLY] * 100
+    async with opened(way, cluster) as journal:
+        closer = threading.Thread(target=close)
+        closer.start()
+        with pytest.raises(OfferUnknown):
+            await done(journal.put(b"a", b""))
+        closer.join()
+
+
+def test_a_condition_that_calls_the_client_is_refused(cluster):
+    with sync.connect(cluster.endpoints, connector=cluster) as journal:
+        with pytest.raises(RuntimeError, match="client's thread"):
+            recipes.wait_for(journal, b"a", lambda _record: journal.get(b"b"))
+        assert journal.put(b"a", b"") == 1
+
+
+# -- errors -------------------------------------------------------------------------------
+
+
+def test_the_trio_client_under_asyncio_names_the_right_one(cluster):
+    async def main():
+        async with client.connect(cluster.endpoints, connector=cluster):
+            pass
+
+    with pytest.raises(RuntimeError, match=r"journal\.aio"):
+        asyncio.run(main())
+
+
+def subclasses(cls):
+    return {cls}.union(*map(subclasses, cls.__subclasses__()))
+
+
+def test_every_error_can_be_pickled():
+    receipt, unknown = Rejected(Reason.READ, "reads[0]", b"a", 3), OfferUnknown(OfferId(b"c", 1), "why")
+    values = {
+        "receipt": receipt,
+        "offer_id": unknown.id,
+        "verdicts": [1, unknown],
+        "why": "why",
+        "name": "it",
+    }
+    kinds = [kind for kind in subclasses(JournalError) if kind.__module__.startswith("journal.")]
+    assert {OfferRejected, OffersUnresolved, NotInTime, RevisionInFuture} < set(kinds)
+    for kind in kinds:
+        names = inspect.signature(kind.__init__).parameters if inspect.isfunction(kind.__init__) else None
+        error = kind(**{name: values.get(name, 7) for name in list(names)[1:]}) if names else kind("text")
+        error.add_note("a note")
+        copy = pickle.loads(pickle.dumps(error))
+        assert (type(copy), str(copy), repr(vars(copy))) == (kind, str(error), repr(vars(error)))

@@ -1,0 +1,38 @@
+"""A real node in this process, and blocking clients in a thread beside it."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from types import SimpleNamespace
+
+import trio
+
+from tests.journal.rpc.harness import guest, served
+from tests.support.journal.etcd import Client
+
+
+def on_a_node(test=None, **options):
+    """Run a blocking test with ``etcd``, a client; ``here``, the node; and ``offer``, the journal's own."""
+    if test is None:
+        return functools.partial(on_a_node, **options)
+
+    def run(**fixtures):
+        @guest
+        async def main():
+            async with served(etcd=True, **options) as here:
+
+                def offer(*mutations):
+                    [verdict] = trio.from_thread.run(here.offer, *mutations)
+                    return verdict
+
+                with Client(here.endpoint) as etcd:
+                    node = SimpleNamespace(etcd=etcd, here=here, offer=offer)
+                    await trio.to_thread.run_sync(lambda: test(node, **fixtures), abandon_on_cancel=True)
+                assert here.log.named("rpc.bug") + here.log.named("http.bug") == []
+
+        main()
+
+    signature = inspect.signature(test)
+    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+    return run

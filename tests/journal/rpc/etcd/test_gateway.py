@@ -1,0 +1,163 @@
+"""JSON over HTTP/1.1, on the port of gRPC."""
+
+from __future__ import annotations
+
+import base64
+import json
+import socket
+from random import Random
+
+import httpx
+import pytest
+
+from journal.rpc.etcd import gateway
+from journal.rpc.etcd.api import METHODS
+from journal.rpc.http2.call import CallFailed
+from journal.rpc.pb import etcd_pb2 as pb
+from tests.journal.rpc.etcd.harness import on_a_node
+from tests.support.journal.direct_port import listener_of
+from tests.support.journal.etcd import txn
+from tests.support.waiting import DEADLINE_S, until
+
+
+def http_of(node):
+    return httpx.Client(
+        base_url=f"http://{node.here.endpoint}", trust_env=False, timeout=DEADLINE_S, verify=False
+    )
+
+
+@on_a_node
+def test_calls_have_etcds_json(node):
+    large = base64.b64encode(Random(1).randbytes(1_500_000)).decode()
+    with http_of(node) as http:
+        assert http.get("/version").json() == {"etcdserver": "3.5.13", "etcdcluster": "3.5.0"}
+        assert http.get("/health").json() == {"health": "true"}
+        assert http.post("/v3/lease/grant", json={"ID": 7, "TTL": "600"}).json()["TTL"] == "600"
+        http.post("/v3/kv/put", json={"key": "YQ==", "value": large, "lease": "7", "unknown": 1})
+        [kv] = http.post("/v3beta/kv/range", json={"key": "YQ=="}).json()["kvs"]
+        revisions = {"create_revision": "2", "mod_revision": "2", "version": "1"}
+        assert kv == {"key": "YQ==", "value": large, "lease": "7", **revisions}
+        renewals = http.post("/v3/lease/keepalive", content=b'{"ID":7}\n{"ID":8}').text.splitlines()
+        assert {json.loads(line)["result"].get("TTL") for line in renewals} == {"600", None}
+        assert http.post("/v3/cluster/member/list").json()["members"][0]["clientURLs"] == [
+            "http://127.0.0.1:1"
+        ]
+
+
+@on_a_node
+def test_errors_have_etcds_statuses_and_both_of_its_forms(node):
+    with http_of(node) as http:
+        missing = http.post("/v3/lease/revoke", json={"ID": 1})
+        text = "etcdserver: requested lease not found"
+        assert (missing.status_code, missing.json()) == (404, {"error": text, "message": text, "code": 5})
+        for path, body, status, expected in (
+            ("/v3/kv/put", b"{}", 400, "key is not provided"),
+            ("/v3/kv/put", b'{"key": 5}', 400, "not a PutRequest"),
+            ("/v3/kv/put", b"{}{}", 400, "expected one JSON object"),
+            ("/v3/watch", b"", 400, "at least one JSON object"),
+            ("/v3/cluster/member/add", b"{}", 501, "synod member add"),
+            ("/v3/auth/user/add", b"{}", 501, "synod token"),
+            ("/", b"", 404, "this is a journal node"),
+        ):
+            response = http.post(path, content=body)
+            assert (response.status_code, expected in response.text) == (status, True), response.text
+        assert http.get("/v3/kv/range").status_code == 405
+
+
+@on_a_node
+def test_a_web_page_cannot_write(node):
+    with http_of(node) as http:
+        assert http.post("/v3/kv/put", json={"key": "YQ=="}, headers={"origin": "null"}).status_code == 403
+    assert node.etcd.items() == {}
+
+
+@on_a_node
+def test_a_watch_is_a_line_for_each_response_and_ends_with_its_client(node):
+    with (
+        http_of(node) as http,
+        http.stream("POST", "/v3/watch", json={"create_request": {"key": "YQ=="}}) as reply,
+    ):
+        lines = reply.iter_lines()
+        assert json.loads(next(lines))["result"]["created"]
+        node.etcd.put(b"a", b"b")
+        assert json.loads(next(lines))["result"]["events"][0]["kv"]["value"] == "Yg=="
+    until(lambda: not node.here.node.tails.watches and not listener_of(node.here.server)._http1.connections)
+
+
+@on_a_node
+def test_a_request_may_come_a_byte_at_a_time_and_not_be_too_large(node):
+    head = b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % (gateway.BODY_BYTES_MAX + 1)
+    with socket.create_connection(("127.0.0.1", node.here.server.port), DEADLINE_S) as raw:
+        raw.sendall(head[:1])
+        until(lambda: any(each._rest == b"P" for each in list(listener_of(node.here.server)._connections)))
+        raw.sendall(head[1:])
+        with raw.makefile("rb") as reply:
+            answer = reply.read()
+    assert answer.startswith(b"HTTP/1.1 400") and b"etcdserver: request is too large" in answer
+
+
+@pytest.mark.parametrize("name", METHODS)
+def test_any_body_is_parsed_or_refused(name):
+    rng, kind = Random(name), METHODS[name].request
+    names = [*kind.DESCRIPTOR.fields_by_name, "key", "request_txn", "success", "filters", "\ud800"]
+    leaves = [
+        None,
+        True,
+        -1,
+        2**64,
+        1.5,
+        float("nan"),
+        float("inf"),
+        "",
+        "é",
+        "YQ",
+        "Y",
+        "MOD",
+        "\ud800",
+        "1e999",
+    ]
+
+    def value(depth):
+        choice = rng.randrange(3 if depth else 1)
+        if choice == 0:
+            return rng.choice(leaves)
+        parts = [value(depth - 1) for _ in range(rng.randrange(3))]
+        return parts if choice == 1 else {rng.choice(names): part for part in parts}
+
+    bodies = [json.dumps({rng.choice(names): value(3)}).encode() for _ in range(150)]
+    bodies += [body[: rng.randrange(len(body))] + rng.randbytes(2) for body in bodies[:30]]
+    for body in (*bodies, b"[" * 100_000, b"{}" * 2_000, b"9" * 5_000):
+        try:
+            assert all(isinstance(each, kind) for each in gateway.parse(body, kind))
+        except CallFailed as failure:
+            failure.text.encode()
+
+
+@on_a_node
+def test_large_responses_that_nobody_reads_are_bounded(node):
+    body = b'{"key":"YQ==","range_end":"Yg=="}'
+    with pytest.MonkeyPatch.context() as patch, http_of(node) as http, socket.socket() as idle:
+        patch.setattr(gateway, "UNSENT_BYTES_MAX", 12_000_000)
+        for number in range(7):
+            node.etcd(pb.PutRequest(key=b"a%d" % number, value=bytes(1_500_000)))
+        idle.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        idle.connect(("127.0.0.1", int(node.here.endpoint.rpartition(":")[2])))
+        idle.sendall(
+            b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+        )
+        assert b"200" in idle.recv(20)
+        assert http.post("/v3/kv/range", content=body).status_code == 429
+        assert http.post("/v3/kv/range", json={"key": "YQ=="}).status_code == 200
+        idle.close()
+        assert len(until(lambda: http.post("/v3/kv/range", content=body).json().get("kvs"))) == 7
+
+
+@on_a_node
+def test_nesting_and_kept_values_do_not_make_a_request_larger_than_its_limits(node):
+    reads = txn(success=[pb.RangeRequest(key=b"a")] * 40)
+    assert "too many operations" in node.etcd.outcome(txn(success=[reads] * 40))[1]
+    keys = b"a", b"b"
+    for key in keys:
+        node.etcd(pb.PutRequest(key=key, value=bytes(800_000)))
+    kept = txn(success=[pb.PutRequest(key=key, ignore_value=True) for key in keys])
+    assert "request is too large" in node.etcd.outcome(kept)[1]

@@ -1,0 +1,304 @@
+"""What a comparison with etcd cannot show: isolation from the cluster, races, and sizes."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import msgpack
+import pytest
+import trio
+
+from journal.errors import SpaceFull
+from journal.limits import Limits
+from journal.offers import PUT, Delete, LeaseGrant, LeaseRevoke, Offer, Put, pack_nameless
+from journal.rpc import bridge, methods
+from journal.rpc.etcd import backend, keys, offers, results, view
+from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
+from journal.rpc.pb import admin_pb2
+from journal.rpc.pb import etcd_pb2 as pb
+from journal.security.policy import NOBODY
+from tests.journal.rpc.etcd.harness import on_a_node
+from tests.journal.rpc.harness import guest, served
+from tests.support.journal.etcd import txn
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+NO_LEASE = ("NOT_FOUND", "etcdserver: requested lease not found")
+COMPACTED = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
+
+
+def overtaken(node, *mutations):
+    """Have another client's offer commit just before the next one."""
+    real = node.here.node.submit
+
+    def submit(*arguments, **options):
+        node.here.node.submit = real
+        real(pack_nameless([Offer(mutations)], 0), lambda _verdicts: real(*arguments, **options))
+
+    node.here.node.submit = submit
+
+
+@on_a_node
+def test_an_empty_store_is_at_revision_1(node):
+    assert [node.etcd(pb.RangeRequest(key=b"a")).header.revision for _ in range(2)] == [1, 1]
+
+
+@on_a_node
+def test_the_clusters_keys_are_neither_read_nor_deleted(node):
+    others = [b"cluster/a", b"etcd", b"etcd.", b"etcd0", b"synod/x", b"\xff"]
+    node.offer(*(Put(key, b"theirs") for key in others))
+    node.etcd.put(b"cluster/a", b"ours")
+    assert node.etcd.items() == {b"cluster/a": b"ours"}
+    assert node.etcd.items(b"\0", b"\xff" * 5_000) == {b"cluster/a": b"ours"}
+    assert node.etcd(pb.DeleteRangeRequest(**EVERYTHING)).deleted == 1
+    assert [node.here.node.space.get(key).value for key in others] == [b"theirs"] * len(others)
+
+
+@on_a_node
+def test_the_clusters_leases_do_not_exist_here(node):
+    etcd = node.etcd
+    node.offer(LeaseGrant(7, 600_000), Put(b"alive", b"", 7))
+    assert etcd(pb.LeaseGrantRequest(ID=8, TTL=600)).ID == 8
+    assert etcd.outcome(pb.LeaseRevokeRequest(ID=7)) == NO_LEASE
+    assert etcd.outcome(pb.PutRequest(key=b"a", lease=7)) == NO_LEASE
+    assert etcd(pb.LeaseKeepAliveRequest(ID=7)).TTL == 0
+    left = etcd(pb.LeaseTimeToLiveRequest(ID=7, keys=True))
+    assert (left.TTL, left.keys) == (-1, [])
+    assert [lease.ID for lease in etcd(pb.LeaseLeasesRequest()).leases] == [8]
+    assert node.here.node.space.leases[7].keys == {b"alive"}
+
+
+@pytest.mark.parametrize("call", [pb.LeaseRevokeRequest(ID=7), pb.PutRequest(key=b"a", lease=7)])
+@on_a_node
+def test_nor_does_one_that_takes_an_id_over_during_a_call(node, call):
+    node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
+    real = node.here.node.submit
+
+    def submit(*arguments, **options):
+        node.here.node.submit = real
+        swap = [Offer((LeaseRevoke(7),)), Offer((LeaseGrant(7, 600_000),))]
+        real(pack_nameless(swap, 0), lambda _verdicts: real(*arguments, **options))
+
+    node.here.node.submit = submit
+    assert node.etcd.outcome(call) == NO_LEASE
+    assert node.here.node.space.leases[7].keys == set()
+
+
+@on_a_node
+def test_the_last_leases_are_left_to_the_cluster(node, monkeypatch):
+    monkeypatch.setattr(backend, "LEASES_MAX", 1)
+    monkeypatch.setattr(backend, "BINDINGS_MAX", 2)
+    node.etcd(pb.LeaseGrantRequest(ID=1, TTL=600))
+    node.etcd.put(b"a", lease=1)
+    for request in (pb.LeaseGrantRequest(TTL=600), pb.PutRequest(key=b"b", lease=1)):
+        assert "reserved for the cluster" in node.etcd.outcome(request)[1]
+
+
+@on_a_node
+def test_a_lease_has_the_ttl_that_the_journal_can_give(node):
+    assert [node.etcd(pb.LeaseGrantRequest(TTL=ttl)).TTL for ttl in (-5, 1, 10**6)] == [2, 2, 86_400]
+    assert node.etcd.outcome(pb.LeaseGrantRequest(ID=-1, TTL=5))[0] == "INVALID_ARGUMENT"
+    assert node.etcd(pb.LeaseKeepAliveRequest(ID=-1)).TTL == 0
+    assert node.etcd.outcome(pb.PutRequest(key=b"a", lease=-1)) == NO_LEASE
+
+
+@on_a_node
+def test_compact_hides_history_and_removes_none(node):
+    first, second, third = (node.etcd.put(b"a", value) for value in (b"1", b"2", b"3"))
+    node.etcd(pb.CompactionRequest(revision=second))
+    assert node.etcd.outcome(pb.RangeRequest(key=b"a", revision=first)) == COMPACTED
+    assert node.here.node.space.get(b"etcd/a", first).value == b"1"
+    trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=third))
+    assert node.etcd.outcome(pb.RangeRequest(key=b"a", revision=second)) == COMPACTED
+
+
+@pytest.mark.parametrize(
+    "compare",
+    [
+        pb.Compare(key=b"a", target="VALUE", value=b"old"),
+        pb.Compare(key=b"new", target="CREATE", create_revision=0),
+        pb.Compare(key=b"m", range_end=b"z", target="VERSION", version=0),
+    ],
+)
+@on_a_node
+def test_a_compare_is_decided_again_if_its_keys_change_before_the_commit(node, compare):
+    node.etcd.put(b"a", b"old")
+    overtaken(node, Put(b"etcd/a", b"theirs"), Put(b"etcd/new", b""))
+    response = node.etcd(txn([compare], [pb.PutRequest(key=b"then")], [pb.PutRequest(key=b"else")]))
+    assert not response.succeeded
+    assert node.etcd.items().keys() == {b"a", b"new", b"else"}
+
+
+@on_a_node
+def test_results_are_those_of_the_commit_whatever_came_first(node):
+    node.etcd.put(b"a", b"old")
+    overtaken(node, Put(b"etcd/a", b"theirs"))
+    assert node.etcd(pb.PutRequest(key=b"a", value=b"ours", prev_kv=True)).prev_kv.value == b"theirs"
+    overtaken(node, Put(b"etcd/a", b"theirs"))
+    node.etcd(pb.PutRequest(key=b"a", ignore_value=True))
+    assert node.etcd.items() == {b"a": b"theirs"}
+
+
+@on_a_node
+def test_a_stale_node_answers_only_from_a_current_view(node, monkeypatch):
+    before = node.etcd.put(b"other")
+    node.etcd(pb.LeaseGrantRequest(ID=7, TTL=600))
+    node.etcd.put(b"a")
+    real, is_stale = backend.Backend.view, [False]
+
+    def stale_once(self):
+        stale, is_stale[0] = is_stale[0], False
+        return real(self)._replace(revision=before) if stale else real(self)
+
+    monkeypatch.setattr(backend.Backend, "view", stale_once)
+    exists = pb.Compare(key=b"a", target="VERSION", result="GREATER", version=0)
+    is_stale[0] = True
+    assert node.etcd(txn([exists], [pb.PutRequest(key=b"b")])).succeeded
+    is_stale[0] = True
+    node.etcd.put(b"c", lease=7)
+    is_stale[0] = True
+    assert node.etcd(pb.LeaseKeepAliveRequest(ID=7)).TTL == 600
+
+
+@on_a_node
+def test_a_plain_put_is_one_offer_and_no_read(node, monkeypatch):
+    monkeypatch.setattr(view.View, "get", None)
+    assert [node.etcd.put(b"a") for _ in range(2)] == [1, 2]
+    assert not node.here.node.counters.reads
+
+
+@on_a_node
+def test_only_serializable_reads_skip_the_leader(node):
+    node.etcd.put(b"a")
+    local, usual = pb.RangeRequest(key=b"a", serializable=True), pb.RangeRequest(key=b"a")
+    for request in (local, txn(success=[local]), usual, txn(success=[local, usual]), txn()):
+        node.etcd(request)
+    assert node.here.node.counters.reads == {"local": 2, "linearizable": 3}
+
+
+@on_a_node
+def test_concurrent_increments_are_not_lost_and_share_one_client_id(node):
+    def increment(_number):
+        while True:
+            [kv] = node.etcd(pb.RangeRequest(key=b"n")).kvs
+            unchanged = pb.Compare(key=b"n", target="MOD", mod_revision=kv.mod_revision)
+            if node.etcd(txn([unchanged], [pb.PutRequest(key=b"n", value=kv.value + b"x")])).succeeded:
+                return
+
+    node.etcd.put(b"n", b"")
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(increment, range(20)))
+    assert node.etcd.items() == {b"n": b"x" * 20}
+    assert node.here.node.space.sessions == 1
+
+
+@on_a_node
+def test_sizes_are_etcds(node):
+    largest = bytes(REQUEST_BYTES_MAX - 7)
+    node.etcd.put(b"a", largest)
+    assert node.etcd.items() == {b"a": largest}
+    too_large = ("INVALID_ARGUMENT", "etcdserver: request is too large")
+    assert node.etcd.outcome(pb.PutRequest(key=b"a", value=largest + b"x")) == too_large
+    puts = [pb.PutRequest(key=b"%03d" % number, value=bytes(12_200)) for number in range(129)]
+    node.etcd(txn(success=puts[:128]))
+    assert "too many operations" in node.etcd.outcome(txn(success=puts))[1]
+    assert "too many operations" in node.etcd.outcome(txn(success=[*puts[:99], txn(success=puts[99:])]))[1]
+    longest = b"k" * keys.ETCD_KEY_BYTES_MAX
+    node.etcd.put(longest)
+    assert "a key may have 4091 bytes" in node.etcd.outcome(pb.PutRequest(key=longest + b"k"))[1]
+    assert node.etcd(pb.DeleteRangeRequest(key=longest + b"k")).deleted == 0
+    assert node.etcd(txn([pb.Compare(key=longest + b"kk")], [pb.DeleteRangeRequest(key=longest)])).succeeded
+
+
+def test_limits_that_fitted_the_earlier_defaults_still_validate():
+    Limits(offer_bytes_max=2**20).validate()
+    Limits(batch_bytes_max=2**20).validate()
+
+
+@on_a_node
+def test_a_key_is_written_once_in_a_transaction(node):
+    put, delete = pb.PutRequest(key=b"b"), pb.DeleteRangeRequest(key=b"a", range_end=b"\0")
+    for branch in ([put, delete], [txn(success=[put]), txn(failure=[delete])]):
+        assert "duplicate key" in node.etcd.outcome(txn(success=branch))[1]
+
+
+@on_a_node
+def test_ranges_of_many_pages_are_sorted_limited_and_overlaid(node, monkeypatch):
+    monkeypatch.setattr(view, "PAGE_KEYS", 2)
+    node.offer(*(Put(b"etcd/%02d" % number, b"%02d" % (number * 7 % 20)) for number in range(20)))
+    top = node.etcd(pb.RangeRequest(**EVERYTHING, limit=2, sort_target="VALUE", sort_order="DESCEND"))
+    assert ([kv.value for kv in top.kvs], top.more, top.count) == ([b"19", b"18"], True, 20)
+    assert list(node.etcd.items(limit=3)) == [b"00", b"01", b"02"]
+    assert list(node.etcd.items(limit=3, sort_order="DESCEND")) == [b"19", b"18", b"17"]
+    writes = [
+        pb.DeleteRangeRequest(key=b"01", range_end=b"19"),
+        pb.PutRequest(key=b"19"),
+        pb.PutRequest(key=b"2"),
+    ]
+    read = node.etcd(txn(success=[*writes, pb.RangeRequest(**EVERYTHING)])).responses[-1].response_range
+    assert [(kv.key, kv.version) for kv in read.kvs] == [(b"00", 1), (b"19", 2), (b"2", 1)]
+
+
+@on_a_node
+def test_more_keys_than_one_mutation_deletes_go_in_one_revision(node):
+    for thousand in range(11):
+        before = node.offer(*(Put(b"etcd/%02d%03d" % (thousand, number), b"") for number in range(1_000)))
+    response = node.etcd(pb.DeleteRangeRequest(**EVERYTHING))
+    assert (response.deleted, response.header.revision) == (11_000, before + 1)
+    assert node.etcd(pb.RangeRequest(**EVERYTHING)).count == 0
+
+
+@on_a_node
+def test_a_response_that_is_too_large_says_whether_anything_was_written(node, monkeypatch):
+    monkeypatch.setattr(results, "RESPONSE_BYTES_MAX", 1_500)
+    node.offer(Put(b"etcd/a", bytes(1_000)), Put(b"etcd/b", bytes(1_000)))
+    assert "with a limit" in node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1]
+    assert (len(node.etcd.items(limit=1)), len(node.etcd.items(keys_only=True))) == (1, 2)
+    refusal = node.etcd.outcome(pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True))
+    assert "committed at revision 2" in refusal[1]
+
+
+@on_a_node
+def test_long_reads_are_limited_and_a_committed_write_is_not_called_refused(node, monkeypatch):
+    monkeypatch.setattr(backend, "LONG_READS_BEGUN_MAX", 0)
+    node.etcd.put(b"a", bytes(10**6))
+    assert node.etcd.outcome(pb.RangeRequest(key=b"a"))[1] == "etcdserver: too many requests"
+    assert node.etcd.outcome(pb.PutRequest(key=b"a", prev_kv=True))[1] == "etcdserver: request timed out"
+
+
+@guest
+async def test_a_refused_offer_does_not_take_its_batch_along():
+    async with served() as here:
+        real, sizes = here.node.submit, []
+
+        def on_a_full_disk(data, *arguments, **options):
+            batch = msgpack.unpackb(data)[3]
+            sizes.append(len(batch))
+            if any(offer[6][0][0] == PUT for offer in batch):
+                raise SpaceFull(1, 0, 1)
+            real(data, *arguments, **options)
+
+        async def both():
+            shared = offers.Offers(here.server.edge)
+            each = (shared.submit(Offer((mutation,)), NOBODY) for mutation in (Put(b"a", b""), Delete(b"b")))
+            return await asyncio.gather(*each, return_exceptions=True)
+
+        here.node.submit = on_a_full_disk
+        put, delete = await bridge.host().run(both)
+        assert (type(put), delete, sizes) == (SpaceFull, 1, [2, 1, 1])
+
+
+@on_a_node
+def test_what_is_not_served_names_the_command_that_does_it(node):
+    for path, expected in {
+        "/etcdserverpb.Cluster/MemberAdd": "`synod member add`",
+        "/etcdserverpb.Maintenance/Snapshot": "`synod snapshot save`",
+        "/etcdserverpb.Auth/UserAdd": "`synod token`",
+        "/etcdserverpb.Auth/Authenticate": "etcdserver: authentication is not enabled",
+        "/v3lockpb.Lock/Lock": "`etcdctl lock`",
+        "/etcdserverpb.KV/Put": "is not a etcdserverpb.PutRequest",
+    }.items():
+        with pytest.raises(grpc.RpcError) as caught:
+            node.etcd.channel.unary_unary(path)(b"\xff")
+        assert expected in caught.value.details()

@@ -1,0 +1,139 @@
+"""Watches: order, progress, ends and limits."""
+
+from __future__ import annotations
+
+import grpc
+import pytest
+import trio
+
+from journal.offers import Delete, Put
+from journal.rpc import methods
+from journal.rpc.etcd import backend, events, watch
+from journal.rpc.pb import admin_pb2
+from journal.rpc.pb import etcd_pb2 as pb
+from tests.journal.rpc.etcd.harness import on_a_node
+from tests.support.waiting import until
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+PROGRESS = pb.WatchRequest(progress_request={})
+
+
+@pytest.fixture
+def quick_ticks(monkeypatch):
+    monkeypatch.setattr(watch, "TICK_S", 0.005)
+
+
+def keys_of(response):
+    return [event.kv.key for event in response.events]
+
+
+@on_a_node
+def test_a_watch_sees_only_its_keys_also_after_its_last_request(node):
+    with node.etcd.watch(**EVERYTHING) as stream:
+        stream.send(None)
+        assert next(stream).created
+        node.offer(Put(b"etcd/gone", b""), Delete(b"etcd/gone"))
+        node.offer(Put(b"cluster/a", b""), Put(b"etcd/a", b""), Put(b"etcd0", b""))
+        assert keys_of(next(stream)) == [b"a"]
+    until(lambda: not node.here.node.tails.watches)
+
+
+@on_a_node
+def test_progress_never_overtakes_an_event(node, monkeypatch):
+    monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
+    revisions = [node.etcd.put(b"a") for _ in range(30)]
+    with node.etcd.watch(key=b"a", start_revision=1) as stream:
+        stream.send(PROGRESS)
+        seen = []
+        while (response := next(stream)).watch_id != -1:
+            seen += [event.kv.mod_revision for event in response.events]
+        assert (seen, response.header.revision) == (revisions, revisions[-1])
+
+
+@pytest.mark.usefixtures("quick_ticks")
+@on_a_node
+def test_a_watch_of_the_future_is_told_no_earlier_revision(node):
+    now = node.etcd.put(b"a")
+    with node.etcd.watch(key=b"a", start_revision=now + 3, progress_notify=True) as stream:
+        stream.send(PROGRESS)
+        stream.send(pb.WatchRequest(create_request={"key": b"z"}))
+        assert [(each.watch_id, each.created) for each in (next(stream), next(stream))] == [
+            (0, True),
+            (1, True),
+        ]
+        node.etcd.put(b"a")
+        node.etcd.put(b"a")
+        told = {each.watch_id: (each.header.revision, keys_of(each)) for each in (next(stream), next(stream))}
+        assert told.items() <= {-1: (now + 2, []), 0: (now + 2, [])}.items()
+
+
+@on_a_node
+def test_ids_are_chosen_refused_and_freed(node, monkeypatch):
+    monkeypatch.setattr(watch, "WATCHES_MAX", 3)
+    with node.etcd.watch(key=b"a", watch_id=1) as stream:
+        for fields in ({"watch_id": 1}, {}, {}, {}):
+            stream.send(pb.WatchRequest(create_request={"key": b"a", **fields}))
+        stream.send(pb.WatchRequest(cancel_request={"watch_id": 9}))
+        stream.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
+        stream.send(pb.WatchRequest(create_request={"key": b"a"}))
+        told = [next(stream) for _ in range(7)]
+    assert [each.watch_id for each in told] == [1, -1, 0, 2, -1, 0, 3]
+    assert [each.canceled for each in told] == [False, True, False, False, True, True, False]
+    assert "duplicate watch ID" in told[1].cancel_reason
+    assert "3 watches" in told[4].cancel_reason
+
+
+@on_a_node
+def test_a_revision_is_split_only_into_fragments(node, monkeypatch):
+    monkeypatch.setattr(events, "MESSAGE_BYTES", 1)
+    node.offer(Put(b"etcd/a", b""), Put(b"etcd/b", b""))
+    node.offer(Put(b"etcd/c", b""))
+    whole = [([b"a", b"b"], False), ([b"c"], False)]
+    for fragment, expected in ((False, whole), (True, [([b"a"], True), ([b"b"], False), ([b"c"], False)])):
+        with node.etcd.watch(**EVERYTHING, start_revision=1, fragment=fragment) as stream:
+            next(stream)
+            assert [(keys_of(each := next(stream)), each.fragment) for _ in expected] == expected
+    monkeypatch.setattr(events, "RESPONSE_BYTES_MAX", 60)
+    with node.etcd.watch(**EVERYTHING, start_revision=1) as stream:
+        next(stream)
+        assert "watch with fragment" in next(stream).cancel_reason
+
+
+@on_a_node
+def test_what_compact_has_hidden_cannot_be_watched(node):
+    first, second = node.etcd.put(b"a"), node.etcd.put(b"a")
+    node.etcd(pb.CompactionRequest(revision=second))
+    for start, expected in ((first, (second, [])), (second, (0, [b"a"]))):
+        with node.etcd.watch(key=b"a", start_revision=start) as stream:
+            _created, response = next(stream), next(stream)
+            assert (response.compact_revision, keys_of(response)) == expected
+
+
+@on_a_node
+def test_after_the_journals_own_compaction_the_named_revision_can_be_watched(node):
+    revisions = [node.etcd.put(b"a") for _ in range(4)]
+    trio.from_thread.run(node.here.call, methods.COMPACT, admin_pb2.CompactRequest(revision=revisions[2]))
+    for start in revisions[:3]:
+        with node.etcd.watch(key=b"a", start_revision=start) as stream:
+            created, ended = next(stream), next(stream)
+            assert (created.created, ended.canceled, ended.compact_revision) == (True, True, revisions[3])
+    with node.etcd.watch(key=b"a", start_revision=revisions[3], prev_kv=True) as stream:
+        next(stream)
+        assert next(stream).events[0].prev_kv.version == 3
+
+
+@pytest.mark.usefixtures("quick_ticks")
+@on_a_node
+def test_who_asks_for_a_leader_is_sent_away_without_one(node, monkeypatch):
+    needs_leader = (("hasleader", "true"),)
+    with node.etcd.watch(needs_leader, key=b"a") as strict, node.etcd.watch(key=b"a") as patient:
+        next(strict), next(patient)
+        monkeypatch.setattr(backend.Backend, "has_leader", False)
+        with pytest.raises(grpc.RpcError, match="etcdserver: no leader"):
+            next(strict)
+        assert node.etcd.outcome(pb.PutRequest(key=b"a"), needs_leader) == (
+            "UNAVAILABLE",
+            "etcdserver: no leader",
+        )
+        node.etcd.put(b"a")
+        assert keys_of(next(patient)) == [b"a"]

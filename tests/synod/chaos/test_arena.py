@@ -1,0 +1,88 @@
+"""What a run does about slow machines and paused clients."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import asynccontextmanager, closing
+from types import SimpleNamespace
+
+import psutil
+import pytest
+
+from journal.errors import Unavailable
+from synod.chaos import arena as arenas
+from synod.chaos.arena import Arena, NoProgress
+from synod.chaos.judge import Verdict
+from synod.local import LocalCluster
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def arena(tmp_path):
+    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1)
+    with closing(Arena(tmp_path, cluster, say=lambda _text: None)) as arena:
+        yield arena
+
+
+@pytest.fixture
+def process():
+    with subprocess.Popen([sys.executable, "-S", "-c", "input()"], stdin=subprocess.PIPE) as process:
+        yield process
+        process.kill()
+
+
+def load(monkeypatch, per_core):
+    monkeypatch.setattr(os, "getloadavg", lambda: (per_core * len(os.sched_getaffinity(0)), 0, 0))
+
+
+def word(arena, *of_history):
+    return Verdict("", [*arena.problems, *of_history]).word(arena.excused)
+
+
+@pytest.mark.parametrize(("failures", "result"), [(3, "PASSED"), (10**6, "FAILED")])
+async def test_the_last_promotion_is_tried_again(autojump_clock, arena, monkeypatch, failures, result):
+    async def grow():
+        nonlocal failures
+        if (failures := failures - 1) >= 0:
+            return "node 7 does not vote yet: no leader answered within 10 s"
+        arena.joining = None
+        return "node 7 votes"
+
+    load(monkeypatch, 1)
+    arena.joining, arena.grow = 7, grow
+    await arena.promote_last()
+    assert word(arena) == result
+
+
+def test_a_busy_machine_excuses_a_missed_deadline_and_nothing_else(arena, monkeypatch):
+    load(monkeypatch, 15)
+    arena.failed(ExceptionGroup("", [NoProgress("0 offers")]))
+    assert word(arena) == "INCONCLUSIVE"
+    assert word(arena, "an acknowledged offer is lost") == "FAILED"
+    arena.failed(ExceptionGroup("", [NoProgress("0 offers"), arenas.ClientFailed("it exited")]))
+    assert word(arena) == "FAILED"
+
+
+async def test_compaction_spares_what_a_paused_client_has_not_read(arena, process, monkeypatch):
+    @asynccontextmanager
+    async def journal():
+        async def compact(_revision):
+            raise Unavailable("not needed")
+
+        yield SimpleNamespace(compact=compact)
+
+    async def compacted_at(second):
+        clock.monotonic = lambda: second
+        await arena.compact()
+        return arena.compacted
+
+    monkeypatch.setattr(arenas, "time", clock := SimpleNamespace(monotonic=lambda: 20))
+    arena.journal, arena._revisions = journal, [(second, 1_000 * second + 100) for second in range(60)]
+    with arena.client_paused(SimpleNamespace(process=process)):
+        until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_STOPPED)
+        assert await compacted_at(27) == 11_000
+    until(lambda: psutil.Process(process.pid).status() != psutil.STATUS_STOPPED)
+    assert await compacted_at(30) == 11_000
+    assert await compacted_at(40) == 31_000
