@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import uuid
 from contextlib import AsyncExitStack, closing
+from functools import partial
 
 import trio
 
@@ -40,7 +41,7 @@ from cluster.keys import NameInvalid
 from journal.collector import calm_the_collector
 from journal.program.clock import FIRST_COMPARISON_S
 from journal.program.logs import get_logger
-from journal.program.process import leaves, on_signal
+from journal.program.process import leaves, unless_signalled
 from journal.program.skeleton import EXIT_FAILED, EXIT_OK, Program, open_program, run_with
 from journal.security.access import Access
 from journal.security.identity import Role
@@ -125,11 +126,13 @@ async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
             faults = leaves(group)
         except* HostChanged as group:
             get_logger(instance=folder.identity.instance).warning("host.changed", what=str(leaves(group)[0]))
-            has_changed = not program.was_signalled
+            has_changed = True
         except* SubnetTaken:
             if options.task_subnet != AUTO:
                 raise
             collides = True  # another agent chose the same at the same time
+        if program.was_signalled:  # perhaps while it was closing for one of these reasons
+            return
         if (has_collided := collides) or has_changed:
             continue
         if not faults:
@@ -142,13 +145,9 @@ async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
 
 async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool) -> bool:
     """Go over to the successor of the folder's journal; return whether there is one. False after a signal."""
-    has_moved = False
-    async with trio.open_nursery() as nursery:
-        await nursery.start(on_signal, "agent.stopping", nursery.cancel_scope.cancel, get_logger())
-        log = get_logger(instance=folder.identity.instance)
-        has_moved = await succeed(options.endpoints, folder, options.access(), log, waits=waits)
-        nursery.cancel_scope.cancel()
-    return has_moved
+    log = get_logger(instance=folder.identity.instance)
+    move = partial(succeed, options.endpoints, folder, options.access(), log, waits=waits)
+    return bool(await unless_signalled("agent.stopping", move, get_logger()))
 
 
 async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has_collided: bool) -> None:

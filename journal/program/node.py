@@ -40,6 +40,7 @@ from journal.errors import (
     FolderDamaged,
     RecordDamaged,
     StorageError,
+    StorageFailed,
 )
 from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
@@ -343,7 +344,13 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         except DiskFull:
             if not is_told_to_stop.is_set():  # else what it could not store is folded again at its next start
                 raise
-        if is_to_reopen.is_set() and not is_told_to_stop.is_set():
+        except (FolderDamaged, RecordDamaged) as damage:
+            if not is_told_to_stop.is_set():
+                raise
+            raise StorageFailed(str(damage)) from damage  # or the callers would repair it, and run it again
+        if is_told_to_stop.is_set():
+            return
+        if is_to_reopen.is_set():
             raise _Reopen
         if is_replaceable.is_set():
             raise Disowned(node.disowned)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import gc
 import signal
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
 import trio
 from structlog.typing import FilteringBoundLogger
+
+T = TypeVar("T")
 
 CYCLES_INTERVAL_S = 60.0
 
@@ -34,6 +36,38 @@ async def on_signal(
         async for number in signals:
             log.info(event, signal=signal.Signals(number).name)
             stop()
+
+
+async def unless_signalled(
+    event: str, work: Callable[[], Awaitable[T]], log: FilteringBoundLogger
+) -> T | None:
+    """Return what ``work`` does; None after SIGTERM or SIGINT, which cancel it.
+
+    None also if it has finished all the same: a signal comes once, and the caller must not go on.
+    """
+    result: T | None = None
+    was_signalled = False
+
+    def stop() -> None:
+        nonlocal was_signalled
+        was_signalled = True
+        nursery.cancel_scope.cancel()
+
+    failure: Exception | None = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(on_signal, event, stop, log)
+        try:
+            result = await work()
+        except Exception as error:  # raised below, so that it is not wrapped in a group
+            failure = error
+        nursery.cancel_scope.cancel()
+    if was_signalled:
+        if failure is not None:
+            log.warning(event, reason=str(failure))
+        return None
+    if failure is not None:
+        raise failure
+    return result
 
 
 async def free_cycles() -> None:

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +20,7 @@ from journal.errors import DataFolderError, InvalidRequest, JournalError, Storag
 from journal.files import sync_path, write_synced
 from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
-from journal.program.process import on_signal
+from journal.program.process import unless_signalled
 from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
 from journal.program.secure import IDENTITY
 from journal.security.access import Access, terms
@@ -74,18 +75,7 @@ async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLo
 
     Raises ``DataFolderError`` where the cluster does not know the node any more, ``StorageFailed``.
     """
-    done: Plan | None = None
-    failure: JournalError | None = None
-    async with trio.open_nursery() as nursery:
-        await nursery.start(on_signal, "node.signal", nursery.cancel_scope.cancel, log)
-        try:
-            done = await _rejoin(plan, folder, others, log)
-        except JournalError as error:
-            failure = error
-        nursery.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
-    return done
+    return await unless_signalled("node.signal", partial(_rejoin, plan, folder, others, log), log)
 
 
 async def others_lead(others: Others, log: FilteringBoundLogger) -> None:

@@ -5,18 +5,22 @@ from __future__ import annotations
 import errno
 import socket
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from agent import main
+from agent.control.presence import Foreign, SubnetTaken
+from agent.decide.subnets import AUTO
 from agent.features import host
 from agent.features.host import ADDRESS, HostChanged, HostFacts, changes
 from agent.net.repair import FAILURES_MAX, REPAIR_S, keep_repaired
 from balancer import address
 from journal.program.logs import get_logger
 from journal.program.skeleton import Program
+from tests.support.signals import despite_sigterm
 from tests.support.waiting import eventually
 
 LOCAL = ["127.0.0.1:1"]
@@ -71,17 +75,29 @@ async def test_an_agent_is_not_built_again_while_its_machine_shuts_down() -> Non
         await facts.watch(Troubles().set, False, lambda: True)
 
 
-async def test_a_signal_that_meets_a_change_of_the_host_ends_the_agent(tmp_path: Path, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    "reason", [HostChanged("its address"), SubnetTaken("by another"), Foreign("restored", has_followed=True)]
+)
+async def test_a_signal_ends_an_agent_that_is_closing_to_be_built_again(tmp_path: Path, monkeypatch, reason):
     signalled = [False, True]
 
     async def run(program: Program, *_: object) -> None:
         if signalled.pop(0):
             program.stop()
-        raise HostChanged("its address")
+        raise reason
 
     monkeypatch.setattr(main, "_run", run)
-    await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path))
+    monkeypatch.setattr(main, "succeed", AsyncMock(return_value=True))
+    await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path, task_subnet=AUTO))
     assert not signalled
+
+
+async def test_a_signal_ends_an_agent_whose_move_completes_all_the_same(tmp_path: Path, monkeypatch) -> None:
+    run = AsyncMock(side_effect=[Foreign("restored", has_followed=True), AssertionError("built again")])
+    monkeypatch.setattr(main, "_run", run)
+    monkeypatch.setattr(main, "succeed", despite_sigterm(True))
+    with pytest.raises(Foreign):
+        await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path))
 
 
 async def test_a_balancer_opens_its_port_once_it_can(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,48 @@
+"""A node that is told to stop does, even if it has just found a reason to run again."""
+
+from dataclasses import replace
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from journal.errors import DiskFull, FolderDamaged, RecordDamaged, StorageFailed
+from journal.program import node as program
+from journal.program import rejoin
+from journal.program.logs import get_logger
+from journal.rpc import bridge
+from tests.journal.program.test_node import options
+from tests.support.signals import despite_sigterm
+
+
+@pytest.mark.parametrize("outcome", ["a plan", DiskFull("no space")])
+async def test_a_signal_at_the_end_of_a_rejoin_is_not_forgotten(tmp_path, monkeypatch, outcome):
+    monkeypatch.setattr(rejoin, "_rejoin", despite_sigterm(outcome))
+    assert await rejoin.rejoin(Mock(), tmp_path, Mock(), get_logger()) is None
+
+
+@pytest.mark.parametrize("fault", [DiskFull("full"), FolderDamaged("bad"), RecordDamaged(b"k", "bad"), None])
+def test_a_signal_that_meets_a_reason_to_run_again_ends_the_node(tmp_path, monkeypatch, fault):
+    async def run_served(_node, _server, _log, beside, is_told_to_stop):
+        is_told_to_stop.set()
+        if fault:
+            raise fault
+        [watch] = (each for each in beside if getattr(each, "func", None) is program._stop_when_replaceable)
+        watch.args[-1].set()
+
+    monkeypatch.setattr(program, "run_served", run_served)
+    monkeypatch.setattr(program, "calm_the_collector", lambda: None)
+    monkeypatch.setattr("sys.setswitchinterval", lambda _s: None)
+    told = options(tmp_path, dir=tmp_path / "node")
+    first = program.NodeOptions(**told | {"members": {1: told["listen"], 2: "127.0.0.1:1"}})
+    trio.run(program._open, first).close()
+    run = partial(
+        bridge.run_guest, program._run_node, replace(first, create=False, rejoin="voter"), get_logger()
+    )
+    if isinstance(fault, FolderDamaged | RecordDamaged):
+        with pytest.raises(StorageFailed, match="bad") as raised:
+            run()
+        assert raised.type is StorageFailed  # which nothing repairs
+    else:
+        run()
