@@ -44,7 +44,7 @@ def changing(folder: MachineFolder, plan: Callable[[], Machine], *, stays: bool 
     with contextlib.ExitStack() as stack:
         with folder.locked():
             if plan().has_systemd:
-                yield Systemd(folder, machine_units)
+                yield Systemd(folder, machine_units, say)
                 return
             signal.signal(signal.SIGINT, signal.default_int_handler)
             signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Protocol
 
 from balancer.haproxy import Haproxy
 from synod.machine.folder import MachineError, MachineFolder, replace_file
+from synod.machine.shutdown import AGENT_STOP_S, UNIT_STOP_S
 
 UNITS = Path("/etc/systemd/system")
 USER = "synod"
@@ -22,6 +24,10 @@ TEND = "machine"
 TEND_S = 60
 RESTARTS_MAX = 4
 """A program that is started again so often while a command waits for it has failed."""
+SAY_S = 15.0
+"""How often a command that waits says what for."""
+COMMAND_S_MAX = AGENT_STOP_S + UNIT_STOP_S + 90.0
+"""Longer than systemd waits for the slowest units to stop, and for one to start."""
 _MARK = "# Written by `synod machine`, which replaces it. For changes use `systemctl edit`."
 _USERADD = ("useradd", "--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin")
 
@@ -49,25 +55,28 @@ class Manager(Protocol):
 class Systemd:
     """A unit for each program."""
 
-    def __init__(self, folder: MachineFolder, units_of: UnitsOf) -> None:
+    def __init__(
+        self, folder: MachineFolder, units_of: UnitsOf, say: Callable[[str], None] = lambda _text: None
+    ) -> None:
+        self._say = say
         self._folder = folder
         self._units_of = units_of
         self._restarts: dict[str, int] = {}
 
     def start(self, program: str, options: Sequence[str]) -> None:
-        _run("systemctl", "start", self._install(program, options))
+        self._run("systemctl", "start", self._install(program, options))
 
     def restart(self, program: str, options: Sequence[str]) -> None:
-        _run("systemctl", "restart", self._install(program, options))
+        self._run("systemctl", "restart", self._install(program, options))
 
     def remove(self, program: str) -> None:
         for file in sorted(UNITS.glob(f"synod-{program}.*"), reverse=True):  # a timer before its service
             if self._is_ours(file):
-                _run("systemctl", "disable", "--now", file.name)
+                self._run("systemctl", "disable", "--now", file.name)
                 with suppress(MachineError):  # else one that had failed stays listed; others are unloaded
-                    _run("systemctl", "reset-failed", file.name)
+                    self._run("systemctl", "reset-failed", file.name)
                 file.unlink()
-        _run("systemctl", "daemon-reload")
+        self._run("systemctl", "daemon-reload")
 
     def remove_users(self) -> list[str]:
         """Delete the users that ``start`` has added, once their programs are removed; return what failed."""
@@ -78,7 +87,7 @@ class Systemd:
                 account = pwd.getpwnam(user)
                 if account.pw_shell == _USERADD[-1] and f"User={user}" not in units.split():  # else not ours
                     self._disown(account.pw_uid)
-                    _run("userdel", user)
+                    self._run("userdel", user)
             except KeyError:
                 pass
             except (MachineError, OSError) as error:
@@ -93,7 +102,7 @@ class Systemd:
                     os.lchown(path, 0, 0)
 
     def failure(self, program: str) -> str:
-        said = _run("systemctl", "show", "--property=ActiveState,NRestarts", f"synod-{program}.service")
+        said = self._run("systemctl", "show", "--property=ActiveState,NRestarts", f"synod-{program}.service")
         facts = dict(line.partition("=")[::2] for line in said.splitlines())
         if facts.get("ActiveState") == "failed":
             return "its unit has failed"
@@ -109,7 +118,7 @@ class Systemd:
         try:
             pwd.getpwnam(user)
         except KeyError:
-            _run(*_USERADD, user)
+            self._run(*_USERADD, user)
         if program == "balancer" and own.exists() and own.stat().st_uid != pwd.getpwnam(user).pw_uid:
             self.remove(program)
             Haproxy(own).stop()  # it would go on as the former user, and could not reload
@@ -120,16 +129,30 @@ class Systemd:
                 raise MachineError(f"{UNITS / name} exists, and was not written by this command", hint)
             replace_file(UNITS / name, f"{_MARK}\n{text}\n")
         unit = list(units)[-1]
-        _run("systemctl", "daemon-reload")
-        _run("systemctl", "enable", unit)
+        self._run("systemctl", "daemon-reload")
+        self._run("systemctl", "enable", unit)
         return unit
 
     def _is_ours(self, file: Path) -> bool:
         return file.is_file() and file.read_bytes().startswith(_MARK.encode())
 
-
-def _run(*command: str) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise MachineError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
-    return done.stdout
+    def _run(self, *command: str) -> str:
+        """Return a command's output. ``systemctl`` waits for its job, and prints nothing meanwhile."""
+        line, began, pipe = " ".join(command), time.monotonic(), subprocess.PIPE
+        with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
+            try:
+                while True:
+                    with suppress(subprocess.TimeoutExpired):
+                        out, err = process.communicate(timeout=SAY_S)
+                        break
+                    if time.monotonic() - began >= COMMAND_S_MAX:
+                        hint = (
+                            "`systemctl list-jobs` shows what systemd waits for. Then run this command again."
+                        )
+                        raise MachineError(f"`{line}` has not finished after {COMMAND_S_MAX:g} s", hint)
+                    self._say(f"waiting for `{line}`")
+            finally:
+                process.kill()
+        if process.returncode:
+            raise MachineError(f"`{line}` failed: {err.strip()}")
+        return out

@@ -16,7 +16,7 @@ from synod.local.api import health
 from synod.local.processes import poll
 from synod.machine import enrol, host, roster, turns
 from synod.machine.folder import MachineError, MachineFolder
-from synod.machine.managers import TEND, Manager
+from synod.machine.managers import SAY_S, TEND, Manager
 from synod.machine.plan import NODE_PORT, PROBE_PORTS, SERVER, Machine, options_of
 from synod.machine.voters import tolerance
 
@@ -92,7 +92,7 @@ def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) 
         said = explained(said, folder.read())
         if why := manager.failure(program):
             raise MachineError(f"the {program} did not start: {why}", hint)
-        if time.monotonic() > told_at + 15:
+        if time.monotonic() > told_at + SAY_S:
             told_at = time.monotonic()
             say(f"waiting for the {program}: {said}")
         return said or "no answer"

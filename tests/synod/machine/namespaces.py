@@ -73,9 +73,14 @@ class Host:
         return str(json.loads((self.data / "machine.json").read_text())["name"])
 
     def run(self, line: str, stdin: str = "") -> Done:
-        done = subprocess.run(
-            [*self._enter, line], input=stdin, env=ENVIRONMENT, capture_output=True, text=True, timeout=200
-        )
+        command = [*self._enter, line]
+        try:
+            done = subprocess.run(
+                command, input=stdin, env=ENVIRONMENT, capture_output=True, text=True, timeout=200
+            )
+        except subprocess.TimeoutExpired as late:
+            late.add_note(f"It has printed: {late.stderr!r}")
+            raise
         return Done(done.returncode, done.stdout, done.stderr)
 
     def ok(self, line: str, stdin: str = "") -> Done:

@@ -217,6 +217,21 @@ def test_a_unit_that_systemd_keeps_restarting_has_failed(
     assert failure(20, "failed") == "its unit has failed"
 
 
+def test_a_wait_for_systemd_is_announced_and_ends(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script, said = folder.path / "systemctl", []
+    script.write_text("#!/bin/sh\nexec sleep 3600")
+    script.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{folder.path}:{os.environ['PATH']}")
+    monkeypatch.setattr("synod.machine.managers.UNITS", folder.path)
+    monkeypatch.setattr("synod.machine.managers.SAY_S", 0.001)
+    monkeypatch.setattr("synod.machine.managers.time", Mock(monotonic=iter([0, 15, 3600]).__next__))
+    with pytest.raises(MachineError, match="`systemctl daemon-reload` has not finished after 540 s"):
+        Systemd(folder, machine_units, said.append).remove("agent")
+    assert said == ["waiting for `systemctl daemon-reload`"]
+
+
 @pytest.mark.system
 def test_a_removed_unit_is_not_left_as_failed(folder: MachineFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     script, manager = folder.path / "systemctl", Systemd(folder, machine_units)
