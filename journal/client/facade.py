@@ -195,20 +195,24 @@ class TailFacade(Generic[E]):
         return self._tail.has_message
 
     async def _next(self, take: Callable[[], T | None], timeout_s: float = float("inf")) -> T | None:
-        while True:
+        is_over = False
+        while True:  # another thread may take what has arrived
             self._thread.check_usable()
             with self._taking:
-                if (taken := take()) is not None:
+                if (taken := take()) is not None or is_over:
                     return taken
-            if not await self._portal.run(self._thread, self._arrival, timeout_s):
-                return None
+            timeout_s = await self._portal.run(self._thread, self._arrival, timeout_s)
+            is_over = timeout_s <= 0
 
-    async def _arrival(self, timeout_s: float) -> bool:
-        with trio.move_on_after(float("inf") if self._tail.has_message else timeout_s):
+    async def _arrival(self, timeout_s: float) -> float:
+        """Wait for something to take; return what is left of ``timeout_s``."""
+        deadline = trio.current_time() + timeout_s
+        with trio.move_on_at(deadline) as patience:
             async with self._waiting:
                 await self._tail.arrival()
-            return True
-        return False
+        if patience.cancelled_caught and not self._waiting.locked():  # a timeout of 0 has not even looked
+            self._tail.take_in()
+        return deadline - trio.current_time()
 
     async def _message(self) -> E:
         return cast("E", await self._next(self._tail.take))

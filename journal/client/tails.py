@@ -22,6 +22,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -126,6 +127,15 @@ class Tail(Generic[E]):
                 self._arrived.append(await self._receive.receive())
             except trio.EndOfChannel:
                 raise self._error or Unavailable("the tail is closed") from self._error
+
+    def take_in(self) -> None:
+        """As ``arrival``, but without waiting. Not while a task waits in that: it may hold an earlier one."""
+        if not self._arrived:
+            with suppress(trio.WouldBlock):
+                try:
+                    self._arrived.append(self._receive.receive_nowait())
+                except trio.EndOfChannel:
+                    raise self._error or Unavailable("the tail is closed") from self._error
 
     def take(self) -> E | None:
         """Return the message that has arrived, less the commits that were taken singly; None: none has."""

@@ -101,7 +101,7 @@ PARTS = (
 OWN = {
     *("Tail.prepare", "Tail.run", "Replica.run", "Replica.wait_ready", "Transaction.offer"),
     *("Lease.keep_while_asked_for", "Lease.keep", "Lease.release", "ClientConfig.validate"),
-    *("Tail.arrival", "Tail.take", "Tail.take_commit"),
+    *("Tail.arrival", "Tail.take", "Tail.take_in", "Tail.take_commit"),
     *("Lease.loss", "Lease.may_exist", "Lease.tied_to", "Lease.forfeit"),
 }
 """What the client itself calls: not on the page."""

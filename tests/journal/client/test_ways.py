@@ -65,7 +65,11 @@ def test_every_method_is_there_with_its_parameters(facade):
 @pytest.mark.parametrize(
     ("original", "facades", "internal"),
     [
-        (client.Tail, (aio.AsyncTail, sync.SyncTail), {"arrival", "take", "take_commit", "prepare", "run"}),
+        (
+            client.Tail,
+            (aio.AsyncTail, sync.SyncTail),
+            {"arrival", "take", "take_in", "take_commit", "prepare", "run"},
+        ),
         (Replica, (aio.AsyncReplica, sync.SyncReplica), {"run", "wait_ready"}),
         (client.Transaction, (sync.SyncTransaction,), {"offer"}),
     ],

@@ -1,0 +1,68 @@
+"""Threads that share a tail: here tasks stand for them, on virtual time."""
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from journal.client import TailMessage
+from journal.client.facade import TailFacade
+from journal.client.tails import Tail
+from journal.errors import Unavailable
+
+
+def shared(before=lambda: None, after=lambda: None):
+    """Return a tail and its facade. ``before`` and ``after`` each wait, another thread does something."""
+
+    async def run(_thread, function, *arguments):
+        before()
+        result = await function(*arguments)
+        after()
+        return result
+
+    tail = Tail(Mock(), Mock(), 0, (), False)
+    return tail, TailFacade(tail, Mock(run=run))
+
+
+def message(revision):
+    return TailMessage(first=revision, last=revision, commits=(), current=revision)
+
+
+async def test_a_message_that_another_takes_does_not_renew_the_timeout(autojump_clock):
+    tail, facade = shared(after=lambda: tail.take())
+
+    async def send():
+        await trio.sleep(6)
+        await tail._send.send(message(1))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send)
+        assert await facade._next(tail.take, 10) is None
+        assert trio.current_time() == 10
+
+
+async def test_a_message_that_is_there_for_another_does_not_lift_the_timeout(autojump_clock):
+    tail, facade = shared(before=lambda: tail._send.send_nowait(message(1)))
+    async with trio.open_nursery() as nursery:
+
+        async def other():
+            async with facade._waiting:
+                await trio.sleep(1)
+                await tail.arrival()
+                tail.take()
+
+        nursery.start_soon(other)
+        await wait_all_tasks_blocked()
+        with trio.fail_after(60):
+            assert await facade._next(tail.take, 10) is None
+
+
+async def test_who_only_polls_gets_each_message_and_the_end(autojump_clock):
+    tail, facade = shared()
+    assert await facade._next(tail.take, 0) is None
+    tail._send.send_nowait(message(1))
+    assert await facade._next(tail.take, 0) == message(1)
+    tail._send.close()
+    with pytest.raises(Unavailable, match="closed"):
+        await facade._next(tail.take, 0)
