@@ -40,7 +40,9 @@ from journal.errors import (
     FolderDamaged,
     RecordDamaged,
     StorageError,
+    StorageFailed,
 )
+from journal.http import Door, HttpServer, by_path, listeners
 from journal.limits import Limits
 from journal.node import Node, TrioClock
 from journal.node.reclaim import make_room_to_install
@@ -58,6 +60,7 @@ from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, ke
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
+from journal.rpc.etcd.gateway import Etcd
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
@@ -320,7 +323,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         audit = Audit(options.audit_log or options.dir / PLACE)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
         watched = await _watched(node, options.http_listen, access, log) if options.http_listen else None
-        beside = [] if watched is None else [watched]
+        beside = [server.speak(Etcd(server.edge)), *([] if watched is None else [watched])]
         others = Others(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
             beside.append(partial(ask_for_vote, node, others, log))
@@ -341,7 +344,13 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         except DiskFull:
             if not is_told_to_stop.is_set():  # else what it could not store is folded again at its next start
                 raise
-        if is_to_reopen.is_set() and not is_told_to_stop.is_set():
+        except (FolderDamaged, RecordDamaged) as damage:
+            if not is_told_to_stop.is_set():
+                raise
+            raise StorageFailed(str(damage)) from damage  # or the callers would repair it, and run it again
+        if is_told_to_stop.is_set():
+            return
+        if is_to_reopen.is_set():
             raise _Reopen
         if is_replaceable.is_set():
             raise Disowned(node.disowned)
@@ -424,7 +433,6 @@ async def _watched(
 ) -> Callable[[], Awaitable[None]]:
     """Listen for those who watch the node; return what serves them. Raises ``ListenFailed``."""
     # Here and not above: who has no HTTP port need not wait for it.
-    from journal.http import Door, HttpServer, by_path, listeners
     from journal.program.node_metrics import pages
 
     try:
