@@ -57,9 +57,9 @@ class Bench:
     async def leader_endpoint(self) -> str:
         return self.cluster.endpoint(await self._leader())
 
-    async def direct_endpoint(self) -> str:
-        """Return where the leader serves the unary calls of plain gRPC clients."""
-        return self.cluster.direct_endpoint(await self._leader())
+    async def follower_endpoint(self) -> str:
+        leader = await self._leader()
+        return self.cluster.endpoint(next(node for node in self.cluster.nodes if node != leader))
 
     async def _leader(self) -> int:
         leader = await trio.to_thread.run_sync(self.cluster.leader)
@@ -71,13 +71,16 @@ class Bench:
         async with tunnel(endpoint, self.cluster.access) as plain:
             return await h2load.run(plain, method, message, inflight=inflight, seconds=self.seconds)
 
-    async def etcd_load(self, method: str, message: bytes, inflight: int) -> h2load.Load:
+    async def etcd_load(
+        self, method: str, message: bytes, inflight: int, *, at_leader: bool = True
+    ) -> h2load.Load:
         assert self.etcd is not None
-        endpoint = self.etcd.endpoints[await trio.to_thread.run_sync(self.etcd.leader)]
+        leader = await trio.to_thread.run_sync(self.etcd.leader)
+        endpoint = self.etcd.endpoints[leader if at_leader else leader - 1]
         return await h2load.run(endpoint, method, message, inflight=inflight, seconds=self.seconds)
 
-    async def etcd_puts(self, inflight: int) -> h2load.Load:
-        return await self.etcd_load(etcd.PUT, etcd.put(GET_KEY, self.value), inflight)
+    async def etcd_puts(self, inflight: int, *, at_leader: bool = True) -> h2load.Load:
+        return await self.etcd_load(etcd.PUT, etcd.put(GET_KEY, self.value), inflight, at_leader=at_leader)
 
     def processes(self, leader: int | None) -> dict[str, int]:
         pids = {

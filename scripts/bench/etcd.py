@@ -50,6 +50,12 @@ TXN = "/etcdserverpb.KV/Txn"
 WATCH = "/etcdserverpb.Watch/Watch"
 
 
+def call(endpoint: str, method: str, request: bytes, timeout_s: float = 10.0) -> bytes:
+    with grpc.insecure_channel(endpoint) as channel:
+        unary: Any = channel.unary_unary(method)
+        return bytes(unary(request, timeout=timeout_s, wait_for_ready=True))
+
+
 def _field(number: int, data: bytes) -> bytes:
     length, size = len(data), b""
     while length > 127:
@@ -123,9 +129,7 @@ class Etcd:
 
     def wait_readable(self, number: int, timeout_s: float) -> None:
         """Wait until a linearizable read that is sent to node ``number`` is answered."""
-        with grpc.insecure_channel(self._clients[number]) as channel:
-            read: Any = channel.unary_unary(RANGE)
-            read(range_of(b"bench"), timeout=timeout_s, wait_for_ready=True)
+        call(self._clients[number], RANGE, range_of(b"bench"), timeout_s)
 
     def kill(self, number: int) -> None:
         process = self._processes.pop(number)

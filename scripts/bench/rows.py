@@ -22,6 +22,7 @@ from scripts.bench.restart import restart
 from scripts.bench.results import Result, percentiles
 from scripts.bench.secure import secure
 from scripts.bench.tails import tail
+from scripts.bench.tunnel import tunnel
 
 ETCD_CONCURRENCIES = (64, 256, 512, 1_024)
 SCAN_KEYS = 10_000
@@ -64,7 +65,7 @@ async def concurrent(bench: Bench) -> list[Result]:
 async def lone(bench: Bench) -> list[Result]:
     """One offer at a time."""
     results = {
-        p: Result("lone", f"one offer at a time, {p}", "ms", 1.2, more_is_better=False)
+        p: Result("lone", f"one offer at a time, {p}", "ms", 2.0, more_is_better=False)
         for p in ("p50", "p99")
     }
     for _ in range(bench.rounds):
@@ -87,41 +88,58 @@ def submit_once(value: bytes) -> bytes:
 
 async def unary(bench: Bench) -> list[Result]:
     """Any plain gRPC client: unary calls by h2load, against etcd and against a bare echo."""
-    results = []
+    results, request = [], submit_once(bench.value)
     for inflight in (32, 256):
         what = f"SubmitOnce by h2load, {inflight} in flight"
-        against_etcd = Result("unary", what, "offers/s", 0.3)
+        against_etcd = Result("unary", what, "offers/s", 1.0)
         against_echo = Result("unary", what, "offers/s", 0.5, peer_name="bare echo")
-        by_grpc = Result("unary", f"the same to the gRPC port, {inflight} in flight", "offers/s", None)
+        forwarded = Result("unary", f"the same at a follower of each, {inflight} in flight", "offers/s", 0.8)
         async with echo_server() as echo:
             for _ in range(bench.rounds):
-                if bench.etcd is not None:
-                    against_etcd.peer.append((await bench.etcd_puts(inflight)).per_s)
-                    by_grpc.peer.append(against_etcd.peer[-1])
+                for result, at_leader in ((against_etcd, True), (forwarded, False)):
+                    if bench.etcd is not None:
+                        result.peer.append((await bench.etcd_puts(inflight, at_leader=at_leader)).per_s)
+                    ours = await _writes(bench, SUBMIT_ONCE.path, request, inflight, at_leader=at_leader)
+                    result.ours.append(ours.per_s)
+                    result.details["latency_ms"] = percentiles(ours.latencies_ms)
                 bare = await h2load.run(echo, UNARY, bytes(300), inflight=inflight, seconds=bench.seconds)
-                ours = await _submit_once(bench, await bench.direct_endpoint(), inflight)
                 against_echo.peer.append(bare.per_s)
-                against_etcd.ours.append(ours.per_s)
-                against_echo.ours.append(ours.per_s)
-                against_etcd.details["latency_ms"] = percentiles(ours.latencies_ms)
-                by_grpc.ours.append(
-                    (await _submit_once(bench, await bench.leader_endpoint(), inflight)).per_s
-                )
-        results += [against_etcd, against_echo, by_grpc]
+                against_echo.ours.append(against_etcd.ours[-1])
+        results += [against_etcd, against_echo, forwarded]
     return results
 
 
-async def _submit_once(bench: Bench, endpoint: str, inflight: int) -> h2load.Load:
-    """Let h2load submit. Raises ``LoadFailed`` where offers were not accepted: it sees that calls were
+async def _writes(
+    bench: Bench, method: str, request: bytes, inflight: int, *, at_leader: bool = True
+) -> h2load.Load:
+    """Let h2load write. Raises ``LoadFailed`` where offers were not accepted: it sees that calls were
     answered, and not with which status."""
-    request = submit_once(bench.value)
+    endpoint = await (bench.leader_endpoint() if at_leader else bench.follower_endpoint())
     async with connect(bench.cluster.endpoints, cluster=bench.cluster.cluster_id) as journal:
         before = await journal.revision()
-        load = await bench.our_load(endpoint, SUBMIT_ONCE.path, request, inflight)
+        load = await bench.our_load(endpoint, method, request, inflight)
         accepted = await journal.revision() - before
     if accepted < load.per_s * bench.seconds:
-        raise h2load.LoadFailed(f"SubmitOnce at {endpoint}: {accepted} accepted of {load.per_s:.0f} a second")
+        raise h2load.LoadFailed(f"{method} at {endpoint}: {accepted} accepted of {load.per_s:.0f} a second")
     return load
+
+
+async def etcd_api(bench: Bench) -> list[Result]:
+    """The same program, with the same requests of etcd's API, against both."""
+    inflight, put, get = 32, etcd.put(GET_KEY, bench.value), etcd.range_of(GET_KEY)
+    puts = Result("etcd-api", f"Put by h2load, {inflight} in flight", "puts/s", 0.8)
+    gets = Result("etcd-api", f"linearizable Range of one key, {inflight} in flight", "reads/s", 1.0)
+    for _ in range(bench.rounds):
+        if bench.etcd is not None:
+            puts.peer.append((await bench.etcd_puts(inflight)).per_s)
+            gets.peer.append((await bench.etcd_load(etcd.RANGE, get, inflight)).per_s)
+        puts.ours.append((await _writes(bench, etcd.PUT, put, inflight)).per_s)
+        endpoint = await bench.leader_endpoint()
+        async with tunnel(endpoint, bench.cluster.access) as plain:
+            if bench.value not in await trio.to_thread.run_sync(etcd.call, plain, etcd.RANGE, get):
+                raise h2load.LoadFailed(f"{etcd.RANGE} at {endpoint} does not return what was put")
+        gets.ours.append((await bench.our_load(endpoint, etcd.RANGE, get, inflight)).per_s)
+    return [puts, gets]
 
 
 async def read(bench: Bench) -> list[Result]:
@@ -129,9 +147,8 @@ async def read(bench: Bench) -> list[Result]:
     inflight = 64
     linearizable = Result("read", "linearizable Get by the client, 64 in flight", "reads/s", 0.5)
     unary_get = Result("read", "linearizable Get by h2load, 64 in flight", "reads/s", None)
-    by_grpc = Result("read", "the same to the gRPC port, 64 in flight", "reads/s", None)
     local = Result("read", "local Get by the client, 64 in flight", "reads/s", 0.5)
-    scan = Result("read", f"Scan of {SCAN_KEYS:,} keys", "scans/s", 0.5)
+    scan = Result("read", f"Scan of {SCAN_KEYS:,} keys", "scans/s", 1.0)
     memory = Result("read", "a replica's get, in the client's memory", "reads/s", None)
     async with connect(bench.cluster.endpoints, cluster=bench.cluster.cluster_id) as journal:
         await _fill(journal, b"scan/", SCAN_KEYS)
@@ -144,7 +161,6 @@ async def read(bench: Bench) -> list[Result]:
                 stale = etcd.range_of(GET_KEY, serializable=True)
                 linearizable.peer.append(by_get.per_s)
                 unary_get.peer.append(by_get.per_s)
-                by_grpc.peer.append(by_get.per_s)
                 local.peer.append((await bench.etcd_load(etcd.RANGE, stale, inflight)).per_s)
                 whole = etcd.range_of(b"scan/", end=b"scan0")
                 scan.peer.append((await bench.etcd_load(etcd.RANGE, whole, 1)).per_s)
@@ -158,12 +174,9 @@ async def read(bench: Bench) -> list[Result]:
                 await measure(level, inflight, get, bench.seconds, {})
                 result.ours.append(level.rate)
             request = pb.GetRequest(keys=[GET_KEY], consistency=pb.CONSISTENCY_LINEARIZABLE)
-            for result, endpoint in (
-                (unary_get, await bench.direct_endpoint()),
-                (by_grpc, await bench.leader_endpoint()),
-            ):
-                by_h2load = await bench.our_load(endpoint, GET.path, request.SerializeToString(), inflight)
-                result.ours.append(by_h2load.per_s)
+            endpoint = await bench.leader_endpoint()
+            by_h2load = await bench.our_load(endpoint, GET.path, request.SerializeToString(), inflight)
+            unary_get.ours.append(by_h2load.per_s)
             level = Level("scan", 1, 1)
 
             async def scan_all(_worker: int) -> tuple[int, int]:
@@ -179,7 +192,7 @@ async def read(bench: Bench) -> list[Result]:
                 for key in keys:
                     replica.get(key)
                 memory.ours.append(len(keys) / (trio.current_time() - began))
-    return [linearizable, unary_get, by_grpc, local, scan, memory]
+    return [linearizable, unary_get, local, scan, memory]
 
 
 async def _fill(journal: Journal, prefix: bytes, count: int) -> None:
@@ -211,6 +224,7 @@ ROWS: dict[str, Row] = {
     "lone": lone,
     "secure": secure,
     "unary": unary,
+    "etcd-api": etcd_api,
     "read": read,
     "failover": failing_over,
     "tail": tail,

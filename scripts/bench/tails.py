@@ -62,6 +62,7 @@ async def followed(bench: Bench) -> list[Result]:
         (span, p): Result("tail", f"{what}: {span} to delivery, {p}", "ms", None, more_is_better=False)
         for span, p in (("commit", "p99"), ("offer", "p99"), ("offer", "p50"))
     }
+    beside["commit", "p99"].goal = 1.0
     if bench.etcd is not None:  # not counted, of either side: the rows before have killed and started nodes
         await _etcd_round(bench)
     await _our_round(bench)
