@@ -13,7 +13,7 @@ from journal.rpc.etcd.checks import Operation, check, operations
 from journal.rpc.etcd.errors import Error, over_limit
 from journal.rpc.etcd.plan import LABEL, Action, Plan
 from journal.rpc.etcd.results import Results
-from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, View
+from journal.rpc.etcd.view import RESPONSE_BYTES_MAX, View, fill
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
@@ -24,6 +24,7 @@ _RESPONSES = {
     pb.DeleteRangeRequest: pb.DeleteRangeResponse,
     pb.TxnRequest: pb.TxnResponse,
 }
+_OF_PLAIN_GET = frozenset(("key", "serializable"))
 
 
 class Kv:
@@ -35,6 +36,10 @@ class Kv:
         backend = self._backend
         backend.check_may_read(caller)
         check(request)
+        if isinstance(request, pb.RangeRequest) and all(
+            field.name in _OF_PLAIN_GET for field, _value in request.ListFields()
+        ):
+            return self._get(request.key, await backend.current(linearizable=not request.serializable))
         began, splits = backend.edge.loop.time(), False
         # What writes is decided on a view that may be stale: the fold checks it. Anything else must wait
         # for a current one.
@@ -62,6 +67,15 @@ class Kv:
             else:
                 view = await backend.current()
             is_current = True
+
+    def _get(self, key: bytes, view: View) -> pb.RangeResponse:
+        """Serve the commonest read without a plan, which would take a quarter of the call's time."""
+        response = pb.RangeResponse()
+        if record := view.get(key := keys.PREFIX + key):
+            response.count = 1
+            fill(response.kvs.add(), key, record)
+        self._backend.sign(response.header, view.revision)
+        return response
 
     async def _committed(self, request: Operation, action: Action, revision: int) -> Any:
         """Return the response to a write. No error may suggest now that it did not happen."""
