@@ -56,6 +56,8 @@ EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """How a leader labels the one kind of offer that is nobody's."""
 FLOOR_LABEL = "above the forgotten clients"
 """A revision that the leader makes so that new clients are believed (``journal.node.floor``): it is empty."""
+DEFAULTS = OfferAsked("bound the history", ({"put": "synod/retention", "value": "{}"},))
+"""The first revision of a cluster whose history is bounded (``journal.node.history``)."""
 
 
 def check(history: History, *, clock_rates: float = 0.0) -> Report:
@@ -292,10 +294,13 @@ class _Check:
 
     def _leaders_own(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
         """A commit of no client must be the end of a lease that says so: its keys are deleted, no more; or
-        a revision above the forgotten clients, which changes nothing."""
+        a revision above the forgotten clients, which changes nothing; or,
+        as the first, the default retention."""
         words = EXPIRY_LABEL.fullmatch(commit.label)
         expected: Effects | Failure | None = Effects() if commit.label == FLOOR_LABEL else None
-        if words is not None:
+        if (commit.revision, commit.label) == (1, DEFAULTS.label):
+            expected = effects_of(DEFAULTS, self.model.now)
+        elif words is not None:
             expected = effects_of(
                 OfferAsked(commit.label, ({"lease_revoke": int(words[1])},)), self.model.now
             )

@@ -21,6 +21,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import synod.history
+from journal import retention
+from journal.node.history import DEFAULTS_LABEL
 from synod.history import HistoryInvalid, Recorder, Report, Rule, check, load
 from synod.history.__main__ import main
 from synod.history.format import Change, History, OfferAsked, _asked
@@ -769,3 +771,15 @@ def test_judge_does_not_use_what_it_judges() -> None:
 def test_empty_history_object_has_nothing_to_judge_by() -> None:
     with pytest.raises(HistoryInvalid):
         check(History())
+
+
+@pytest.mark.parametrize(
+    ("revision", "value", "is_right"),
+    [(1, retention.DEFAULTS, True), (1, b"7", False), (2, retention.DEFAULTS, False)],
+)
+def test_a_leader_may_begin_the_history_with_the_default_retention(tmp_path, revision, value, is_right):
+    commits = [[1, "", 0, "above the forgotten clients", [], 0]][: revision - 1]
+    commits.append([revision, "", 0, DEFAULTS_LABEL, [[retention.KEY.decode(), value.decode(), 0]], 0])
+    events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]
+    messages(events, "tail1")[-1].update(first=1, last=revision, commits=commits)
+    assert bool(judged(events, tmp_path).violations) != is_right
