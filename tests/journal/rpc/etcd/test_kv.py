@@ -263,7 +263,7 @@ def test_a_response_that_is_too_large_says_whether_anything_was_written(node, mo
 def test_long_reads_are_limited_and_a_committed_write_is_not_called_refused(node, monkeypatch):
     monkeypatch.setattr(backend, "LONG_READS_BEGUN_MAX", 0)
     node.etcd.put(b"a", bytes(10**6))
-    assert node.etcd.outcome(pb.RangeRequest(key=b"a"))[1] == "etcdserver: too many requests"
+    assert node.etcd.outcome(pb.RangeRequest(key=b"a", range_end=b"b"))[1] == "etcdserver: too many requests"
     assert node.etcd.outcome(pb.PutRequest(key=b"a", prev_kv=True))[1] == "etcdserver: request timed out"
 
 
