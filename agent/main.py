@@ -139,15 +139,17 @@ async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
             return
         # Who followed its journal until now waits for a word. Who is started beside another one ends.
         waits = any(isinstance(fault, Foreign) and fault.has_followed for fault in faults)
-        if not await _has_moved(options, folder, waits=waits):
+        if (has_moved := await _has_moved(options, folder, waits=waits)) is None:
+            return
+        if not has_moved:
             raise faults[0]
 
 
-async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool) -> bool:
-    """Go over to the successor of the folder's journal; return whether there is one. False after a signal."""
+async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool) -> bool | None:
+    """Go over to the successor of the folder's journal; return whether there is one. None after a signal."""
     log = get_logger(instance=folder.identity.instance)
     move = partial(succeed, options.endpoints, folder, options.access(), log, waits=waits)
-    return bool(await unless_signalled("agent.stopping", move, get_logger()))
+    return await unless_signalled("agent.stopping", move, get_logger())
 
 
 async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has_collided: bool) -> None:

@@ -45,6 +45,8 @@ class Limits:
     body_bytes_max: int = 16 * 1024
     larger_bodies: tuple[tuple[str, str, int], ...] = ()
     """Exceptions to that: a header in lower case, its value, and the bytes for a request that has it."""
+    bodies_bytes_max: int | None = None
+    """Of all bodies that are being read or served. Past it, a request of over ``RECEIVE_BYTES`` gets 429."""
     request_timeout_s: float = 20.0
     """How long a request may take to come, and a piece of its reply to be read."""
     keep_alive_s: float = 90.0
@@ -175,11 +177,15 @@ class HttpServer:
             return False
         return True
 
+    def _has_room_for_bodies(self) -> bool:
+        most = self._limits.bodies_bytes_max
+        return most is None or sum(connection.body_bytes for connection in self._connections) <= most
+
     async def _exchange(self, connection: _Connection) -> bool:
         """Read one request and answer it; return whether there may be another one."""
-        connection.is_idle = True
+        connection.is_idle, connection.body_bytes = True, 0
         try:
-            request = await connection.request()
+            request = await connection.request(self._has_room_for_bodies)
         except h11.RemoteProtocolError as error:
             status = error.error_status_hint or HTTPStatus.BAD_REQUEST
             await connection.refuse(self._refusal(status, "The request is not valid HTTP/1.1."))
@@ -187,6 +193,10 @@ class HttpServer:
         except BodyTooLarge as error:
             why = f"The body is larger than {self._limits.body_bytes_for(error.head.headers)} bytes."
             await connection.refuse(self._oversized(error.head, why))
+            return False
+        except _NoRoom:
+            why = "Too many large requests at once. Retry later."
+            await connection.refuse(self._refusal(HTTPStatus.TOO_MANY_REQUESTS, why))
             return False
         except trio.TooSlowError:
             why = "The request was not complete in time."
@@ -225,6 +235,10 @@ class BodyTooLarge(Exception):
         self.head = head
 
 
+class _NoRoom(Exception):
+    """For a body, beside those of other connections."""
+
+
 class _Connection:
     """One client's connection."""
 
@@ -239,6 +253,8 @@ class _Connection:
         self.is_idle = True
         """Whether no request is being served."""
         self.is_evicted = False
+        self.body_bytes = 0
+        """Of the request that is being read or served."""
         self._cut = False
         """Whether a send was cancelled half-way: nothing can follow it."""
         self.patience = trio.CancelScope()
@@ -264,10 +280,10 @@ class _Connection:
         with trio.move_on_after(GOODBYE_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await self._stream.aclose()
 
-    async def request(self) -> Request | None:
+    async def request(self, has_room: Callable[[], bool]) -> Request | None:
         """Return the next request; None where there is none: the client has gone, or was idle too long.
 
-        Raises ``h11.RemoteProtocolError``, ``BodyTooLarge`` or ``trio.TooSlowError``.
+        Raises ``h11.RemoteProtocolError``, ``BodyTooLarge``, ``_NoRoom`` or ``trio.TooSlowError``.
         """
         with self.patience:
             self.patience.deadline = trio.current_time() + self._limits.keep_alive_s
@@ -283,14 +299,15 @@ class _Connection:
                 return None
             assert isinstance(head, h11.Request), head
             headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers}
-            body = await self._body(headers.get("content-length", "0"), self._limits.body_bytes_for(headers))
+            most = self._limits.body_bytes_for(headers)
+            body = await self._body(headers.get("content-length", "0"), most, has_room)
         path, _, query = head.target.decode("latin-1").partition("?")
         request = Request(head.method.decode("latin-1"), path, query, headers, body or b"", self._caller)
         if body is None:
             raise BodyTooLarge(request)
         return request
 
-    async def _body(self, length: str, most: int) -> bytes | None:
+    async def _body(self, length: str, most: int, has_room: Callable[[], bool]) -> bytes | None:
         """None: it is too large."""
         if len(length) > 18 or int(length) > most:  # h11 has seen to it that these are digits
             return None
@@ -299,8 +316,11 @@ class _Connection:
         body = bytearray()
         while isinstance(event := await self._event(), h11.Data):
             body += event.data
+            self.body_bytes = len(body)
             if len(body) > most:
                 return None
+            if len(body) > RECEIVE_BYTES and not has_room():
+                raise _NoRoom
         return bytes(body)
 
     async def _event(self) -> h11.Event:

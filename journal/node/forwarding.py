@@ -9,7 +9,7 @@ The network may lose, repeat, delay and reorder messages, and leaders change. Fo
 * **A refusal is true.** Once an earlier message may have been served, any refusal becomes "unknown".
 
 A result is held back until this node has folded as far as the leader had, so its caller reads its own writes
-here, as it would there.
+here, as it would there. A node that lags for longer than a read may take answers all the same.
 """
 
 from __future__ import annotations

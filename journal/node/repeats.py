@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from journal.errors import InvalidRequest, JournalError, Unavailable
+from journal.errors import InvalidRequest, JournalError
 from journal.offers import ADJUST, DELETE, EXPIRED, Verdict, raw_offers
 
 OffersAt = Callable[[Iterable[int]], Mapping[int, Any]]
-"""Returns the raw offers that made some revisions, as far as the log has them. Raises ``Unavailable``."""
+"""Returns the raw offers that made some revisions, as far as the log has them. Raises ``InvalidRequest``."""
 
 
 def compared(data: bytes, verdicts: list[Verdict], offers_at: OffersAt) -> list[Verdict] | JournalError:
     """Return the verdicts of a checked batch, or the error if one of them belongs to another offer."""
     try:
         firsts = offers_at(verdict for verdict in verdicts if isinstance(verdict, int))
-    except Unavailable as error:
+    except InvalidRequest as error:
         return error
     checked = list(verdicts)
     for index, (offer, verdict) in enumerate(zip(raw_offers(data), verdicts, strict=True)):

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
-from journal.errors import Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture, Unavailable
+from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
 from journal.limits import Limits
 from journal.node.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue
@@ -186,16 +186,15 @@ class TailHub:
     def offers_at(self, revisions: Iterable[int]) -> dict[int, Any]:
         """Return the raw offers that made some revisions, as far as the log has them.
 
-        Raises ``Unavailable`` if that would hold the node up.
+        Raises ``InvalidRequest`` if that would hold the node up.
         """
         by_revision, room = {}, OFFERS_READ_BYTES_MAX
         for revision in sorted(revisions):
             before, offers = self._offers
             if not before < revision <= before + len(offers):
                 if room < 0:
-                    raise Unavailable(
-                        "the offers' ids were decided in too many slots to compare: ask Outcome"
-                    )
+                    why = "they were decided in too many slots to compare: resend them in smaller batches"
+                    raise InvalidRequest("offers", why)
                 if (stored := self._slot_of(Revision(revision))) is None:
                     continue
                 room -= len(stored[0]) + SLOT_READ_BYTES

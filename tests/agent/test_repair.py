@@ -96,8 +96,8 @@ async def test_a_signal_ends_an_agent_whose_move_completes_all_the_same(tmp_path
     run = AsyncMock(side_effect=[Foreign("restored", has_followed=True), AssertionError("built again")])
     monkeypatch.setattr(main, "_run", run)
     monkeypatch.setattr(main, "succeed", despite_sigterm(True))
-    with pytest.raises(Foreign):
-        await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path))
+    await main._run_in_folder(main.AgentOptions(endpoints=tuple(LOCAL), folder=tmp_path))
+    run.assert_awaited_once()
 
 
 async def test_a_balancer_opens_its_port_once_it_can(monkeypatch: pytest.MonkeyPatch) -> None:

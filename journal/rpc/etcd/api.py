@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from journal.errors import Overloaded
+from journal.intake.admission import RETRY_AFTER_MS
 from journal.rpc.errors import Status
 from journal.rpc.etcd.backend import Backend
 from journal.rpc.etcd.errors import Error
@@ -32,6 +34,9 @@ METHODS: Final[Mapping[str, Method]] = {
     for service in pb.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
+
+STREAMS_MAX: Final = 8_192
+"""Of watches and keep-alives: half of a node's calls. The cluster's own leases need streams too."""
 
 _PACKAGES: Final = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
 _INSTEAD: Final = {
@@ -76,6 +81,7 @@ class Api:
             "Maintenance/Alarm": members.alarm,
         }
         self._streams = {"Watch/Watch": Watches(backend).serve, "Lease/LeaseKeepAlive": leases.keep_alive}
+        self._open_streams = 0
         assert {*self._unary, *self._streams} == METHODS.keys()
 
     def serving(self, path: str, metadata: Mapping[str, str]) -> Served | None:
@@ -97,7 +103,13 @@ class Api:
     async def converse(self, name: str, needs_leader: bool, conversation: Conversation) -> None:
         with self.backend.translating():
             self._check_leader(needs_leader)
-            await self._streams[name](conversation, needs_leader)
+            if self._open_streams >= STREAMS_MAX:
+                raise Overloaded("etcd_streams_max", STREAMS_MAX, RETRY_AFTER_MS)
+            self._open_streams += 1
+            try:
+                await self._streams[name](conversation, needs_leader)
+            finally:
+                self._open_streams -= 1
 
     def _check_leader(self, needs_leader: bool) -> None:
         if needs_leader and not self.backend.has_leader:

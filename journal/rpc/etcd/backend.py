@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from journal.errors import JournalError, Overloaded
+from google.protobuf.message import Message
+
+from journal.errors import JournalError, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.offers import Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
@@ -32,6 +34,11 @@ LONG_READS_MAX: Final = 4
 """Reads of more than one step that run at once, each with up to a whole response in memory."""
 LONG_READS_BEGUN_MAX: Final = 256
 """With those that wait for their turn, each with one step's keys in memory."""
+LONG_READ_S: Final = 15.0
+"""With the wait for its turn. A caller of the JSON gateway may have left long before, unnoticed."""
+LARGE_BYTES: Final = 1024 * 1024
+ROOM_S: Final = 5.0
+"""How long a large response waits for earlier ones to be read. Then the slowest reader is hung up on."""
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
 """This API stops short of the journal's limits: the cluster's own processes must still get leases."""
@@ -96,19 +103,31 @@ class Backend:
         offer = Offer((), reads=(keys.COMPACTED,), label=LABEL)
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
-    async def run(self, steps: Steps[T]) -> T:
-        """Take all steps, and let the node work in between."""
-        try:
-            _take_some(steps)
-            with self._counted_as_long():
-                async with self._long_reads:
-                    while True:
-                        await asyncio.sleep(0)
-                        self.node.check_readable()
-                        _take_some(steps)
-        except StopIteration as end:
-            result: T = end.value
-            return result
+    async def run(self, steps: Steps[T], response: Message | None = None) -> T:
+        """Take all steps, and let the node work in between. ``response``: what they fill in."""
+        results: list[T] = []
+        _take_some(steps, results)
+        if not results:
+            try:
+                with self._counted_as_long():
+                    async with asyncio.timeout(LONG_READ_S), self._long_reads:
+                        while not results:
+                            await asyncio.sleep(0)
+                            self.node.check_readable()
+                            _take_some(steps, results)
+                        await self._await_room(response.ByteSize() if response else 0)
+            except TimeoutError:
+                raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
+        return results[0]
+
+    async def _await_room(self, size: int) -> None:
+        """Large reads end together. Sent at once, they would cost a client that does read its connection."""
+        edge, until = self.edge, self.edge.loop.time() + ROOM_S
+        room = edge.limits.direct_unread_bytes_max * 7 // 8 - size
+        while size > LARGE_BYTES and edge.loop.time() < until:
+            if edge.unread_bytes() <= max(room, 0):
+                return
+            await asyncio.sleep(ROOM_S / 250)
 
     @contextmanager
     def _counted_as_long(self) -> Iterator[None]:
@@ -149,8 +168,11 @@ class Backend:
             raise over_limit(f"{BINDINGS_MAX} keys have leases: the rest is reserved for the cluster")
 
 
-def _take_some(steps: Steps[T]) -> None:
-    """Raises ``StopIteration`` after the last step."""
+def _take_some(steps: Steps[T], results: list[T]) -> None:
+    """After the last step, ``results`` has what they return."""
     work = 0
-    while work < STEP_KEYS:
-        work += next(steps)
+    try:
+        while work < STEP_KEYS:
+            work += next(steps)
+    except StopIteration as end:
+        results.append(end.value)

@@ -92,7 +92,7 @@ class Kv:
 
     async def _response(self, request: Operation, action: Action, before: View, revision: int) -> Any:
         response: Any = _RESPONSES[type(request)]()
-        await self._backend.run(Results(before).write(action, response))
+        await self._backend.run(Results(before).write(action, response), response)
         self._backend.sign(response.header, revision)
         return response
 

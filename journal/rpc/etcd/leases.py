@@ -96,7 +96,7 @@ class Leases:
         try:
             await Duplex[_Renewal](
                 self._edge, conversation, take, lambda done: done[0].result(), message_weight_max=1
-            ).run()
+            ).run_uncounted()
         finally:
             for renewal in renewals:
                 renewal.cancel()

@@ -16,7 +16,7 @@ from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
 from journal.offers import Delete, DeleteRange, Mutation, Offer, Put
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX, Operation, operations
-from journal.rpc.etcd.errors import Error
+from journal.rpc.etcd.errors import Error, over_limit
 from journal.rpc.etcd.view import PAGE_KEYS, View, work_of
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record
@@ -128,9 +128,9 @@ class Plan:
             granted_at = self._expect[keys.lease_key(lease)] = self._view.lease_granted_at(lease)
             if not granted_at:
                 raise Error.NO_LEASE.failure()
-        self._put_bytes += len(value)  # with ``ignore_value`` more than the request has
+        self._put_bytes += len(value)
         if self._put_bytes > REQUEST_BYTES_MAX:
-            raise Error.TOO_LARGE.failure()
+            raise over_limit(f"with what ignore_value keeps, the values are over {REQUEST_BYTES_MAX} bytes")
         return Put(key, value, lease)
 
     def _holds(self, compare: pb.Compare) -> Steps[bool]:

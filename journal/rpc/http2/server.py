@@ -85,6 +85,11 @@ class Connection(End, asyncio.Protocol):
         (``stream_bytes``)."""
         return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
 
+    @property
+    def unflushed_bytes(self) -> int:
+        """Bytes that were written in this turn of the loop, and are not ``unread_bytes`` yet."""
+        return sum(map(len, self._out))
+
     def end_unfinished(self) -> None:
         """Fail the calls whose requests were incomplete at the last call of this, and still are."""
         unfinished = {

@@ -21,6 +21,7 @@ from journal.security.policy import Caller
 CONNECTIONS_MAX, CONNECTIONS_SHARE = 512, 3 / 16
 STRANGERS_MAX, STRANGERS_SHARE = 64, 1 / 64
 """Callers without an identity where one is needed have places of their own, and may send next to nothing."""
+BODIES_BYTES_MAX = 64 * 1024 * 1024
 _UNREAD_BYTES = 64 * 1024
 _ARRIVALS_MAX = 1_024
 
@@ -56,6 +57,7 @@ class Http1:
             connections_max=CONNECTIONS_MAX,
             files_share=CONNECTIONS_SHARE,
             body_bytes_max=dialect.body_bytes_max,
+            bodies_bytes_max=BODIES_BYTES_MAX,
         )
         self._server = HttpServer(self._respond, log, limits, oversized=dialect.oversized)
         few = replace(Limits(), connections_max=STRANGERS_MAX, files_share=STRANGERS_SHARE)

@@ -117,6 +117,9 @@ class Listener:
         self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
+        edge.unread_bytes = lambda: sum(
+            each.unread_bytes + each.unflushed_bytes for each in self._connections
+        )
         self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
         self._waiting = 0  # calls that somebody waits for
         self._is_closing = False

@@ -57,12 +57,18 @@ class Duplex(Generic[Reply]):
         """Serve the stream until the client ends it, or raise what ends it otherwise."""
         self._edge.opened_stream()
         try:
+            await self.run_uncounted()
+        finally:
+            self._edge.closed_stream()
+
+    async def run_uncounted(self) -> None:
+        """The same for a stream that has a limit of its own, in place of ``submit_streams_max``."""
+        try:
             await self._edge.accept(self._context)
             await self._run()
         finally:
             self._closed = True
             self._edge.unsent_offers -= self._weight
-            self._edge.closed_stream()
 
     async def _run(self) -> None:
         edge = self._edge

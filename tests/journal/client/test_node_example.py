@@ -32,7 +32,10 @@ FOLDER = ROOT / "scripts" / "examples" / "node"
 @pytest.fixture
 def example(processes: LocalCluster) -> Iterator[subprocess.Popen[str]]:
     assert shutil.which("node") and (FOLDER / "node_modules").exists(), "`make setup-tests` installs both"
-    command = ["node", str(FOLDER / "exactly_once.js"), ",".join(processes.endpoints)]
+    # It begins at the first. A follower would forward its offers, and itself send them again to a new leader.
+    leader = processes.endpoint(processes.leader())
+    endpoints = sorted(processes.endpoints, key=lambda endpoint: endpoint != leader)
+    command = ["node", str(FOLDER / "exactly_once.js"), ",".join(endpoints)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         yield process
         process.kill()

@@ -373,6 +373,5 @@ async def test_a_batch_is_compared_with_each_slot_once_and_with_only_so_many(aut
             world.leader.submit(data, results.append)
             await world.result(results)
         assert await world.offer(*[put("a")] * 6, client=b"me", compare=True) == [1, 4, 2, 5, 3, 6]
-        assert "too many slots" in str(
-            await world.offer(*[put("a")] * 7, client=b"me", compare=True, node=world.leader)
-        )
+        refusal = await world.offer(*[put("a")] * 7, client=b"me", compare=True)
+        assert type(refusal) is InvalidRequest and "smaller batches" in str(refusal)

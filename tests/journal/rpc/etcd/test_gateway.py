@@ -5,11 +5,13 @@ from __future__ import annotations
 import base64
 import json
 import socket
+from dataclasses import replace
 from random import Random
 
 import httpx
 import pytest
 
+from journal.endpoints import host_port
 from journal.rpc.etcd import gateway
 from journal.rpc.etcd.api import METHODS
 from journal.rpc.http2.call import CallFailed
@@ -160,4 +162,21 @@ def test_nesting_and_kept_values_do_not_make_a_request_larger_than_its_limits(no
     for key in keys:
         node.etcd(pb.PutRequest(key=key, value=bytes(800_000)))
     kept = txn(success=[pb.PutRequest(key=key, ignore_value=True) for key in keys])
-    assert "request is too large" in node.etcd.outcome(kept)[1]
+    assert "what ignore_value keeps" in node.etcd.outcome(kept)[1]
+
+
+@on_a_node
+def test_large_requests_share_a_limit(node):
+    server = listener_of(node.here.server)._http1._server
+    server._limits = replace(server._limits, bodies_bytes_max=250_000)
+    put = {"key": "YQ==", "value": "A" * 100_000}
+    with http_of(node) as http, socket.create_connection(host_port(node.here.endpoint)) as slow:
+        slow.sendall(
+            b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 300000\r\n\r\n" + bytes(200_000)
+        )
+        until(lambda: sum(each.body_bytes for each in [*server._connections]) == 200_000)
+        assert http.post("/v3/kv/put", json={"key": "YQ=="}).status_code == 200
+        assert http.post("/v3/kv/put", json={**put, "value": "A" * 66_000}).status_code == 429
+        slow.close()
+        until(lambda: not any(each.body_bytes for each in [*server._connections]))
+        assert [http.post("/v3/kv/put", json=put).status_code for _ in range(3)] == [200] * 3

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from queue import Queue
 
 import grpc
 import msgpack
@@ -14,10 +15,11 @@ from journal.errors import SpaceFull
 from journal.limits import Limits
 from journal.offers import PUT, Delete, LeaseGrant, LeaseRevoke, Offer, Put, pack_nameless
 from journal.rpc import bridge, methods
-from journal.rpc.etcd import backend, keys, offers, results, view
+from journal.rpc.etcd import api, backend, keys, offers, results, view
 from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server.edge import EdgeLimits
 from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.journal.rpc.harness import guest, served
@@ -265,6 +267,40 @@ def test_long_reads_are_limited_and_a_committed_write_is_not_called_refused(node
     node.etcd.put(b"a", bytes(10**6))
     assert node.etcd.outcome(pb.RangeRequest(key=b"a", range_end=b"b"))[1] == "etcdserver: too many requests"
     assert node.etcd.outcome(pb.PutRequest(key=b"a", prev_kv=True))[1] == "etcdserver: request timed out"
+
+
+@on_a_node
+def test_a_long_read_gives_up_its_place_in_the_end(node, monkeypatch):
+    monkeypatch.setattr(backend, "LONG_READ_S", 0)
+    node.etcd.put(b"a", bytes(10**6))
+    assert node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1] == "etcdserver: request timed out"
+
+
+@on_a_node(edge=EdgeLimits(direct_unread_bytes_max=12 * 2**20))
+def test_large_reads_that_end_together_do_not_cost_their_client_its_connection(node):
+    for number in range(10):
+        node.etcd.put(b"%d" % number, bytes(10**6))
+    read = node.etcd.channel.unary_unary(
+        "/etcdserverpb.KV/Range", methods.encode, pb.RangeResponse.FromString
+    )
+    calls = [read.future(pb.RangeRequest(**EVERYTHING)) for _ in range(4)]
+    assert [call.result().count for call in calls] == [10] * 4
+
+
+@on_a_node
+def test_keep_alive_streams_have_a_limit_of_their_own(node, monkeypatch):
+    monkeypatch.setattr(api, "STREAMS_MAX", 1)
+    request, more = pb.LeaseKeepAliveRequest(ID=node.etcd(pb.LeaseGrantRequest(TTL=60)).ID), Queue()
+    keep_alive = node.etcd.channel.stream_stream(
+        "/etcdserverpb.Lease/LeaseKeepAlive", methods.encode, pb.LeaseKeepAliveResponse.FromString
+    )
+    more.put(request)
+    first = keep_alive(iter(more.get, None))
+    assert next(first).TTL and node.here.server.edge.streams == 0
+    with pytest.raises(grpc.RpcError, match="too many requests"):
+        next(keep_alive(iter([request])))
+    more.put(None)
+    assert not [*first] and next(keep_alive(iter([request]))).TTL
 
 
 @guest
