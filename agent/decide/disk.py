@@ -51,7 +51,7 @@ CLEANUP_S = 10.0
 """What it takes until the room of a cancelled pull or fetch is back."""
 REFUSED_MAX = 100
 """Workloads that a gauge refuses at once; the oldest is forgotten."""
-SUSPECT_SERVICE_S = 600.0
+QUICK_S = 600.0
 SMALL_PART = 64
 """A stopped task that holds less than this part of ``Lines.much`` is not worth its logs."""
 
@@ -369,15 +369,18 @@ def _explaining(amounts: Mapping[str, int], loss: int) -> list[str]:
 
 
 def is_suspect(local: LocalTask, status: TaskStatus, lifetime_s: float) -> bool:
-    """Say whether files count against an ended task even where others write too: it has failed by itself.
+    """Say whether files count against an ended task even where others write too.
 
-    It may be their victim, but a retry that waits costs less than a second full disk. A service that waits is
-    an outage, so one that has run for a while is given the benefit of the doubt.
+    They may be another's, but a job that waits costs less than a second full disk. So they count if it has
+    failed, or if a successor could do the same before an operator has time to act. A service that waits is an
+    outage: for that it takes both. Of an evicted task, enough is known without guessing.
     """
-    code = status.stop_code
-    is_own_end = code is StopCode.ESSENTIAL_CONTAINER_EXITED and not is_eviction(code, status.stopped_reason)
+    if is_eviction(status.stop_code, status.stopped_reason):
+        return False
+    is_own_end = status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED
     has_failed = is_own_end and any(container.exit_code for container in status.containers)
-    return has_failed and not (local.task.service and lifetime_s > SUSPECT_SERVICE_S)
+    is_quick = lifetime_s < QUICK_S
+    return has_failed and is_quick if local.task.service else has_failed or is_quick
 
 
 def refused_services(gauges: Iterable[Gauge]) -> tuple[str, ...]:

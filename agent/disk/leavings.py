@@ -9,10 +9,11 @@ from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.decide.disk import BYTES, INODES
+from agent.decide.disk import BYTES, INODES, Resource
 from agent.decide.model import LocalTask
 from agent.disk import created
 from agent.disk.meter import BLOCK_BYTES, Amounts, entries
@@ -35,6 +36,19 @@ class Search(NamedTuple):
     """Whether the machine's temporary directories count."""
 
 
+@dataclass(slots=True)
+class Left:
+    """Files, added up."""
+
+    amounts: Amounts = field(default_factory=Counter)
+    largest: tuple[int, str] = (0, "")
+    """Its bytes and its path."""
+
+    def add(self, amounts: Mapping[tuple[int, Resource], int], largest: tuple[int, str]) -> None:
+        self.amounts.update(amounts)
+        self.largest = max(self.largest, largest)
+
+
 def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
     """Return its volumes, and of a process its working directory and the paths that its command names.
 
@@ -55,7 +69,7 @@ def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]
     return {*filter(None, paths)}
 
 
-def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection[int]) -> dict[str, Amounts]:
+def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection[int]) -> dict[str, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
     A full disk makes many tasks fail together, so one walk serves all.
@@ -73,22 +87,23 @@ def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection
     starts = sorted(search.started_at for search in searches.values())
     skipped = tops | created.real_paths([str(tasks_folder)])
     young = _young(set[str]().union(*counted.values()), skipped, starts, devices)
-    amounts = {task: Amounts() for task in searches}
+    left = {task: Left() for task in searches}
     for task, search in searches.items():
         for top in counted[task]:
             for started_at, born in young[top].items():
-                amounts[task].update(born if started_at >= search.started_at else ())
-    return amounts
+                if started_at >= search.started_at:
+                    left[task].add(born.amounts, born.largest)
+    return left
 
 
 def _young(
     tops: Collection[str], skipped: Collection[str], starts: list[float], devices: Collection[int]
-) -> dict[str, dict[float, Amounts]]:
+) -> dict[str, dict[float, Left]]:
     """Return the files of each top by the last of ``starts`` before their birth.
 
     The tops take turns: a directory of millions does not hide the others.
     """
-    young: dict[str, dict[float, Amounts]] = {top: defaultdict(Counter) for top in tops}
+    young: dict[str, dict[float, Left]] = {top: defaultdict(Left) for top in tops}
     passed = created.being_written(devices) if tops else set()
     walks = deque((top, _files_at(top, skipped, devices)) for top in tops)
     until = time.monotonic() + SEARCH_S
@@ -101,8 +116,8 @@ def _young(
         is_new = facts.st_ctime > starts[0] and created.file_id(facts) not in passed
         if is_new and (earlier := bisect_left(starts, created.born_at(path))):
             passed.add(created.file_id(facts))
-            young[top][starts[earlier - 1]][facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
-            young[top][starts[earlier - 1]][facts.st_dev, INODES] += 1
+            device, size = facts.st_dev, facts.st_blocks * BLOCK_BYTES
+            young[top][starts[earlier - 1]].add({(device, BYTES): size, (device, INODES): 1}, (size, path))
     return young
 
 

@@ -127,7 +127,7 @@ class Disk(Feature):
         return any(gauge.is_short for *_, gauge in self._watches)
 
     async def before_removal(self, local: LocalTask) -> None:
-        self._fillers.examined.pop(local.id, None)
+        self._fillers.forget(local.id)
         self._refusals.pop(local.id, None)
         self._started_at.pop(local.id, None)
 

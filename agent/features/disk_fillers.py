@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 import trio
@@ -13,7 +14,6 @@ from agent.decide import disk
 from agent.decide.disk import Gauge, Use
 from agent.decide.model import LocalTask
 from agent.disk import leavings
-from agent.disk.meter import Amounts
 from agent.features import Context
 from cluster.records import TaskStatus
 from cluster.records.instances import workload_name
@@ -52,21 +52,27 @@ class DiskFillers:
         self._engine_path, self._has_ended = engine_path, has_ended
         self.examined: dict[str, bool] = {}
         """By task: whether that is over, so that its stop may be reported."""
+        self._ended_at: dict[str, float] = {}
         self._waiting: dict[str, Ended] = {}
         self._turn = trio.Lock()
 
     def examine(self, local: LocalTask, status: TaskStatus, started_at: float, uses: Sequence[Use]) -> None:
-        lifetime_s = (status.stopped_at or time.time()) - started_at
+        self._ended_at[local.id] = status.stopped_at or time.time()
+        lifetime_s = self._ended_at[local.id] - started_at
         is_suspect = disk.is_suspect(local, status, lifetime_s)
         self.examined[local.id] = False
         self._waiting[local.id] = Ended(local, started_at, lifetime_s, uses, is_suspect)
         if len(self._waiting) == 1:
             self._context.nursery.start_soon(self._examine_waiting)
 
+    def forget(self, task: str) -> None:
+        self.examined.pop(task, None)
+        self._ended_at.pop(task, None)
+
     async def _examine_waiting(self) -> None:
         async with self._turn:
             tasks, self._waiting = self._waiting, {}
-            young = {task: Amounts() for task in tasks}
+            young = {task: leavings.Left() for task in tasks}
             arguments = self._searches(tasks), self._context.folder.path / "tasks", self._devices
             with suppress(OSError):
                 young = await trio.to_thread.run_sync(leavings.find, *arguments, abandon_on_cancel=True)
@@ -75,28 +81,34 @@ class DiskFillers:
                 nursery.start_soon(self._judge, ended, young[task])
 
     def _searches(self, tasks: Mapping[str, Ended]) -> dict[str, leavings.Search]:
-        folder, by_workload = self._context.folder.path, dict[disk.Workload, set[str]]()
+        folder, writers = self._context.folder.path, dict[tuple[disk.Workload, str], float]()
         for other in self._context.agent.local.values():
-            if other.id in self.examined or not self._has_ended(other.id):
-                paths = leavings.paths_of(other, folder, self._engine_path)
-                by_workload.setdefault(disk.workload_of(other), set()).update(paths)
+            ended_at = self._ended_at.get(other.id, -inf if self._has_ended(other.id) else inf)
+            for path in leavings.paths_of(other, folder, self._engine_path) if ended_at > -inf else ():
+                key = disk.workload_of(other), path
+                writers[key] = max(writers.get(key, -inf), ended_at)
         searches = {}
         for task, (local, started_at, *_, is_suspect) in tasks.items():
-            others = (paths for workload, paths in by_workload.items() if workload != disk.workload_of(local))
+            own = disk.workload_of(local)
+            others = (
+                path for (workload, path), until in writers.items() if workload != own and until > started_at
+            )
             searches[task] = leavings.Search(
                 started_at,
                 leavings.paths_of(local, folder, self._engine_path),
-                of_others=() if is_suspect else set[str]().union(*others),
+                of_others=() if is_suspect else {*others},
                 # A confined process's temporary files have an owner of their own, and are deleted.
                 has_temporary=is_suspect and local.is_process and not local.task.confined,
             )
         return searches
 
-    async def _judge(self, ended: Ended, young: Amounts) -> None:
+    async def _judge(self, ended: Ended, young: leavings.Left) -> None:
         agent, local = self._context.agent, ended.local
         for (path, device, gauge), use in zip(self._watches, ended.uses, strict=True):
-            if gauge.was_filled_by(use, young[device, gauge.resource], ended.lifetime_s):
-                self._context.log.warning("disk.filled", task=local.id, path=path)
+            if gauge.was_filled_by(use, young.amounts[device, gauge.resource], ended.lifetime_s):
+                self._context.log.warning(
+                    "disk.filled", task=local.id, path=path, largest=ascii(young.largest[1])[1:-1]
+                )
                 with trio.move_on_after(TELLING_S):
                     await agent.presence.tell_filler(workload_name(*disk.workload_of(local)))
                 break

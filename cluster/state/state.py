@@ -288,10 +288,14 @@ class ClusterState:
         return self._but_tasks(cluster).instance_index.members(label)
 
     def disk_fillers(self, cluster: str) -> dict[str, str]:
-        """Return the workloads that have filled a disk (``ContainerInstance.filled_by``), and whose."""
+        """Return the workloads that have filled a disk (``filled_by``), each with its instance in words."""
         of = self._but_tasks(cluster)
         views = (of.instances[member] for member in of.instance_index.members(("filled",)))
-        return {workload: view.id for view in views for workload in view.record.filled_by}
+        return {
+            workload: f"{view.id} ({view.record.host})" if view.record.host else view.id
+            for view in views
+            for workload in view.record.filled_by
+        }
 
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         """Return how many tasks of each group are on an instance that have not stopped."""

@@ -24,6 +24,7 @@ from cluster.records import (
     HostVolume,
     LastStatus,
     MountPoint,
+    StopCode,
     TaskOverride,
     TaskStatus,
     Volume,
@@ -39,7 +40,7 @@ LINES = lines_of(BYTES, CAPACITY)
 
 def failure(exit_code=1, **facts):
     main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=exit_code)
-    return TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), stop_code=EVICTED, **facts)
+    return TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), **{"stop_code": EVICTED, **facts})
 
 
 class Machine:
@@ -221,8 +222,9 @@ def working_in(directory, task):
     ],
 )
 async def test_a_task_that_fills_the_disk_and_ends_between_two_looks(
-    machine, temporary, tmp_path, file, neighbour_in, exit_code, has_filled
+    machine, temporary, tmp_path, monkeypatch, file, neighbour_in, exit_code, has_filled
 ):
+    monkeypatch.setattr("agent.decide.disk.QUICK_S", 0)
     task, neighbour = working_in(tmp_path / "project", "hog"), working_in(tmp_path / neighbour_in, "other")
     async with machine.running():
         machine.start(task), machine.start(neighbour)
@@ -233,7 +235,7 @@ async def test_a_task_that_fills_the_disk_and_ends_between_two_looks(
 
 
 @pytest.mark.parametrize("command", ["cd '{}/a b' || exit; ./fill", "dd of={}/a:b/big", 'fill "{}/a b/big"'])
-async def test_the_paths_that_a_command_names_are_searched(machine, tmp_path, command):
+async def test_the_paths_that_a_command_names_are_searched(machine, temporary, tmp_path, command):
     task = replace(local_task("sh", "-c", command.format(tmp_path), task="hog"), runtime="process")
     async with machine.running():
         machine.start(task)
@@ -264,7 +266,7 @@ async def test_who_is_suspected_of_files_in_tmp(machine, temporary, monkeypatch,
 
 
 async def test_a_crowd_that_fails_together_is_searched_once_and_each_by_its_own_start(
-    machine, tmp_path, monkeypatch
+    machine, temporary, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(leavings, "find", find := Mock(wraps=leavings.find))
     hog, *later = (working_in(tmp_path / "project", f"t{number}") for number in range(20))
@@ -293,7 +295,10 @@ async def test_a_restarted_agent_examines_a_container_by_its_host_volume(machine
 
 
 @pytest.mark.parametrize("path", ["//", "/a\0b", "{}/loop/x", "{}/tmp/"])
-async def test_odd_paths_end_no_agent_and_lead_to_nobodys_files(machine, temporary, tmp_path, path):
+async def test_odd_paths_end_no_agent_and_lead_to_nobodys_files(
+    machine, temporary, tmp_path, monkeypatch, path
+):
+    monkeypatch.setattr("agent.decide.disk.QUICK_S", 0)
     (tmp_path / "loop").symlink_to("loop")
     task = working_in(path := path.format(tmp_path), "odd")
     async with machine.running():
@@ -309,6 +314,33 @@ async def test_a_task_that_is_too_new_to_be_measured_is_evicted_with_its_family(
         machine.start(local_task("true", task="new"))
         machine.disk._evict("new", "its family")
     assert machine.evicted == {"new": "its family"}
+
+
+@pytest.mark.parametrize("file", ["project/big", "tmp/big"])
+@pytest.mark.parametrize("stop_code", [EVICTED, StopCode.USER_INITIATED])
+async def test_a_quick_task_is_suspected_however_it_ends(machine, temporary, tmp_path, file, stop_code):
+    task = working_in(tmp_path / "project", "hog")
+    async with machine.running():
+        machine.start(task), machine.start(working_in(tmp_path / "project", "neighbour"))
+        put(tmp_path / file, 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 0, stop_code=stop_code)
+    assert machine.disk.context.log.warning.call_args.kwargs["largest"] == str(tmp_path / file)
+
+
+@pytest.mark.parametrize("overlaps", [False, True])
+async def test_an_ended_task_shares_a_directory_only_with_those_beside_it(
+    machine, tmp_path, monkeypatch, overlaps
+):
+    monkeypatch.setattr("agent.decide.disk.QUICK_S", 0)
+    earlier, task = (working_in(tmp_path / "project", name) for name in ("earlier", "hog"))
+    machine.free = LINES.critical
+    async with machine.running():
+        machine.start(earlier)
+        await machine.end(earlier, 0, stopped_at=4e9 if overlaps else None)
+        machine.start(task)
+        put(tmp_path / "project/big", 20)
+        assert await machine.end(task, 0) != overlaps
 
 
 async def test_old_files_and_those_that_others_still_write_are_not_a_failed_tasks(machine, temporary):

@@ -128,12 +128,19 @@ def test_a_pinned_volume_stays(machine):
     big.unlink()
 
 
-def test_the_retry_of_a_task_that_was_too_quick_to_be_killed_waits_until_its_file_is_deleted(machine):
+@pytest.mark.parametrize(
+    ("then", "step"), [("sleep 600", {"attempts": 2, "timeout": "1s"}), ("true", {"count": 2, "parallel": 1})]
+)
+def test_the_successor_of_a_task_that_was_too_quick_to_be_killed_waits_until_its_file_is_deleted(
+    machine, then, step
+):
     big = machine.job.with_name("big")
-    machine.submit("[ -e done ] || { touch done; fallocate -l 150000000 big; exit 1; }", attempts=2)
+    big.with_name("done").unlink(missing_ok=True)
+    machine.submit(f"[ -e done ] || {{ touch done; fallocate -l 150000000 big; {then}; }}", **step)
     until(lambda: "filled the disk of instance" in machine.synod("job", "show", "job").out)
     big.unlink()
-    until(lambda: "SUCCEEDED" in machine.attempts())
+    until(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
+    assert len(json.loads(machine.attempts())["attempts"]) == 2
 
 
 def test_a_pull_is_cancelled_when_the_disk_fills(machine):
