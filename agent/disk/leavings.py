@@ -34,6 +34,8 @@ class Search(NamedTuple):
     """Where other work writes: what is there does not count."""
     has_temporary: bool = False
     """Whether the machine's temporary directories count."""
+    user: int | None = None
+    """Whose files alone count; None: anybody's."""
 
 
 @dataclass(slots=True)
@@ -69,6 +71,12 @@ def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]
     return {*filter(None, paths)}
 
 
+def names(local: LocalTask, path: str) -> bool:
+    """Say whether a task's command has a file's name as a word."""
+    word = re.compile(rf"(?<![\w.-]){re.escape(Path(path).name)}(?![\w.-])")
+    return bool(path) and any(word.search(" ".join(container.argv)) for container in local.containers)
+
+
 def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection[int]) -> dict[str, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
@@ -90,20 +98,20 @@ def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection
     left = {task: Left() for task in searches}
     for task, search in searches.items():
         for top in counted[task]:
-            for started_at, born in young[top].items():
-                if started_at >= search.started_at:
+            for (started_at, user), born in young[top].items():
+                if started_at >= search.started_at and search.user in (None, user):
                     left[task].add(born.amounts, born.largest)
     return left
 
 
 def _young(
     tops: Collection[str], skipped: Collection[str], starts: list[float], devices: Collection[int]
-) -> dict[str, dict[float, Left]]:
-    """Return the files of each top by the last of ``starts`` before their birth.
+) -> dict[str, dict[tuple[float, int], Left]]:
+    """Return the files of each top by the last of ``starts`` before their birth, and by user.
 
     The tops take turns: a directory of millions does not hide the others.
     """
-    young: dict[str, dict[float, Left]] = {top: defaultdict(Left) for top in tops}
+    young: dict[str, dict[tuple[float, int], Left]] = {top: defaultdict(Left) for top in tops}
     passed = created.being_written(devices) if tops else set()
     walks = deque((top, _files_at(top, skipped, devices)) for top in tops)
     until = time.monotonic() + SEARCH_S
@@ -117,7 +125,8 @@ def _young(
         if is_new and (earlier := bisect_left(starts, created.born_at(path))):
             passed.add(created.file_id(facts))
             device, size = facts.st_dev, facts.st_blocks * BLOCK_BYTES
-            young[top][starts[earlier - 1]].add({(device, BYTES): size, (device, INODES): 1}, (size, path))
+            amounts = {(device, BYTES): size, (device, INODES): 1}
+            young[top][starts[earlier - 1], facts.st_uid].add(amounts, (size, path))
     return young
 
 

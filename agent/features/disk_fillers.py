@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from math import inf
+from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -13,8 +14,9 @@ import trio
 from agent.decide import disk
 from agent.decide.disk import Gauge, Use
 from agent.decide.model import LocalTask
-from agent.disk import leavings
+from agent.disk import created, leavings
 from agent.features import Context
+from agent.process import accounts
 from cluster.records import TaskStatus
 from cluster.records.instances import workload_name
 
@@ -73,8 +75,8 @@ class DiskFillers:
         async with self._turn:
             tasks, self._waiting = self._waiting, {}
             young = {task: leavings.Left() for task in tasks}
-            arguments = self._searches(tasks), self._context.folder.path / "tasks", self._devices
             with suppress(OSError):
+                arguments = self._searches(tasks), self._context.folder.path / "tasks", self._devices
                 young = await trio.to_thread.run_sync(leavings.find, *arguments, abandon_on_cancel=True)
         async with trio.open_nursery() as nursery:
             for task, ended in tasks.items():
@@ -83,27 +85,50 @@ class DiskFillers:
     def _searches(self, tasks: Mapping[str, Ended]) -> dict[str, leavings.Search]:
         folder, writers = self._context.folder.path, dict[tuple[disk.Workload, str], float]()
         for other in self._context.agent.local.values():
-            ended_at = self._ended_at.get(other.id, -inf if self._has_ended(other.id) else inf)
+            ended_at = self._end_of(other.id)
             for path in leavings.paths_of(other, folder, self._engine_path) if ended_at > -inf else ():
                 key = disk.workload_of(other), path
                 writers[key] = max(writers.get(key, -inf), ended_at)
-        searches = {}
+        searches, users = {}, {family: user for user, family in accounts.recorded(folder).items()}
         for task, (local, started_at, *_, is_suspect) in tasks.items():
             own = disk.workload_of(local)
             others = (
                 path for (workload, path), until in writers.items() if workload != own and until > started_at
+            )
+            is_confined = local.task.confined or self._context.agent.confinement is not None
+            has_own_user = (
+                local.is_process and is_confined and not any(each.user for each in local.containers)
             )
             searches[task] = leavings.Search(
                 started_at,
                 leavings.paths_of(local, folder, self._engine_path),
                 of_others=() if is_suspect else {*others},
                 # A confined process's temporary files have an owner of their own, and are deleted.
-                has_temporary=is_suspect and local.is_process and not local.task.confined,
+                has_temporary=is_suspect and local.is_process and not is_confined,
+                user=users.get(local.definition.family) if has_own_user else None,
             )
         return searches
 
+    def _end_of(self, task: str) -> float:
+        """One that has ended before the disk was short counts as long gone."""
+        return self._ended_at.get(task, -inf if self._has_ended(task) else inf)
+
+    def _is_anothers(self, path: str, ended: Ended) -> bool:
+        """Say whether a file is named by other work that could have made it, and not by its own command."""
+        folder, own = self._context.folder.path, disk.workload_of(ended.local)
+        above = {path, *map(str, Path(path).parents)}
+        return not leavings.names(ended.local, path) and any(
+            leavings.names(other, path)
+            and above
+            & created.real_paths([*leavings.paths_of(other, folder, self._engine_path), *created.TEMPORARY])
+            for other in self._context.agent.local.values()
+            if disk.workload_of(other) != own and self._end_of(other.id) > ended.started_at
+        )
+
     async def _judge(self, ended: Ended, young: leavings.Left) -> None:
         agent, local = self._context.agent, ended.local
+        if young.amounts and self._is_anothers(young.largest[1], ended):
+            young = leavings.Left()
         for (path, device, gauge), use in zip(self._watches, ended.uses, strict=True):
             if gauge.was_filled_by(use, young.amounts[device, gauge.resource], ended.lifetime_s):
                 self._context.log.warning(

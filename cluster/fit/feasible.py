@@ -54,8 +54,8 @@ POOL = "CAPACITY_PROVIDER"
 MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
 FILLED = (
-    "a task of this kind filled the disk of instance {} with files that stay;"
-    " delete them (its agent's log names the largest), or deregister that instance"
+    "such a task seems to have filled the disk of instance {} with files that stay; an operator must delete"
+    " them (the agent's log names the largest), or deregister that instance"
 )
 ROOM_MAX = 1_000_000
 """Tasks that claim nothing: so many of them fit."""
@@ -326,7 +326,7 @@ class Judge:
     def trouble(self, view: InstanceView) -> str:
         """Return why a connected agent cannot start such a task now; continues "instance x"."""
         if why := self.barred(view.cluster):
-            return f"is closed to it: {why}"
+            return f"takes none: {why}"
         if view.alive is not None and self.need.workload in view.alive.record.refused_services:
             return "is low on disk space, because a task of this service filled it"
         if view.alive is None or not (alive := view.alive.record).trouble:

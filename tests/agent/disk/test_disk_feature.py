@@ -46,7 +46,7 @@ def failure(exit_code=1, **facts):
 class Machine:
     def __init__(self, folder, monkeypatch):
         self.folder, self.free, self.evicted, self.fetching = folder, CAPACITY, {}, set()
-        self.agent = Mock(local={}, host_of=str, evict=self.evict, is_emptying_trash=False)
+        self.agent = Mock(local={}, host_of=str, evict=self.evict, is_emptying_trash=False, confinement=None)
         self.agent.machine.containers, self.agent.has_stopped = {}, lambda _task: False
         self.agent.presence.tell_filler = AsyncMock()
         sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
@@ -200,9 +200,9 @@ def temporary(tmp_path, monkeypatch):
     return tmp_path / "tmp"
 
 
-def working_in(directory, task):
+def working_in(directory, task, command="true"):
     local = of_family(task, task)
-    main = replace(local.containers[0], working_directory=str(directory))
+    main = replace(local.containers[0], working_directory=str(directory), command=(command,))
     definition = replace(local.definition, container_definitions=(main,))
     return replace(local, definition=definition, task=replace(local.task, group=task), runtime="process")
 
@@ -341,6 +341,39 @@ async def test_an_ended_task_shares_a_directory_only_with_those_beside_it(
         machine.start(task)
         put(tmp_path / "project/big", 20)
         assert await machine.end(task, 0) != overlaps
+
+
+@pytest.mark.parametrize(
+    ("own", "theirs", "their_directory", "has_filled"),
+    [
+        ("sleep 1", "fallocate big; true", "project", False),
+        ("fallocate big", "cat big", "project", True),
+        ("./fill", "cat big.txt", "project", True),
+        ("./fill", "cat big", "elsewhere", True),
+    ],
+)
+async def test_a_file_that_only_a_neighbours_command_names_is_the_neighbours(
+    machine, temporary, tmp_path, own, theirs, their_directory, has_filled
+):
+    task = working_in(tmp_path / "project", "one", own)
+    async with machine.running():
+        machine.start(task), machine.start(working_in(tmp_path / their_directory, "other", theirs))
+        put(tmp_path / "project/big", 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 0) == has_filled
+
+
+@pytest.mark.parametrize("is_its_own", [False, True])
+async def test_only_its_users_files_count_against_a_confined_process(
+    machine, tmp_path, monkeypatch, is_its_own
+):
+    monkeypatch.setattr(accounts, "recorded", lambda _folder: {os.getuid() + (not is_its_own): "hog"})
+    task, machine.agent.confinement = working_in(tmp_path / "project", "hog"), Mock()
+    async with machine.running():
+        machine.start(task)
+        put(tmp_path / "project/big", 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 1) == is_its_own
 
 
 async def test_old_files_and_those_that_others_still_write_are_not_a_failed_tasks(machine, temporary):
