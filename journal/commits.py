@@ -180,6 +180,7 @@ def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
     """Return the interest in what begins with ``prefixes``, and in ``keys``; with neither, in everything.
 
     Raises ``InvalidRequest``."""
+    prefixes, keys = _list_of_bytes("prefixes", prefixes), _list_of_bytes("keys", keys)
     if b"" in keys:
         raise InvalidRequest(f"keys[{list(keys).index(b'')}]", "must not be empty")
     if not keys:
@@ -188,6 +189,16 @@ def interest(prefixes: Sequence[bytes], keys: Sequence[bytes] = ()) -> Interest:
         return EVERYTHING
     kept = outermost(prefixes)
     return Interest(kept, frozenset([key for key in keys if not key.startswith(kept)]))
+
+
+def _list_of_bytes(name: str, given: Any) -> list[bytes]:
+    if given and isinstance(given, (bytes, str)):
+        raise InvalidRequest(name, f"must be a list of bytes, not {type(given).__name__}")
+    keys = list(given)
+    for index, key in enumerate(keys):
+        if not isinstance(key, bytes):
+            raise InvalidRequest(f"{name}[{index}]", f"must be bytes, not {type(key).__name__}")
+    return keys
 
 
 def outermost(prefixes: Sequence[bytes]) -> tuple[bytes, ...]:

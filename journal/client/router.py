@@ -10,6 +10,8 @@ moved, a node is dead) helps all, and so that a cluster in trouble sees few call
 * The leader may be out of the client's reach, as behind a load balancer or a tunnel. So a node that names
   a leader which has never answered, or not for a while, is asked to forward instead. Meanwhile the leader is
   tried in the background (``follow_members``), and the client moves there as soon as it answers.
+* A balancer's address leads to another node only by another connection. So after trouble there the client
+  connects anew, and leaves the old connection to its calls for a while.
 * Reads and tails stay with one node until it fails, and then all move on together.
 * Nodes come and go: once in a while a node is asked who the members are (``learn_members``). Members
   are asked before the endpoints that the client was given and that are none any more; these are kept, as
@@ -25,6 +27,7 @@ from __future__ import annotations
 import logging
 import math
 import random
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
@@ -65,6 +68,8 @@ class NoAnswer(Unavailable):
     """A node did not answer in the time of one try."""
 
 
+REDIAL_S = 1.0
+"""The least time between two connections to a balancer."""
 ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
 """Errors that are about the node which was asked: another one may do better."""
 
@@ -138,6 +143,9 @@ class Router:
 
         self._connector = connector
         self._connections: dict[str, Connection] = {}
+        self._connected_at: dict[str, float] = {}
+        self._retired: deque[tuple[float, Connection]] = deque()  # each with the time to close it
+        self._proxies: frozenset[str] = frozenset()  # given endpoints that are no member's
         self._locks: dict[str, trio.Lock] = {}
         self.closed = False
         self._wrong: dict[str, WrongCluster] = {}
@@ -209,18 +217,33 @@ class Router:
         async with self._locks.setdefault(endpoint, trio.Lock()):
             if self.closed:
                 raise NotSent("this client is closed")
+            while self._retired and self._retired[0][0] <= trio.current_time():
+                with trio.CancelScope(shield=True):
+                    await self._retired.popleft()[1].aclose()
             found = self._connections.get(endpoint)
             if found is None:
+                self._connected_at[endpoint] = trio.current_time()
                 try:
                     found = self._connections[endpoint] = await self._connector.connect(endpoint)
                 except InvalidRequest as error:  # an address that a node named, not the caller
                     raise Unavailable(f"cannot connect to {endpoint}: {error}") from error
             return found
 
+    def _redial_if_proxy(self, endpoint: str, error: JournalError | None) -> None:
+        now = trio.current_time()
+        is_well = isinstance(error, Overloaded) or (isinstance(error, NotLeader) and error.endpoint)
+        if is_well or endpoint not in self._proxies or endpoint not in self._connections:
+            return
+        if now >= self._connected_at[endpoint] + REDIAL_S:
+            self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
+            if self._retired[-1][1] is self._forwarder:
+                self._forwarder = None
+
     async def aclose(self) -> None:
         self.closed = True
-        connections, self._connections = self._connections, {}
-        for connection in connections.values():
+        connections = [*self._connections.values(), *(connection for _at, connection in self._retired)]
+        self._connections, self._retired = {}, deque()
+        for connection in connections:
             await connection.aclose()
         await self._connector.aclose()
 
@@ -286,6 +309,7 @@ class Router:
         self._learned = applied
         there = [endpoint for endpoint in self._ring if endpoint in endpoints]
         others = [endpoint for endpoint in self._given if endpoint not in endpoints]
+        self._proxies = frozenset(others)
         ring = [*there, *(endpoint for endpoint in endpoints if endpoint not in there), *others]
         if ring == self._ring:
             return
@@ -408,6 +432,7 @@ class Router:
             self.trouble = error
         was = self._leader
         self.stop_forwarding()
+        self._redial_if_proxy(was, error)
         self.counters.troubles += 1
         if isinstance(error, NotLeader):
             self.counters.redirects += 1
@@ -442,6 +467,7 @@ class Router:
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
         """Reads and tails had trouble with ``endpoint``: the next ones go to another node."""
         self.counters.troubles += 1
+        self._redial_if_proxy(endpoint, error)
         if isinstance(error, NotLeader):  # its disk is full, and it may be the only node that is known
             self.heard(endpoint)
             if error.endpoint and error.endpoint not in self._ring:

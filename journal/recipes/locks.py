@@ -48,7 +48,7 @@ async def lock(
     ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
 
     A holder may still act too late, so offer what the lock protects as ``held.fenced(...)``. ``value`` is
-    for others to read. ``timeout_s`` limits the wait; raises ``NotInTime``.
+    for others to read. ``timeout_s`` limits the wait, and 0 only tries; raises ``NotInTime``.
     """
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"{name!r} was not free"):

@@ -11,7 +11,7 @@ from journal.errors import InvalidRequest, RevisionCompacted
 from journal.offers import Offer, Put
 from journal.recipes.alike import block, call
 from journal.recipes.locks import TTL_S
-from journal.recipes.places import Held, Line, changed, holding, in_time, line, line_up, lost
+from journal.recipes.places import Held, Line, before_waiting, changed, holding, in_time, line, line_up, lost
 
 if TYPE_CHECKING:
     from journal.versions import Record
@@ -45,6 +45,7 @@ async def wait_for(
             reply = await journal.get_many([key], timeout_s=None)
             if condition(reply.records[0]):
                 return reply.records[0]
+            await before_waiting()
             with suppress(RevisionCompacted):  # what came meanwhile is gone: look again
                 async with journal.tail(reply.revision, keys=[key]) as tail:
                     async for commit in tail.commits():

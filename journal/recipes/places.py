@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
@@ -36,6 +37,10 @@ if TYPE_CHECKING:
 PAGE_KEYS = 1_000
 WATCH_AGAIN_S = 1.0
 """After an error of the tail by which a holder watches its key."""
+TRY_S = 10.0
+"""What the calls of a single try may take."""
+
+_TRY: ContextVar[trio.CancelScope | None] = ContextVar("try", default=None)
 
 
 class Line(Enum):
@@ -202,15 +207,27 @@ async def changed(
     journal: Journal, after: int, prefixes: Sequence[bytes] = (), keys: Sequence[bytes] = ()
 ) -> None:
     """Return when one of them was changed after a revision, or may have been."""
+    await before_waiting()
     with suppress(RevisionCompacted):
         async with journal.tail(after, prefixes, keys=keys) as tail:
             await anext(tail.commits())
 
 
+async def before_waiting() -> None:
+    """End a block of ``in_time`` that may only try."""
+    if (scope := _TRY.get()) is not None:
+        scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+
 @contextmanager
 def in_time(timeout_s: float | None, what: str) -> Iterator[None]:
-    """Give a block ``timeout_s``; None: as long as it takes. Raises ``NotInTime``."""
-    with trio.move_on_after(inf if timeout_s is None else timeout_s) as scope:
-        yield
+    """Give a block ``timeout_s``; None: as long as it takes; 0: until it would wait. Raises ``NotInTime``."""
+    with trio.move_on_after(inf if timeout_s is None else timeout_s or TRY_S) as scope:
+        token = _TRY.set(scope if timeout_s == 0 else None)
+        try:
+            yield
+        finally:
+            _TRY.reset(token)
     if scope.cancelled_caught:
         raise NotInTime(f"{what} within {timeout_s:g} s")

@@ -247,12 +247,25 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
             if not isinstance(fields, dict):
                 raise TypeError(f"expected an object, got {type(fields).__name__}")
             messages.append(json_format.ParseDict(fields, kind(), ignore_unknown_fields=True))
+            _check_enums(fields, kind.DESCRIPTOR)
             at = _SPACES.match(source, at).end()  # type: ignore[union-attr]  # it matches the empty string
     except Exception as error:  # protobuf has no one class for bad input: a lone surrogate is a SystemError
         raise invalid(f"the body is not a {kind.DESCRIPTOR.name} in JSON: {str(error)[:200]!a}") from None
     if at < len(source):
         raise invalid(f"a body may hold {STREAM_REQUESTS_MAX} requests")
     return messages
+
+
+def _check_enums(fields: dict[str, Any], message: Any) -> None:
+    """With unknown fields protobuf ignores unknown values too: ``"GRATER"`` would compare as EQUAL."""
+    for field in message.fields:
+        given = fields.get(field.name, fields.get(field.json_name))
+        names = field.enum_type.values_by_name if field.enum_type else None
+        for value in given if isinstance(given, list) else [given]:
+            if field.message_type and isinstance(value, dict):
+                _check_enums(value, field.message_type)
+            elif names and isinstance(value, str) and not (value in names or value.isdecimal()):
+                raise ValueError(f"{field.name} is {value[:40]!r}, not one of {', '.join(names)}")
 
 
 async def _json(message: Message, form: str) -> bytes:

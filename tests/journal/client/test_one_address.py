@@ -5,8 +5,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from journal import recipes
 from journal.client import connect
 from journal.connection_local import LocalConnection
+from journal.errors import InvalidRequest
 from tests.journal.node.cluster import endpoint_of, running
 
 BALANCER = "balancer:7401"
@@ -104,3 +106,70 @@ async def test_it_moves_to_the_leader_once_that_can_be_reached_and_back_when_not
         assert not await forwards()
         routes.reachable = set()
         assert await forwards()
+
+
+@pytest.mark.parametrize("is_unplugged", [False, True])
+async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to(
+    autojump_clock, is_unplugged
+):
+    class Sticky(Routes):
+        async def connect(self, endpoint):
+            if endpoint != BALANCER:
+                return Silent()
+            number = self.behind
+
+            class Line(LocalConnection):
+                async def aclose(self):
+                    opened.remove(self)
+
+                def __getattribute__(self, name):
+                    is_call = name in ("submit", "keep_alive", "get", "status")
+                    return (
+                        Silent()._wait if is_call and number in unplugged else super().__getattribute__(name)
+                    )
+
+            opened.append(Line(endpoint, lambda: self.cluster.nodes.get(number)))
+            return opened[-1]
+
+    opened, unplugged = [], set()
+    async with running(3) as cluster:
+        leader = (await cluster.leader()).config.node
+        routes = Sticky(cluster, bad := leader % 3 + 1)
+        async with connect([BALANCER], connector=routes) as journal, journal.lease(10) as lease:
+            await trio.sleep(5)
+            cluster.isolate(cluster.nodes[bad])
+            unplugged.update([bad] * is_unplugged)
+            routes.behind = bad % 3 + 1
+            for _ in range(30):
+                await journal.put(b"a", b"1", lease=lease.id)
+                await trio.sleep(1)
+            assert len(opened) == 2
+    assert not opened
+
+
+async def test_a_key_that_is_no_bytes_is_refused_and_the_client_lives_on(autojump_clock):
+    async with behind_balancer() as (_cluster, _routes, journal):
+        for wrong in (
+            journal.tail(0, ["a"]),
+            journal.tail(0, b"a"),
+            journal.tail(0, keys=["a"]),
+            journal.replica("a"),
+        ):
+            with pytest.raises(InvalidRequest, match=r"must be (a list of )?bytes"):
+                async with wrong:
+                    pass
+        assert await journal.put(b"a", b"1")
+
+
+async def test_a_timeout_of_zero_tries_once(autojump_clock):
+    async with behind_balancer() as (_cluster, _routes, journal):
+        await recipes.enqueue(journal, b"queue", b"item")
+        async with recipes.lock(journal, b"lock", timeout_s=0), recipes.take(journal, b"queue", timeout_s=0):
+            began = trio.current_time()
+            with pytest.raises(recipes.NotInTime):
+                async with recipes.lock(journal, b"lock", timeout_s=0):
+                    pass
+            with pytest.raises(recipes.NotInTime):
+                await recipes.wait_for(journal, b"absent", timeout_s=0)
+            assert trio.current_time() < began + 1
+            await trio.sleep(30)  # the holders' own watches are no tries

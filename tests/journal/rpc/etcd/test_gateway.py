@@ -180,3 +180,13 @@ def test_large_requests_share_a_limit(node):
         slow.close()
         until(lambda: not any(each.body_bytes for each in [*server._connections]))
         assert [http.post("/v3/kv/put", json=put).status_code for _ in range(3)] == [200] * 3
+
+
+@pytest.mark.parametrize("result", ["GREATER", 1, "GRATER"])
+def test_a_misspelt_value_of_an_enum_is_refused(result):
+    body = json.dumps({"success": [{"requestTxn": {"compare": [{"result": result, "other": "x"}]}}]}).encode()
+    if result == "GRATER":
+        with pytest.raises(CallFailed, match="not one of EQUAL"):
+            gateway.parse(body, pb.TxnRequest)
+    else:
+        assert gateway.parse(body, pb.TxnRequest)[0].success[0].request_txn.compare[0].result == 1
