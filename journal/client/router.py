@@ -236,7 +236,7 @@ class Router:
             return
         if now >= self._connected_at[endpoint] + REDIAL_S:
             self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
-            if self._retired[-1][1] is self._forwarder:
+            if endpoint == self._leader:
                 self._forwarder = None
 
     async def aclose(self) -> None:

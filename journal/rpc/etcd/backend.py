@@ -36,9 +36,10 @@ LONG_READS_BEGUN_MAX: Final = 256
 """With those that wait for their turn, each with one step's keys in memory."""
 LONG_READ_S: Final = 15.0
 """With the wait for its turn. A caller of the JSON gateway may have left long before, unnoticed."""
-LARGE_BYTES: Final = 1024 * 1024
+LARGE_BYTES: Final = 128 * 1024
 ROOM_S: Final = 5.0
 """How long a large response waits for earlier ones to be read. Then the slowest reader is hung up on."""
+_LOOK_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
 """This API stops short of the journal's limits: the cluster's own processes must still get leases."""
@@ -58,6 +59,7 @@ class Backend:
         self._offers = Offers(edge)
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
         self._long_reads_begun = 0
+        self._turn_for_room = asyncio.Lock()
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
@@ -115,19 +117,26 @@ class Backend:
                             await asyncio.sleep(0)
                             self.node.check_readable()
                             _take_some(steps, results)
-                        await self._await_room(response.ByteSize() if response else 0)
+                        await self.await_room(response.ByteSize() if response else 0)
             except TimeoutError:
                 raise Unavailable(f"the read took over {LONG_READ_S:g} s") from None
         return results[0]
 
-    async def _await_room(self, size: int) -> None:
-        """Large reads end together. Sent at once, they would cost a client that does read its connection."""
+    async def await_room(self, size: int) -> None:
+        """Return when a response of ``size`` may be sent, at once.
+
+        Large reads end together, and many watches get the same large value. Sent all at once, they would cost
+        a client that does read its streams or its connection.
+        """
+        if size <= LARGE_BYTES:
+            return
         edge, until = self.edge, self.edge.loop.time() + ROOM_S
-        room = edge.limits.direct_unread_bytes_max * 7 // 8 - size
-        while size > LARGE_BYTES and edge.loop.time() < until:
-            if edge.unread_bytes() <= max(room, 0):
-                return
-            await asyncio.sleep(ROOM_S / 250)
+        most = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
+        async with self._turn_for_room:  # so only one of thousands looks
+            while edge.loop.time() < until:
+                if edge.unsent_bytes() <= max(most * 3 // 4 - size, 0):
+                    return
+                await asyncio.sleep(_LOOK_S)
 
     @contextmanager
     def _counted_as_long(self) -> Iterator[None]:

@@ -7,13 +7,15 @@ events, and progress never overtakes them.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from journal.commits import Commit
 from journal.errors import RevisionCompacted
 from journal.node.watches import Watch
-from journal.rpc.etcd.backend import Backend
+from journal.rpc.etcd.backend import LARGE_BYTES, Backend
 from journal.rpc.etcd.errors import Error
 from journal.rpc.etcd.events import Wanted, responses
 from journal.rpc.http2.call import CallFailed
@@ -40,6 +42,12 @@ class _Watcher:
     notifies: bool
     is_idle: bool = True
     """It had no events since the last round of progress notifications."""
+
+
+def _value_bytes(wanted: Wanted, commits: Iterable[Commit]) -> int:
+    """Return the bytes of the values of a watch's events."""
+    (start, end), changes = wanted.span, (change for commit in commits for change in commit.changes)
+    return sum(len(change.value) for change in changes if change.value and start <= change.key < end)
 
 
 class Watches:
@@ -189,6 +197,12 @@ class _Stream:
             return
         try:
             chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
+            if (size := _value_bytes(watcher.wanted, chunk.commits)) > LARGE_BYTES:
+                del chunk  # thousands may wait
+                await self._backend.await_room(size)
+                watcher.watch.note(first)  # with what has come meanwhile, which must not be read twice
+                watcher.watch.take()
+                chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
             if chunk.last < self._hub.revision:
                 watcher.watch.note(Revision(chunk.last + 1))
             for response in responses(node.space, watcher.wanted, chunk.commits):

@@ -117,9 +117,7 @@ class Listener:
         self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
-        edge.unread_bytes = lambda: sum(
-            each.unread_bytes + each.unflushed_bytes for each in self._connections
-        )
+        edge.unsent_bytes = self._unsent_bytes
         self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
         self._waiting = 0  # calls that somebody waits for
         self._is_closing = False
@@ -360,6 +358,10 @@ class Listener:
         if waiting and sum(waiting.values()) > most:
             self._edge.counters.limits_hit["direct_unread_bytes_max"] += 1
             max(waiting, key=lambda connection: waiting[connection]).abort()
+
+    def _unsent_bytes(self) -> int:
+        on_their_way = (each.unread_bytes + each.unflushed_bytes for each in self._connections)
+        return self._stream_bytes + sum(on_their_way)
 
     def stream_waits(self, more: int) -> None:
         """Fail the largest of who has most, as long as too much waits for its reader on all connections."""

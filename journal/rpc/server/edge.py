@@ -149,8 +149,8 @@ class Edge:
         self.counters: Counters = node.counters
         self.streams = 0
         self.unsent_offers = 0
-        self.unread_bytes: Callable[[], int] = lambda: 0
-        """Of the replies on all connections."""
+        self.unsent_bytes: Callable[[], int] = lambda: 0
+        """Of the replies and streams on all connections."""
         self.direct_port = 0
         """Of this node; 0: it has none."""
         self.audit = Audit(None)

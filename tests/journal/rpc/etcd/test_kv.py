@@ -277,7 +277,9 @@ def test_a_long_read_gives_up_its_place_in_the_end(node, monkeypatch):
 
 
 @on_a_node(edge=EdgeLimits(direct_unread_bytes_max=12 * 2**20))
-def test_large_reads_that_end_together_do_not_cost_their_client_its_connection(node):
+def test_large_reads_that_end_together_do_not_cost_their_client_its_connection(node, monkeypatch):
+    monkeypatch.setattr(backend, "ROOM_S", 600)
+    monkeypatch.setattr(backend, "LONG_READ_S", 600)
     for number in range(10):
         node.etcd.put(b"%d" % number, bytes(10**6))
     read = node.etcd.channel.unary_unary(

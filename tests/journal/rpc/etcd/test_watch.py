@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
 import grpc
 import pytest
 import trio
 
-from journal.offers import Delete, Put
+from journal.offers import Delete, Offer, Put
 from journal.rpc import methods
 from journal.rpc.etcd import backend, events, watch
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server.edge import EdgeLimits
+from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
 from tests.support.waiting import until
 
@@ -137,3 +142,38 @@ def test_who_asks_for_a_leader_is_sent_away_without_one(node, monkeypatch):
         )
         node.etcd.put(b"a")
         assert keys_of(next(patient)) == [b"a"]
+
+
+@on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
+def test_a_large_value_reaches_many_watches_in_turn(node, monkeypatch):
+    monkeypatch.setattr(backend, "ROOM_S", 600)
+    with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
+        streams = [stack.enter_context(node.etcd.watch(key=b"a")) for _ in range(20)]
+        assert all(next(stream).created for stream in streams)
+
+        def sizes_of(stream):
+            sizes = []
+            while 0 not in sizes:
+                sizes += [len(event.kv.value) for event in next(stream).events]
+            return sizes
+
+        results = readers.map(sizes_of, streams)
+        for size in (10**6, 0):
+            node.etcd.put(b"a", bytes(size))
+        assert [*results] == [[10**6, 0]] * 20
+
+
+@on_a_node
+def test_what_is_committed_while_a_watch_waits_for_room_comes_once(node, monkeypatch):
+    async def await_room(self, _size):
+        monkeypatch.setattr(watch, "LARGE_BYTES", 10**9)
+        await self.commit(Offer((Put(b"etcd/b", b""),)), NOBODY)
+
+    monkeypatch.setattr(watch, "LARGE_BYTES", 0)
+    monkeypatch.setattr(backend.Backend, "await_room", await_room)
+    with node.etcd.watch(**EVERYTHING) as stream:
+        assert next(stream).created
+        node.offer(Put(b"etcd/a", b"1"))
+        assert keys_of(next(stream)) == [b"a", b"b"]
+        node.offer(Put(b"etcd/c", b""))
+        assert keys_of(next(stream)) == [b"c"]
