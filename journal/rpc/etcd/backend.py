@@ -134,7 +134,8 @@ class Backend:
         most = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
         async with self._turn_for_room:  # so only one of thousands looks
             while edge.loop.time() < until:
-                if edge.unsent_bytes() <= max(most * 3 // 4 - size, 0):
+                # Half: what is written of a message counts twice until its last part is.
+                if edge.unsent_bytes() <= max(most // 2 - size, 0):
                     return
                 await asyncio.sleep(_LOOK_S)
 

@@ -276,7 +276,7 @@ def test_a_long_read_gives_up_its_place_in_the_end(node, monkeypatch):
     assert node.etcd.outcome(pb.RangeRequest(**EVERYTHING))[1] == "etcdserver: request timed out"
 
 
-@on_a_node(edge=EdgeLimits(direct_unread_bytes_max=12 * 2**20))
+@on_a_node(edge=EdgeLimits(direct_unread_bytes_max=20 * 2**20))
 def test_large_reads_that_end_together_do_not_cost_their_client_its_connection(node, monkeypatch):
     monkeypatch.setattr(backend, "ROOM_S", 600)
     monkeypatch.setattr(backend, "LONG_READ_S", 600)
