@@ -188,7 +188,8 @@ async def reason_after_saving(keeper, local, size):
 
 def disk_of(folder, free_mib):
     """Of 28 MiB, the agent wants 19.25 free, and 3.5 are allowed regardless."""
-    files = [*folder.glob("jobs/*/*/*"), *folder.glob("t*/**/f")]
+    # Only outputs are looked into: an ended task's other directories may be going at this moment.
+    files = [*folder.glob("jobs/*/*/*"), *folder.glob("t*/.job/output/f")]
     return Mock(free=free_mib * MIB - sum(file.stat().st_size for file in files), total=28 * MIB)
 
 
