@@ -12,7 +12,8 @@ The journal may share it, so the lines follow from the journal's reserve. From m
 6. below ``Lines.needed``: stops every task that explains the loss, without waiting for deletions.
 
 A task that is too quick for all this can leave a machine not ready. Its retries then get no other machine
-(``Gauge.was_filled_by``): one more full disk could be a majority of the journal's.
+(``Gauge.was_filled_by``), and the journal gets the ``ballast``. ``new_files`` has the rules for tasks whose
+writes cannot be seen.
 
 A task is stopped only if that helps: it holds much, or it explains the recent loss. So a disk that somebody
 else has filled costs few tasks, or none.
@@ -24,7 +25,7 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from agent.decide.model import LocalTask
 from cluster.records import StopCode, TaskStatus
@@ -33,6 +34,7 @@ from cluster.records.instances import workload_name
 from cluster.records.tasks import SERVICE_GROUP
 from journal.storage.sizing import free_bytes_needed
 
+K = TypeVar("K")
 MIB = 1 << 20
 INODES_NEEDED = 15_000
 LOOK_S_MIN, LOOK_S_MAX = 0.05, 1.0
@@ -172,10 +174,19 @@ class Gauge:
 
     @property
     def is_low(self) -> bool:
-        return self.is_short or self._free_soon < self.lines.low
+        return self.is_short or self.free_soon < self.lines.low
 
     def refuses(self, workload: Workload) -> bool:
         return self.is_low and workload in self.refused
+
+    def note_stopped(self, workloads: Iterable[Workload], left: int) -> None:
+        """Take in that writers of files that stay were stopped, and what they have left."""
+        self.refused.extend({*workloads}.difference(self.refused))
+        self._spares_up_to = left
+
+    def pressure_on(self, path: str) -> str:
+        """Return the beginning of a reason for a stop."""
+        return f"{DISK_PRESSURE}: the disk of {path} had only {self.resource.shown(self.free)} free"
 
     def was_filled_by(self, use: Use, young: int, lifetime_s: float) -> bool:
         """Say whether the machine would take tasks but for what a brisk task has left at its end.
@@ -189,10 +200,10 @@ class Gauge:
 
     @property
     def _deficit(self) -> float:
-        return self.lines.critical - self._free_soon
+        return self.lines.critical - self.free_soon
 
     @property
-    def _free_soon(self) -> float:
+    def free_soon(self) -> float:
         """A rate counts if it has lasted for two looks: one large file, once written, is no emergency."""
         return self.free - min(self._rates) * STOP_S
 
@@ -212,7 +223,7 @@ class Gauge:
 
     def to_clear(self, uses: Mapping[str, Use]) -> list[str]:
         """Return the stopped tasks whose files have to go: the largest, until there is room."""
-        lacking, tasks = self.lines.low - self._free_soon, []
+        lacking, tasks = self.lines.low - self.free_soon, []
         for task, use in sorted(uses.items(), key=lambda item: -item[1].held):
             if lacking > 0 and self._is_to_be_freed(use):
                 tasks.append(task)
@@ -236,7 +247,7 @@ class Gauge:
                 del mark.uses[task]
             for task, use in _complete(uses).items():
                 mark.uses.setdefault(task, use._replace(kept=0))
-        tasks = self._choose(uses, is_freeing) if self._free_soon < self.lines.kept else []
+        tasks = self._choose(uses, is_freeing) if self.free_soon < self.lines.kept else []
         self._had_deficit = self._deficit > 0
         # After a stop, the next task has to explain a further loss.
         if tasks or (self._marks and self.free - self._marks[-1].free >= self.lines.much):
@@ -255,18 +266,18 @@ class Gauge:
         pairs = {task: (mark.uses[task], use) for task, use in running.items() if task in mark.uses}
         kept = {task: new.kept - old.kept for task, (old, new) in pairs.items()}
         grown = {task: new.held - old.held + kept[task] for task, (old, new) in pairs.items()}
-        suspects = _explaining(grown, loss)
+        suspects = explaining(grown, loss)
         loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
         coming = sum(use.held for use in uses.values() if self._is_to_be_freed(use))
         is_traced, now = bool(suspects), self._at or 0.0
-        writers = _explaining(kept, loss) if is_traced else self._writing_in_step(running)
+        writers = explaining(kept, loss) if is_traced else self._writing_in_step(running)
         if self._deficit <= 0:
             writers = self._brisk_workloads(writers, running, mark, is_traced)
         elif loading:  # no time is left to be certain of a writer, and a pull loses least
             writers = []
         if writers and self._must_stop(writers, running, coming, is_traced):
-            self.refused.extend({running[task].workload for task in writers}.difference(self.refused))
-            self._spares_up_to = _left_by(writers, running, is_traced)
+            workloads = (running[task].workload for task in writers)
+            self.note_stopped(workloads, _left_by(writers, running, is_traced))
             return writers
         if self._deficit <= 0:
             return []
@@ -312,7 +323,7 @@ class Gauge:
         is_certain = is_traced or (matches(recent) and matches(before))
         # A modest writer goes on below ``Lines.kept``, until it has taken more than it leaves to others.
         line = min(lines.kept, lines.recovered + taken_since(before))
-        return is_brisk and is_certain and self._free_soon + coming < line
+        return is_brisk and is_certain and self.free_soon + coming < line
 
     def _over_claims(
         self, running: dict[str, Use], suspects: list[str], deficit: float, spares_idle: bool
@@ -348,7 +359,7 @@ class Gauge:
             loss, known = old.free - new.free, running.keys() & old.uses.keys() & new.uses.keys()
             written = {task: new.uses[task].written - old.uses[task].written for task in known}
             # Who writes much more than was lost is overwriting, as a database does.
-            tasks &= {*_explaining({task: size for task, size in written.items() if size <= 2 * loss}, loss)}
+            tasks &= {*explaining({task: size for task, size in written.items() if size <= 2 * loss}, loss)}
         return sorted(tasks)
 
 
@@ -360,8 +371,8 @@ def _left_by(writers: list[str], uses: Mapping[str, Use], is_traced: bool) -> in
     return sum(uses[task].kept if is_traced else uses[task].written for task in writers if task in uses)
 
 
-def _explaining(amounts: Mapping[str, int], loss: int) -> list[str]:
-    """Return the tasks with the largest amounts, if all together make up half of a loss."""
+def explaining(amounts: Mapping[K, int], loss: int) -> list[K]:
+    """Return those with the largest amounts, if all together make up half of a loss."""
     if not loss or 2 * sum(max(amount, 0) for amount in amounts.values()) < loss:
         return []
     largest = max(amounts.values())
@@ -406,11 +417,13 @@ def under_pressure(gauge: Gauge, path: str, use: Use, elsewhere: str) -> str:
     claim = f" with {claim}" if gauge.resource.is_bytes else ""
     what = f"held {shown(use.held)}{claim}" if use.held >= gauge.lines.much else "was filling it"
     what = "was fetching its image or inputs" if use.is_loading else what
-    elsewhere = "".join(filter(str.isprintable, elsewhere[:200]))  # a file's name need not be UTF-8
-    where = f"; it wrote to {elsewhere}" if elsewhere and use.kept > use.held else ""
-    return (
-        f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free, and the task {what}{where}"
-    )
+    where = f"; it wrote to {printable(elsewhere)}" if elsewhere and use.kept > use.held else ""
+    return f"{gauge.pressure_on(path)}, and the task {what}{where}"
+
+
+def printable(path: str) -> str:
+    """A file's name need not be UTF-8."""
+    return "".join(filter(str.isprintable, path[:200]))
 
 
 def family_use(held: int, tasks: Collection[Use], *, is_complete: bool) -> Use:
@@ -421,11 +434,8 @@ def family_use(held: int, tasks: Collection[Use], *, is_complete: bool) -> Use:
 
 
 def family_under_pressure(gauge: Gauge, path: str, use: Use) -> str:
-    shown = gauge.resource.shown
-    return (
-        f"{DISK_PRESSURE}: the disk of {path} had only {shown(gauge.free)} free,"
-        f" and the task's family held {shown(use.held)} in /tmp or /var/tmp"
-    )
+    held = gauge.resource.shown(use.held)
+    return f"{gauge.pressure_on(path)}, and the task's family held {held} in /tmp or /var/tmp"
 
 
 def refusal(gauge: Gauge, path: str) -> str:

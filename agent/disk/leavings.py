@@ -1,4 +1,4 @@
-"""Finds what ended tasks have left outside their own directories, however quickly they wrote that."""
+"""Finds what tasks have left outside their own directories, however quickly they wrote that."""
 
 from __future__ import annotations
 
@@ -7,21 +7,37 @@ import re
 import time
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from agent.decide.disk import BYTES, INODES, Resource
+from agent.decide.disk import BYTES, INODES, MIB, Resource
 from agent.decide.model import LocalTask
 from agent.disk import created
 from agent.disk.meter import BLOCK_BYTES, Amounts, entries
 from agent.host.folder import volume_directory
 
+K = TypeVar("K")
 SEARCH_S = 3.0
 NAMED_MAX = 100
 _PATH = re.compile(r"""'(/[^']+)'|"(/[^"]+)"|(?<![\w./])(/[^\s'";|&<>()]+)""")
+
+
+class Writer(NamedTuple):
+    """A task, and where its files can be."""
+
+    local: LocalTask
+    volumes: set[str]
+    paths: set[str]
+    """With its volumes."""
+    user: int | None
+    """Of a confined process. None: its files may be anybody's."""
+    has_temporary: bool
+    """Whether it writes to the machine's temporary directories like any other program."""
+    started_at: float
+    ended_at: float
 
 
 class Search(NamedTuple):
@@ -51,11 +67,7 @@ class Left:
         self.largest = max(self.largest, largest)
 
 
-def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
-    """Return its volumes, and of a process its working directory and the paths that its command names.
-
-    A job's command begins by entering the directory of the job's file.
-    """
+def volumes_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
     mounts = (mount for container in local.containers for mount in container.mount_points)
     written = {mount.source_volume for mount in mounts if not mount.read_only}
     paths = []
@@ -65,6 +77,15 @@ def paths_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]
         else:
             paths.append(str(volume_directory(agent_folder, volume.name)))
             paths += [f"{engine_path}/volumes/{volume.name}"] if engine_path else []
+    return {*paths}
+
+
+def places_of(local: LocalTask) -> set[str]:
+    """Return a process's working directory and the paths that its command names.
+
+    A job's command begins by entering the directory of the job's file.
+    """
+    paths = list[str]()
     for container in local.containers if local.is_process else ():
         named = dict.fromkeys(map("".join, _PATH.findall(" ".join(container.argv))))
         paths += container.working_directory, *[*named][:NAMED_MAX]
@@ -77,10 +98,35 @@ def names(local: LocalTask, path: str) -> bool:
     return bool(path) and any(word.search(" ".join(container.argv)) for container in local.containers)
 
 
-def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection[int]) -> dict[str, Left]:
+def is_anothers(path: str, suspect: LocalTask, others: Iterable[Writer]) -> bool:
+    """Say whether other work that could have made a file names it, and the suspect does not. Blocks."""
+    if names(suspect, path):
+        return False
+    above = {path, *map(str, Path(path).parents)}
+    try:
+        owner = os.lstat(path).st_uid
+    except OSError:
+        return False
+    return any(
+        names(other.local, path)
+        and other.user in (None, owner)
+        and above & created.real_paths([*other.paths, *(created.TEMPORARY if other.local.is_process else ())])
+        for other in others
+    )
+
+
+def find(
+    searches: Mapping[K, Search],
+    left_out: Path,
+    devices: Collection[int],
+    *,
+    seconds: float = SEARCH_S,
+    sizes: dict[created.FileId, int] | None = None,
+) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
-    A full disk makes many tasks fail together, so one walk serves all.
+    A full disk makes many tasks fail together, so one walk serves all. ``sizes``: of the large files that
+    earlier walks saw changing. With them, what an older file has gained since then counts too.
     """
     temporary = created.real_paths(created.TEMPORARY)
     named = {path for each in searches.values() for path in (*each.paths, *each.of_others)}
@@ -93,8 +139,8 @@ def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection
         others = set[str]().union(*map(real.__getitem__, search.of_others))
         counted[task] = [top for top in tops if lineage[top] & own and not lineage[top] & others]
     starts = sorted(search.started_at for search in searches.values())
-    skipped = tops | created.real_paths([str(tasks_folder)])
-    young = _young(set[str]().union(*counted.values()), skipped, starts, devices)
+    skipped = tops | created.real_paths([str(left_out)])
+    young = _young(set[str]().union(*counted.values()), skipped, starts, devices, seconds, sizes)
     left = {task: Left() for task in searches}
     for task, search in searches.items():
         for top in counted[task]:
@@ -105,7 +151,12 @@ def find(searches: Mapping[str, Search], tasks_folder: Path, devices: Collection
 
 
 def _young(
-    tops: Collection[str], skipped: Collection[str], starts: list[float], devices: Collection[int]
+    tops: Collection[str],
+    skipped: Collection[str],
+    starts: list[float],
+    devices: Collection[int],
+    seconds: float,
+    sizes: dict[created.FileId, int] | None,
 ) -> dict[str, dict[tuple[float, int], Left]]:
     """Return the files of each top by the last of ``starts`` before their birth, and by user.
 
@@ -114,19 +165,30 @@ def _young(
     young: dict[str, dict[tuple[float, int], Left]] = {top: defaultdict(Left) for top in tops}
     passed = created.being_written(devices) if tops else set()
     walks = deque((top, _files_at(top, skipped, devices)) for top in tops)
-    until = time.monotonic() + SEARCH_S
+    until = time.monotonic() + seconds
     while walks and time.monotonic() < until:
         top, walk = walks.popleft()
         if (entry := next(walk, None)) is None:
             continue
         walks.append((top, walk))
         path, facts = entry
-        is_new = facts.st_ctime > starts[0] and created.file_id(facts) not in passed
-        if is_new and (earlier := bisect_left(starts, created.born_at(path))):
-            passed.add(created.file_id(facts))
-            device, size = facts.st_dev, facts.st_blocks * BLOCK_BYTES
-            amounts = {(device, BYTES): size, (device, INODES): 1}
-            young[top][starts[earlier - 1], facts.st_uid].add(amounts, (size, path))
+        if facts.st_ctime <= starts[0]:
+            continue
+        file, size = created.file_id(facts), facts.st_blocks * BLOCK_BYTES
+        gained = 0
+        if sizes is not None and size >= MIB:
+            gained, sizes[file] = size - sizes.get(file, size), size
+        if file in passed:
+            continue
+        if earlier := bisect_left(starts, created.born_at(path)):
+            amounts = {(facts.st_dev, BYTES): size, (facts.st_dev, INODES): 1}
+        elif gained > 0:
+            earlier, amounts = bisect_left(starts, facts.st_ctime), {(facts.st_dev, BYTES): gained}
+        else:
+            continue
+        if facts.st_nlink > 1:
+            passed.add(file)
+        young[top][starts[earlier - 1], facts.st_uid].add(amounts, (size, path))
     return young
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -13,9 +12,11 @@ from typing import Self
 import trio
 
 from agent.decide import disk
+from agent.decide.ballast import is_due, is_starved, ration
 from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
-from agent.disk import created, families, places
+from agent.decide.reserve import ReserveFor
+from agent.disk import ballast, created, families, places
 from agent.disk.layers import Layers
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.disk.writers import OpenFile
@@ -24,6 +25,7 @@ from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
 from agent.features.directories import JobDirectories
 from agent.features.disk_fillers import DiskFillers, Watch
+from agent.features.disk_searches import DiskSearches
 from agent.host.folder import VOLUMES
 from cluster.records import DesiredStatus, TaskStatus
 
@@ -37,6 +39,8 @@ VOLUMES_S = 60.0
 """While there is room, pinned volumes are measured this often; those of a young task more often."""
 CACHES_S, CACHES_WAIT_S = 60.0, 10.0
 """How often caches are emptied while room is low, and how long a task that does not grow waits for that."""
+BALLAST_S = 30.0
+"""How often the ballast is brought to its size while there is room."""
 START_S = 1.0
 """How long a task may have run when its start is noted."""
 
@@ -67,7 +71,16 @@ class Disk(Feature):
         self._family_files = families.FamilyFiles(context.folder.path)
         self._final: set[str] = set()
         """Tasks that were measured after their end."""
-        self._fillers = DiskFillers(context, self._watches, self._devices, engine_path, self._has_ended)
+        self._fillers = DiskFillers(
+            context, self._watches, self._devices, engine_path, self._started_at, self._has_ended
+        )
+        is_server, device = (
+            context.options.reserve_for is ReserveFor.SERVER,
+            _device(str(context.folder.path)),
+        )
+        self._ballasted = [watch for watch in self._watches if is_server and watch.device == device]
+        self._ballast_at = float("-inf")
+        self._starved_at: dict[disk.Resource, float] = {}
         self._last_uses: list[dict[str, Use]] = [{} for _ in self._watches]
         """By watch. Meters cannot be asked while they measure."""
         self._evicted: set[str] = set()
@@ -78,6 +91,7 @@ class Disk(Feature):
         for local in self._agent.local.values():
             self.before_write(local)
         self._look()
+        self._searches = DiskSearches(context, self._watches, self._devices, self._fillers, self._evict)
 
     @classmethod
     async def open(cls, context: Context) -> Self:
@@ -109,6 +123,7 @@ class Disk(Feature):
     def on_stop(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
         """Hold the report back, and so the retry, until schedulers know whether it has filled a disk."""
         if local.id not in self._fillers.examined:
+            self._fillers.ended_at.setdefault(local.id, status.stopped_at or time.time())
             if local.id not in self._started_at or not self._is_short_now():
                 return status
             started_at = self._started_at[local.id]
@@ -122,7 +137,7 @@ class Disk(Feature):
         """A task can take all the room and end between two looks. Not always looking keeps the rates true."""
         for path, _, gauge in self._watches:
             with suppress(OSError):
-                if not gauge.is_short and _room(path, gauge)[0] < gauge.lines.short:
+                if not gauge.is_short and ballast.room(path, gauge)[0] < gauge.lines.short:
                     self._look()
         return any(gauge.is_short for *_, gauge in self._watches)
 
@@ -132,7 +147,7 @@ class Disk(Feature):
         self._started_at.pop(local.id, None)
 
     async def run(self) -> None:
-        due_at, gauges = 0.0, [watch.gauge for watch in self._watches]
+        due_at, is_done, gauges = 0.0, False, [watch.gauge for watch in self._watches]
         while True:
             self._look()
             began = trio.current_time()
@@ -140,13 +155,36 @@ class Disk(Feature):
                 is_done = await self._round()
                 rest_s = min(max(LOOK_S_MAX, MEASURING_PART * (trio.current_time() - began)), REST_S_MAX)
                 due_at = began + (0 if any(gauge.is_short for gauge in gauges) and not is_done else rest_s)
+            self._searches.tend()
+            await self._tend_ballast(is_settled=is_done and not self._searches.is_under_way)
             await trio.sleep(min(gauge.pause_s for gauge in gauges))
+
+    async def _tend_ballast(self, *, is_settled: bool) -> None:
+        """``is_settled``: whoever is known to take room is dead, and its files are gone if they go."""
+        now, folder = trio.current_time(), self.context.folder.path
+        if is_time := now >= self._ballast_at + BALLAST_S:
+            self._ballast_at = now
+        for watch in self._ballasted:
+            path, _, gauge = watch
+            if not is_starved(gauge, gauge.free):
+                self._starved_at.pop(gauge.resource, None)
+                if is_time:
+                    await trio.to_thread.run_sync(ballast.take, folder, gauge, abandon_on_cancel=True)
+            elif is_due(now - self._starved_at.setdefault(gauge.resource, now), is_settled=is_settled):
+                del self._starved_at[gauge.resource]
+                if given := await trio.to_thread.run_sync(
+                    ballast.give, folder, gauge, abandon_on_cancel=True
+                ):
+                    self._searches.note_given(watch, min(given, ration(gauge)))
+                    self.context.log.warning(
+                        "disk.ballast_given", path=path, room=gauge.resource.shown(given)
+                    )
 
     def _look(self) -> None:
         """Read how much is free, and say whether the agent takes tasks."""
         for path, _, gauge in self._watches:
             with suppress(OSError):
-                gauge.observe(trio.current_time(), *_room(path, gauge))
+                gauge.observe(trio.current_time(), *ballast.room(path, gauge))
         low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
         self._agent.presence.set_warning("; ".join(low), source="disk")
         self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
@@ -353,6 +391,7 @@ class Disk(Feature):
         """``short``: what there is too little of; None: the task is over its claim."""
         if task not in self._evicted and not self._has_ended(task):
             self._evicted.add(task)
+            self._fillers.ended_at[task] = time.time()
             self.context.log.warning("task.evicted", task=task, reason=reason)
             self._agent.evict(task, reason)
             others = (meter for other, meter in self._meters.items() if other not in self._evicted)
@@ -413,14 +452,6 @@ class Disk(Feature):
                 await context.runtimes.docker.images.collect(context.options.images, is_low)
         except (DockerError, OSError) as error:
             context.log.warning("disk.not_freed", reason=str(error))
-
-
-def _room(path: str, gauge: Gauge) -> tuple[int, int]:
-    """Return how much is free, and of how much."""
-    facts = os.statvfs(path)
-    if gauge.resource is BYTES:
-        return facts.f_bavail * facts.f_frsize, facts.f_blocks * facts.f_frsize
-    return facts.f_favail, facts.f_files
 
 
 def _device(path: str) -> int:

@@ -6,15 +6,15 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from pathlib import Path
 from typing import NamedTuple
 
 import trio
 
 from agent.decide import disk
-from agent.decide.disk import Gauge, Use
+from agent.decide.disk import Gauge, Use, Workload
 from agent.decide.model import LocalTask
-from agent.disk import created, leavings
+from agent.disk import leavings
+from agent.disk.leavings import Left, Search, Writer
 from agent.features import Context
 from agent.process import accounts
 from cluster.records import TaskStatus
@@ -48,20 +48,24 @@ class DiskFillers:
         watches: Sequence[Watch],
         devices: Collection[int],
         engine_path: str,
+        started_at: Mapping[str, float],
         has_ended: Callable[[str], bool],
     ) -> None:
         self._context, self._watches, self._devices = context, watches, devices
-        self._engine_path, self._has_ended = engine_path, has_ended
+        self._engine_path, self._started_at, self._has_ended = engine_path, started_at, has_ended
         self.examined: dict[str, bool] = {}
         """By task: whether that is over, so that its stop may be reported."""
-        self._ended_at: dict[str, float] = {}
+        self.ended_at: dict[str, float] = {}
+        """By the wall clock."""
+        self.blamed: set[str] = set()
+        """Tasks that were stopped for new files: those count against them, wherever they are."""
         self._waiting: dict[str, Ended] = {}
         self._turn = trio.Lock()
 
     def examine(self, local: LocalTask, status: TaskStatus, started_at: float, uses: Sequence[Use]) -> None:
-        self._ended_at[local.id] = status.stopped_at or time.time()
-        lifetime_s = self._ended_at[local.id] - started_at
-        is_suspect = disk.is_suspect(local, status, lifetime_s)
+        self.ended_at[local.id] = status.stopped_at or time.time()
+        lifetime_s = self.ended_at[local.id] - started_at
+        is_suspect = local.id in self.blamed or disk.is_suspect(local, status, lifetime_s)
         self.examined[local.id] = False
         self._waiting[local.id] = Ended(local, started_at, lifetime_s, uses, is_suspect)
         if len(self._waiting) == 1:
@@ -69,66 +73,80 @@ class DiskFillers:
 
     def forget(self, task: str) -> None:
         self.examined.pop(task, None)
-        self._ended_at.pop(task, None)
+        self.ended_at.pop(task, None)
+        self.blamed.discard(task)
+
+    def writers(self, since: float, also: Collection[LocalTask] = ()) -> dict[str, Writer]:
+        """Return the tasks that have run after a time, and ``also``, which may have been removed."""
+        agent, folder = self._context.agent, self._context.folder.path
+        users, writers = {family: user for user, family in accounts.recorded(folder).items()}, {}
+        for local in (*(each for each in agent.local.values() if self._end_of(each.id) > since), *also):
+            is_confined = local.task.confined or agent.confinement is not None
+            has_user = local.is_process and is_confined and not any(each.user for each in local.containers)
+            volumes = leavings.volumes_of(local, folder, self._engine_path)
+            writers[local.id] = Writer(
+                local,
+                volumes,
+                volumes | leavings.places_of(local),
+                users.get(local.definition.family) if has_user else None,
+                # A confined process's temporary files have an owner of their own, and are deleted.
+                local.is_process and not is_confined,
+                self._started_at.get(local.id, inf),
+                self._end_of(local.id),
+            )
+        return writers
+
+    def _end_of(self, task: str) -> float:
+        return self.ended_at.get(task, -inf if self._has_ended(task) else inf)
 
     async def _examine_waiting(self) -> None:
         async with self._turn:
             tasks, self._waiting = self._waiting, {}
-            young = {task: leavings.Left() for task in tasks}
+            young = {task: Left() for task in tasks}
             with suppress(OSError):
-                arguments = self._searches(tasks), self._context.folder.path / "tasks", self._devices
-                young = await trio.to_thread.run_sync(leavings.find, *arguments, abandon_on_cancel=True)
+                since = min((ended.started_at for ended in tasks.values()), default=inf)
+                writers = {
+                    task: writer
+                    for task, writer in self.writers(since, [ended.local for ended in tasks.values()]).items()
+                    # One that ended while there was room has not filled the disk.
+                    if task in tasks or task in self.examined or not self._has_ended(task)
+                }
+                young = await trio.to_thread.run_sync(self._search, tasks, writers, abandon_on_cancel=True)
         async with trio.open_nursery() as nursery:
             for task, ended in tasks.items():
                 nursery.start_soon(self._judge, ended, young[task])
 
-    def _searches(self, tasks: Mapping[str, Ended]) -> dict[str, leavings.Search]:
-        folder, writers = self._context.folder.path, dict[tuple[disk.Workload, str], float]()
-        for other in self._context.agent.local.values():
-            ended_at = self._end_of(other.id)
-            for path in leavings.paths_of(other, folder, self._engine_path) if ended_at > -inf else ():
-                key = disk.workload_of(other), path
-                writers[key] = max(writers.get(key, -inf), ended_at)
-        searches, users = {}, {family: user for user, family in accounts.recorded(folder).items()}
+    def _search(self, tasks: Mapping[str, Ended], writers: Mapping[str, Writer]) -> dict[str, Left]:
+        """Blocks."""
+        until = dict[tuple[Workload, str], float]()
+        for writer in writers.values():
+            for path in writer.paths:
+                key = disk.workload_of(writer.local), path
+                until[key] = max(until.get(key, -inf), writer.ended_at)
+        searches = {}
         for task, (local, started_at, *_, is_suspect) in tasks.items():
-            own = disk.workload_of(local)
-            others = (
-                path for (workload, path), until in writers.items() if workload != own and until > started_at
-            )
-            is_confined = local.task.confined or self._context.agent.confinement is not None
-            has_own_user = (
-                local.is_process and is_confined and not any(each.user for each in local.containers)
-            )
-            searches[task] = leavings.Search(
+            own, writer = disk.workload_of(local), writers[task]
+            others = (path for (workload, path), end in until.items() if workload != own and end > started_at)
+            searches[task] = Search(
                 started_at,
-                leavings.paths_of(local, folder, self._engine_path),
+                writer.paths,
                 of_others=() if is_suspect else {*others},
-                # A confined process's temporary files have an owner of their own, and are deleted.
-                has_temporary=is_suspect and local.is_process and not is_confined,
-                user=users.get(local.definition.family) if has_own_user else None,
+                has_temporary=is_suspect and writer.has_temporary,
+                user=writer.user,
             )
-        return searches
+        young = leavings.find(searches, self._context.folder.path / "tasks", self._devices)
+        for task, (local, started_at, *_) in tasks.items():
+            beside = (
+                other
+                for other in writers.values()
+                if disk.workload_of(other.local) != disk.workload_of(local) and other.ended_at > started_at
+            )
+            if young[task].amounts and leavings.is_anothers(young[task].largest[1], local, beside):
+                young[task] = Left()
+        return young
 
-    def _end_of(self, task: str) -> float:
-        """One that has ended before the disk was short counts as long gone."""
-        return self._ended_at.get(task, -inf if self._has_ended(task) else inf)
-
-    def _is_anothers(self, path: str, ended: Ended) -> bool:
-        """Say whether a file is named by other work that could have made it, and not by its own command."""
-        folder, own = self._context.folder.path, disk.workload_of(ended.local)
-        above = {path, *map(str, Path(path).parents)}
-        return not leavings.names(ended.local, path) and any(
-            leavings.names(other, path)
-            and above
-            & created.real_paths([*leavings.paths_of(other, folder, self._engine_path), *created.TEMPORARY])
-            for other in self._context.agent.local.values()
-            if disk.workload_of(other) != own and self._end_of(other.id) > ended.started_at
-        )
-
-    async def _judge(self, ended: Ended, young: leavings.Left) -> None:
+    async def _judge(self, ended: Ended, young: Left) -> None:
         agent, local = self._context.agent, ended.local
-        if young.amounts and self._is_anothers(young.largest[1], ended):
-            young = leavings.Left()
         for (path, device, gauge), use in zip(self._watches, ended.uses, strict=True):
             if gauge.was_filled_by(use, young.amounts[device, gauge.resource], ended.lifetime_s):
                 self._context.log.warning(

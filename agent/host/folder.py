@@ -8,6 +8,7 @@
 ``tasks/<task>/<container>/``           what ``agent.supervisor`` keeps of a container
 ``redo/``                               recent writes, for after a power loss
 ``trash/``                              large directories of removed tasks, until they are deleted
+``ballast/``                            room set aside for the journal (``agent.decide.ballast``)
 ``jobs/``, ``fetched/``                 jobs' outputs and checkpoints (``agent.directories``)
 ``fetcher/``                            what fetches a container's files (``agent.mesos.kit``)
 ``usage.history``                       a day of tasks' usage (``cluster.measure.frames``)
@@ -45,6 +46,7 @@ from journal.types import Revision
 VOLUMES = "volumes"
 VOLUME_DATA = "data"
 TRASH = "trash"
+BALLAST = "ballast"
 FORMAT = 1
 STOP_MARK = stat.S_IXUSR
 """In the mode of a ``task.json``."""

@@ -58,8 +58,8 @@ def _introspection_address(text: str) -> str:
 @option(
     "--reserve-for",
     type=click.Choice(["worker", "server"]),
-    help="Keep CPU, memory and processes for the system and Synod's programs; a server keeps more. All tasks "
-    "together are then limited to the memory that is offered.",
+    help="Keep CPU, memory and processes for the system and Synod's programs; a server keeps more, and "
+    "disk space for its journal. All tasks together are then limited to the memory that is offered.",
 )
 @resource_option("Custom resource that tasks can claim, such as GPU=2")
 @option(

@@ -31,11 +31,12 @@ def small_disk(folder: Path, mib: int) -> Iterator[Callable[[int], None]]:
 
 
 @contextmanager
-def small_ext4(folder: Path, mib: int, inodes: int) -> Iterator[None]:
+def small_ext4(folder: Path, mib: int, inodes: int, root_percent: int = 0) -> Iterator[None]:
     """Mount a file system on a block device: there the kernel counts what each process writes."""
     folder.mkdir()
     image = folder.with_suffix(".img")
-    make = ["/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-N", str(inodes), str(image), f"{mib}M"]
+    make = ["/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", str(root_percent), "-N", str(inodes)]
+    make += [str(image), f"{mib}M"]
     subprocess.run(make, check=True, capture_output=True)
     subprocess.run(["mount", "-o", "loop", str(image), str(folder)], check=True)
     try:

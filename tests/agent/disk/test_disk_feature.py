@@ -55,11 +55,12 @@ class Machine:
         folder.mkdir()
 
     @asynccontextmanager
-    async def running(self):
+    async def running(self, reserve_for=None):
         """What the feature does in the background is done at the end."""
         async with trio.open_nursery() as nursery:
             context = Mock(agent=self.agent, engine=None, nursery=nursery, runtimes=Mock(docker=None))
             context.folder.path, context.options.task_file_systems = self.folder, {}
+            context.options.reserve_for = reserve_for
             context.feature.return_value = AsyncMock(is_fetching_for=self.fetching.__contains__)
             self.disk = Disk(context, "", "")
             yield
@@ -361,6 +362,21 @@ async def test_a_file_that_only_a_neighbours_command_names_is_the_neighbours(
         put(tmp_path / "project/big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 0) == has_filled
+
+
+async def test_a_confined_neighbour_does_not_answer_for_a_file_that_is_not_its_users(
+    machine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(accounts, "recorded", lambda _folder: {os.getuid() + 1: "other"})
+    task, other = (
+        working_in(tmp_path / "project", "one"),
+        working_in(tmp_path / "project", "other", "cat big"),
+    )
+    async with machine.running():
+        machine.start(task), machine.start(replace(other, task=replace(other.task, confined=True)))
+        put(tmp_path / "project/big", 20)
+        machine.free = LINES.critical
+        assert await machine.end(task, 0)
 
 
 @pytest.mark.parametrize("is_its_own", [False, True])

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import threading
 from contextlib import ExitStack
 
@@ -117,6 +118,14 @@ def test_files_in_its_real_directory_stay_and_temporary_ones_go(machine):
     assert "it wrote to" in machine.fails(APPEND.replace(">> big", f"| tee {temporary} >> big"))
     until(lambda: not temporary.exists())
     big.unlink()
+
+
+def test_a_task_that_makes_empty_files_in_its_real_directory_is_stopped(machine):
+    touching = "mkdir out; for n in $(seq 999); do seq -f out/$n.%g 100 | xargs touch; sleep 0.1; done"
+    machine.submit(touching)
+    until(lambda: "new files were filling it" in machine.attempts())
+    assert "inodes free" in machine.attempts()
+    shutil.rmtree(machine.job.with_name("out"))
 
 
 def test_a_pinned_volume_stays(machine):

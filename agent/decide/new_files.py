@@ -1,0 +1,81 @@
+"""Who fills a disk with files that are never seen open: empty ones, or ones that are only allocated. PURE.
+
+No counter of a process shows those. So after each loss of room, the places where tasks may write are searched
+for new files. That is weaker evidence than a ``Gauge`` has, and it takes more of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from agent.decide.disk import BRISK_S, Gauge, Workload, explaining, printable
+
+
+class NewFiles(NamedTuple):
+    """What has appeared of one resource, since the last search began, where a workload may write."""
+
+    own: int
+    """Its own user's, or in volumes that no other work here writes to."""
+    nearby: int
+    """With what anybody may have made."""
+    started_at: float = 0.0
+    """Of its newest task."""
+    is_running: bool = True
+
+
+class Loss(NamedTuple):
+    """Since the last search began. Room may go on being lost during this one."""
+
+    at_start: int
+    at_end: int
+    seconds: float
+
+
+@dataclass
+class Suspects:
+    """Of one gauge: the workloads whose new files matched the last loss."""
+
+    gauge: Gauge
+    _taken: dict[Workload, int] = field(default_factory=dict)
+    """By their own files, in all the losses in a row that those have matched."""
+    _nearby: set[Workload] = field(default_factory=set)
+
+    def clear(self) -> None:
+        self._taken, self._nearby = {}, set()
+
+    def culprits(self, files: Mapping[Workload, NewFiles], loss: Loss) -> list[Workload]:
+        """Take in a search; return the workloads to stop."""
+        if loss.at_start < self.gauge.lines.much:
+            return []
+        # Who has made much more than was lost deletes as well, as a database does.
+        most = 2 * max(loss.at_start, loss.at_end)
+        own = {workload: new.own for workload, new in files.items() if new.own <= most}
+        taken = {each: self._taken.get(each, 0) + own[each] for each in explaining(own, loss.at_start)}
+        nearby = {workload for workload, new in files.items() if loss.at_start <= 2 * new.nearby <= 2 * most}
+        if taken:
+            culprits = [each for each in taken if self._must_stop(each, files[each], taken[each], loss)]
+        else:
+            culprits = self._likeliest(nearby, files)
+        self._taken, self._nearby = taken, set() if culprits else nearby
+        return culprits
+
+    def _must_stop(self, workload: Workload, new: NewFiles, taken: int, loss: Loss) -> bool:
+        """One loss may be all that it wants, and stopping it frees nothing."""
+        gauge, lines = self.gauge, self.gauge.lines
+        is_brisk = new.own * BRISK_S >= lines.much * loss.seconds
+        line = max(min(lines.kept, lines.recovered + taken) if is_brisk else 0, lines.critical)
+        return new.is_running and gauge.free_soon < (line if workload in self._taken else lines.needed)
+
+    def _likeliest(self, nearby: set[Workload], files: Mapping[Workload, NewFiles]) -> list[Workload]:
+        """The newest goes first. If one has just ended, it may have been that, and no further ones start."""
+        is_urgent = self.gauge.free_soon < self.gauge.lines.critical
+        if not is_urgent or not all(files[workload].is_running for workload in nearby):
+            return []
+        return sorted(nearby & self._nearby, key=lambda workload: (files[workload].started_at, workload))[-1:]
+
+
+def under_pressure(gauge: Gauge, path: str, largest: str) -> str:
+    where = f"where the task writes, such as {printable(largest)}"
+    return f"{gauge.pressure_on(path)}, and new files were filling it {where}"

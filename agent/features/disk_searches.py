@@ -1,0 +1,145 @@
+"""Searches for new files after each loss of room, and stops who makes them (``agent.decide.new_files``)."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+import trio
+
+from agent.decide import disk, new_files
+from agent.decide.disk import BRISK_S, Workload
+from agent.decide.new_files import Loss, NewFiles, Suspects
+from agent.disk import leavings
+from agent.disk.created import FileId
+from agent.disk.leavings import Left, Search, Writer
+from agent.features import Context
+from agent.features.disk_fillers import DiskFillers, Watch
+
+SEARCH_S = 10.0
+CLOCK_TICK_S = 0.02
+"""The clock that dates files may be this far behind."""
+SIZES_MAX = 100_000
+OWN, NEARBY = "own", "nearby"
+
+Crews = Mapping[Workload, Sequence[Writer]]
+
+
+class _Moment(NamedTuple):
+    at: float
+    """By the wall clock."""
+    free: list[int]
+    """By watch."""
+
+
+class DiskSearches:
+    """Part of the feature ``Disk``. One search runs at a time, beside the rounds."""
+
+    def __init__(
+        self,
+        context: Context,
+        watches: Sequence[Watch],
+        devices: Collection[int],
+        fillers: DiskFillers,
+        evict: Callable[[str, str, Watch], None],
+    ) -> None:
+        self._context, self._watches, self._devices = context, watches, devices
+        self._fillers, self._evict = fillers, evict
+        self._suspects = [Suspects(watch.gauge) for watch in watches]
+        self._sizes: dict[FileId, int] = {}
+        self._since = self._now()
+        self.is_under_way = False
+
+    def _now(self) -> _Moment:
+        return _Moment(time.time() - CLOCK_TICK_S, [watch.gauge.free for watch in self._watches])
+
+    def note_given(self, watch: Watch, amount: int) -> None:
+        """Take in that room was made. A task may take it before any look has seen it."""
+        self._since.free[self._watches.index(watch)] += amount
+
+    def tend(self) -> None:
+        """Call it just after a look at the disks."""
+        if self.is_under_way:
+            return
+        now = self._now()
+        losses = [
+            (gauge, before - gauge.free)
+            for (*_, gauge), before in zip(self._watches, self._since.free, strict=True)
+            if gauge.is_watched
+        ]
+        is_critical = any(gauge.free < gauge.lines.critical for gauge, _ in losses)
+        if any(loss >= gauge.lines.much for gauge, loss in losses):
+            self.is_under_way = True
+            self._context.nursery.start_soon(self._search, self._since, now)
+            self._since = now._replace(free=[*now.free])
+        elif any(-loss >= gauge.lines.much for gauge, loss in losses):
+            self._since = now
+        elif not losses or not (is_critical or 0 <= now.at - self._since.at < BRISK_S):
+            self._since = now
+            self._sizes.clear()
+            for suspects in self._suspects:
+                suspects.clear()
+
+    async def _search(self, since: _Moment, start: _Moment) -> None:
+        with suppress(OSError):
+            crews = defaultdict[Workload, list[Writer]](list)
+            for writer in self._fillers.writers(since.at).values():
+                if writer.paths and writer.started_at < inf:
+                    crews[disk.workload_of(writer.local)].append(writer)
+            if len(self._sizes) > SIZES_MAX:
+                self._sizes.clear()
+            left = await trio.to_thread.run_sync(partial(self._find, crews, since.at), abandon_on_cancel=True)
+            for watch, suspects, before, free in zip(
+                self._watches, self._suspects, since.free, start.free, strict=True
+            ):
+                loss = Loss(before - free, before - watch.gauge.free, time.time() - since.at)
+                self._judge(watch, suspects, crews, left, loss)
+        self.is_under_way = False
+
+    def _find(self, crews: Crews, since: float) -> dict[tuple[Workload, str], Left]:
+        """Blocks."""
+        paths = {workload: {path for each in crew for path in each.paths} for workload, crew in crews.items()}
+        searches = {}
+        for workload, crew in crews.items():
+            user, born_after = crew[0].user, max(since, min(writer.started_at for writer in crew))
+            own = {path for each in crew for path in each.volumes} if user is None else paths[workload]
+            rivals = (other for other in crews if other != workload and user in (None, crews[other][0].user))
+            of_others = set[str]().union(*map(paths.__getitem__, rivals)) if own else ()
+            searches[workload, OWN] = Search(born_after, own, of_others, user=user)
+            searches[workload, NEARBY] = Search(born_after, paths[workload], user=user)
+        folder = self._context.folder.path
+        return leavings.find(searches, folder, self._devices, seconds=SEARCH_S, sizes=self._sizes)
+
+    def _judge(
+        self,
+        watch: Watch,
+        suspects: Suspects,
+        crews: Crews,
+        left: Mapping[tuple[Workload, str], Left],
+        loss: Loss,
+    ) -> None:
+        path, device, gauge = watch
+        running = {
+            workload: [each.local.id for each in crew if each.local.id not in self._fillers.ended_at]
+            for workload, crew in crews.items()
+        }
+        files = {
+            workload: NewFiles(
+                own=left[workload, OWN].amounts[device, gauge.resource],
+                nearby=left[workload, NEARBY].amounts[device, gauge.resource],
+                started_at=max(writer.started_at for writer in crew),
+                is_running=bool(running[workload]),
+            )
+            for workload, crew in crews.items()
+        }
+        for workload in suspects.culprits(files, loss):
+            gauge.note_stopped([workload], files[workload].nearby)
+            reason = new_files.under_pressure(gauge, path, left[workload, NEARBY].largest[1])
+            for task in running[workload]:
+                self._fillers.blamed.add(task)
+                self._evict(task, reason, watch)

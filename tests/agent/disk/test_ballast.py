@@ -1,0 +1,101 @@
+"""The room that a server's agent holds for the journal: its rules, and on a real file system."""
+
+import os
+from contextlib import suppress
+from itertools import count
+
+import pytest
+import trio
+
+from agent.decide import ballast
+from agent.decide.disk import BYTES, INODES, MIB, Gauge, lines_of
+from agent.decide.reserve import ReserveFor
+from agent.disk.ballast import room
+from tests.agent.disk.test_disk_feature import Machine
+from tests.agent.disk.test_new_files import mounting
+from tests.support.small_disk import small_ext4
+from tests.support.waiting import eventually
+
+GIB = 1024 * MIB
+CAPACITY = 40 * GIB
+LINES = lines_of(BYTES, CAPACITY)
+BOTH = 2 * LINES.needed
+
+
+def gauge_at(free):
+    (gauge := Gauge(BYTES)).observe(0, free, CAPACITY)
+    return gauge
+
+
+@pytest.mark.parametrize(
+    ("free", "held", "for_root", "wanted"),
+    [
+        (30 * GIB, 0, 0, BOTH),
+        (30 * GIB, 0, 2 * GIB, BOTH + 2 * GIB),
+        (30 * GIB, 0, 3 * GIB, BOTH),
+        (7 * GIB, 0, 2 * GIB, BOTH),
+        (3 * GIB, BOTH + 2 * GIB, 2 * GIB, BOTH + 2 * GIB),
+        (30 * GIB, BOTH + 2 * GIB, 0, BOTH),
+        (LINES.low + LINES.needed + 100 * MIB, 0, 0, 100 * MIB),
+        (LINES.low + LINES.needed, 0, 0, 0),
+        (LINES.short, BOTH, 0, BOTH),
+    ],
+)
+def test_how_much_is_held(free, held, for_root, wanted):
+    assert ballast.while_calm(gauge_at(free), held, capacity=CAPACITY, for_root=for_root) == wanted
+
+
+def test_one_ration_is_given_at_a_time_and_never_makes_a_machine_ready():
+    gauge, ration = gauge_at(0), LINES.needed
+    assert ballast.after_giving(gauge, BOTH, had=BOTH, free=100) == ration + 100
+    assert ballast.after_giving(gauge, ration, had=BOTH, free=0) == ration
+    assert ballast.after_giving(gauge, ration, had=ration, free=0) == 0
+    assert ballast.after_giving(gauge, ration, had=ration, free=ration * 5 // 6 + 1) == ration
+    assert ration < LINES.short
+
+
+def test_a_ration_waits_for_tasks_to_die_but_not_for_ever():
+    assert not ballast.is_due(0, is_settled=True) and ballast.is_due(1, is_settled=True)
+    assert not ballast.is_due(9, is_settled=False) and ballast.is_due(10, is_settled=False)
+
+
+def take_all(directory, resource):
+    with suppress(OSError):
+        for number in count():
+            with (directory / str(number)).open("wb") as file:
+                if resource is BYTES:
+                    os.posix_fallocate(file.fileno(), 0, 8 * GIB)
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    monkeypatch.setattr(ballast, "PATIENCE_S", 0.2)
+    statvfs = os.statvfs
+    with small_ext4(tmp_path / "disk", 4000, 8000, root_percent=5):
+        machine = Machine(tmp_path / "disk/agent", monkeypatch)
+        monkeypatch.setattr(os, "statvfs", statvfs)
+        (tmp_path / "disk/data").mkdir()
+        yield machine
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("resource", [BYTES, INODES], ids=["bytes", "inodes"])
+async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machine, resource):
+    data = machine.folder.with_name("data")
+    async with machine.running(ReserveFor.SERVER), trio.open_nursery() as nursery:
+        (gauge,) = (each for *_, each in machine.disk._watches if each.resource is resource)
+        machine.start(mounting(data, "hog"))
+        nursery.start_soon(machine.disk.run)
+        await eventually(lambda: len([*machine.folder.glob("ballast/*")]) > 300)
+        take_all(data, resource)
+        assert room(data, gauge)[0] == 0
+        await eventually(lambda: not ballast.is_starved(gauge, room(data, gauge)[0]))
+        assert "new files were filling it" in machine.evicted["hog"] and gauge.is_short
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.system
+async def test_a_worker_holds_nothing(machine):
+    async with machine.running(ReserveFor.WORKER):
+        await machine.disk._tend_ballast(is_settled=True)
+    assert not (machine.folder / "ballast").exists()

@@ -1,0 +1,161 @@
+"""Tasks whose files are never seen open: the rules, and searches of real directories."""
+
+import os
+from dataclasses import replace
+
+import pytest
+
+from agent.decide.disk import BYTES, MIB, Gauge
+from agent.decide.new_files import Loss, NewFiles, Suspects
+from agent.process import accounts
+from cluster.records import HostVolume, MountPoint, Volume
+from tests.agent.disk.test_disk_feature import CAPACITY, LINES, machine, working_in
+from tests.agent.disk.test_disk_meter import holding, put, start_time
+from tests.support.agent.processes import local_task
+from tests.support.waiting import eventually
+
+__all__ = ["machine"]
+
+HOG, OTHER = ("", "hog", ""), ("", "other", "")
+LOST = 4 * MIB
+OWN, NEARBY, NONE = NewFiles(LOST, LOST), NewFiles(0, LOST), NewFiles(0, 0)
+NEWER = NEARBY._replace(started_at=1)
+
+
+def culprits(free, *searches, loss=Loss(LOST, LOST, 1)):  # noqa: B008
+    (gauge := Gauge(BYTES)).observe(0, free, CAPACITY)
+    suspects = Suspects(gauge)
+    return [suspects.culprits(files, loss) for files in searches][-1]
+
+
+@pytest.mark.parametrize(
+    ("free", "searches", "stopped"),
+    [
+        (LINES.kept - 1, [{HOG: OWN}] * 2, [HOG]),
+        (LINES.kept, [{HOG: OWN}] * 2, []),
+        (LINES.needed, [{HOG: OWN}], []),
+        (LINES.needed - 1, [{HOG: OWN}], [HOG]),
+        (LINES.needed, [{HOG: OWN}, {HOG: NONE}, {HOG: OWN}], []),
+        (0, [{HOG: OWN._replace(is_running=False)}], []),
+        (0, [{HOG: NewFiles(LOST // 3, LOST // 3)}] * 2, []),
+        (0, [{HOG: NewFiles(3 * LOST, 3 * LOST)}] * 2, []),
+        (0, [{HOG: NewFiles(LOST // 3, 0), OTHER: NewFiles(LOST // 3, 0)}], [HOG, OTHER]),
+        (0, [{HOG: NEARBY}], []),
+        (LINES.critical, [{HOG: NEARBY}] * 2, []),
+        (LINES.critical - 1, [{HOG: NEWER, OTHER: NEARBY}] * 2, [HOG]),
+        (0, [{HOG: NEWER, OTHER: NEARBY}] * 2 + [{OTHER: NEARBY}], []),
+        (0, [{HOG: NEARBY._replace(is_running=False), OTHER: NEWER}] * 2, []),
+        (0, [{HOG: OWN, OTHER: NEWER}] * 2, [HOG]),
+    ],
+)
+def test_how_much_evidence_a_stop_takes(free, searches, stopped):
+    assert culprits(free, *searches) == stopped
+
+
+@pytest.mark.parametrize(("free", "stopped"), [(LINES.critical, []), (LINES.critical - 1, [HOG])])
+def test_a_slow_task_is_stopped_late(free, stopped):
+    assert culprits(free, {HOG: OWN}, {HOG: OWN}, loss=Loss(LOST, LOST, 600)) == stopped
+
+
+def mounting(path, task):
+    local = local_task("true", task=task, mount_points=(MountPoint(source_volume="v", container_path="/v"),))
+    volumes = (Volume(name="v", host=HostVolume(source_path=str(path))),)
+    definition = replace(local.definition, volumes=volumes)
+    return replace(local, definition=definition, task=replace(local.task, group=task))
+
+
+async def lose(machine, mib):
+    machine.free -= mib * MIB
+    machine.disk._look()
+    machine.disk._searches.tend()
+    await eventually(lambda: not machine.disk._searches.is_under_way)
+
+
+@pytest.fixture(autouse=True)
+def exact_clock(monkeypatch):
+    monkeypatch.setattr("agent.features.disk_searches.CLOCK_TICK_S", 0)
+
+
+async def fill(machine, directory, sizes_mib, name="{}"):
+    for number, mib in enumerate(sizes_mib):
+        start_time(machine.folder)
+        put(directory / name.format(number), mib)
+        start_time(machine.folder)
+        await lose(machine, mib)
+
+
+async def test_a_service_that_fills_a_host_volume_is_stopped_while_the_machine_is_ready(machine, tmp_path):
+    hog, machine.free = mounting(tmp_path / "data", "hog"), LINES.kept + 2 * MIB
+    async with machine.running():
+        machine.start(hog), machine.start(mounting(tmp_path / "other", "other"))
+        await fill(machine, tmp_path / "data", [2, 2])
+    assert list(machine.evicted) == ["hog"] and f"such as {tmp_path}/data/1" in machine.evicted["hog"]
+    machine.agent.presence.set_trouble.assert_not_called()
+    machine.disk.before_write(retry := replace(hog, id="retry"))
+    assert machine.disk.needs_preparing(retry)
+
+
+async def test_an_old_file_that_grows_counts(machine, tmp_path):
+    put(tmp_path / "data/big", 1)
+    machine.free = LINES.kept + 2 * MIB
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        await fill(machine, tmp_path / "data", [2, 2], "big")
+        assert not machine.evicted
+        await fill(machine, tmp_path / "data", [2], "big")
+    assert list(machine.evicted) == ["hog"]
+
+
+@pytest.mark.parametrize("place", [mounting, working_in])
+async def test_of_those_that_share_a_place_the_newest_is_stopped_late_and_gets_no_other_machine(
+    machine, tmp_path, place
+):
+    hog, machine.free = place(tmp_path / "data", "hog"), LINES.short
+    async with machine.running():
+        machine.start(place(tmp_path / "data", "other")), machine.start(hog)
+        await fill(machine, tmp_path / "data", [3, 3])
+        assert not machine.evicted
+        await fill(machine, tmp_path / "data", [3])
+        assert list(machine.evicted) == ["hog"]
+        assert await machine.end(hog, 137, stopped_reason=machine.evicted["hog"])
+
+
+@pytest.mark.parametrize("is_its_own", [False, True])
+async def test_a_confined_process_answers_for_its_users_files_alone(
+    machine, tmp_path, monkeypatch, is_its_own
+):
+    users = {os.getuid() + (not is_its_own): "hog", os.getuid() + 2: "other"}
+    monkeypatch.setattr(accounts, "recorded", lambda _folder: users)
+    machine.agent.confinement, machine.free = object(), LINES.needed
+    async with machine.running():
+        (
+            machine.start(working_in(tmp_path / "data", "hog")),
+            machine.start(working_in(tmp_path / "data", "other")),
+        )
+        await fill(machine, tmp_path / "data", [2])
+    assert list(machine.evicted) == ["hog"] * is_its_own
+
+
+async def test_nobody_is_stopped_for_files_that_are_older_elsewhere_or_open(machine, tmp_path):
+    machine.free = LINES.needed
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "idle"))
+        put(tmp_path / "data/earlier", 2)
+        start_time(machine.folder)
+        machine.free += 2 * MIB
+        await lose(machine, 0)
+        await fill(machine, tmp_path / "elsewhere", [2, 2])
+        start_time(machine.folder)
+        with holding(put(tmp_path / "data/download", 2)):
+            await lose(machine, 2)
+    assert not machine.evicted
+
+
+async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):
+    machine.free = 0
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        machine.disk._searches.note_given(machine.disk._watches[0], 2 * MIB)
+        put(tmp_path / "data/big", 2)
+        await lose(machine, 0)
+    assert list(machine.evicted) == ["hog"]
