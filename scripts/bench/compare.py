@@ -36,11 +36,11 @@ class Failed(Exception):
 
 
 class Side:
-    """The process that has the cluster of one tree."""
+    """The process that has the cluster of one tree. It is that tree's own program, since modules move."""
 
     def __init__(self, tree: Path) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-P", str(Path(__file__).with_name("side.py"))],
+            [sys.executable, "-P", str(tree / "scripts/bench/side.py")],
             cwd=tree,
             env={**os.environ, "PYTHONPATH": str(tree)},
             stdin=subprocess.PIPE,
