@@ -24,6 +24,8 @@ from journal.space.work import Steps
 from journal.types import Revision
 
 LABEL: Final = "etcd"
+DELETED_KEYS_MAX: Final = 100_000
+"""Of one request. No other write is applied meanwhile, and so many take seconds."""
 
 _OPERATORS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
     operator.eq,
@@ -70,7 +72,7 @@ class Plan:
         self._view = view
         self._splits = splits
         self._mutations: list[Mutation] = []
-        self._put_bytes = 0
+        self._put_bytes = self._deleted_keys = 0
         self._expect: dict[bytes, int] = {}
         self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
@@ -86,10 +88,25 @@ class Plan:
     def decide(self, request: Operation) -> Steps[Action]:
         """Raises ``CallFailed``, which is the response only if the view is current."""
         action = yield from self._decide(request)
+        if not self._splits and isinstance(request, pb.TxnRequest):
+            yield from self._count_ranges()
         for revision in self._past_revisions:  # etcd reports what is wrong with the puts first
             self._read(keys.COMPACTED)
             self._view.check_readable(revision)
         return action
+
+    def _count_ranges(self) -> Steps[None]:
+        """The fold's limit for each of a few ranges is enough, but not that for each of many."""
+        spans = [(each.start, each.end) for each in self._mutations if isinstance(each, DeleteRange)]
+        for span in spans if len(spans) * FOLD_DELETE_RANGE_KEYS_MAX > DELETED_KEYS_MAX else ():
+            for part in self._view.parts(span):
+                self._count_deleted(len(part.rows))
+                yield part.work
+
+    def _count_deleted(self, count: int) -> None:
+        self._deleted_keys += count
+        if self._deleted_keys > DELETED_KEYS_MAX:
+            raise over_limit(f"the request deletes over {DELETED_KEYS_MAX} keys: delete narrower ranges")
 
     def _decide(self, request: Operation) -> Steps[Action]:
         if isinstance(request, pb.PutRequest):
@@ -159,6 +176,7 @@ class Plan:
         if self._splits:  # the fold's limits are for each mutation, and the offer is atomic all the same
             count = pages = 0
             for part in self._view.parts(span):
+                self._count_deleted(len(part.rows))
                 count, pages = count + len(part.rows), pages + 1
                 if count >= FOLD_DELETE_RANGE_KEYS_MAX // 2 or pages >= _PIECE_PAGES_MAX:
                     self._mutations.append(DeleteRange(start, part.span[1]))

@@ -252,6 +252,18 @@ def test_more_keys_than_one_mutation_deletes_go_in_one_revision(node):
 
 
 @on_a_node
+def test_a_delete_that_would_hold_up_the_cluster_is_refused_whole(node, monkeypatch):
+    monkeypatch.setattr("journal.rpc.etcd.plan.DELETED_KEYS_MAX", 10_999)
+    for thousand in range(11):
+        node.offer(*(Put(b"etcd/%02d%03d" % (thousand, number), b"") for number in range(1_000)))
+    halves = [{"key": b"00", "range_end": b"05"}, {"key": b"05", "range_end": b"11"}]
+    in_two = pb.TxnRequest(success=[{"request_delete_range": half} for half in halves])
+    for request in (pb.DeleteRangeRequest(**EVERYTHING), in_two):
+        assert "deletes over 10999 keys: delete narrower ranges" in node.etcd.outcome(request)[1]
+    assert [node.etcd(pb.DeleteRangeRequest(**half)).deleted for half in halves] == [5_000, 6_000]
+
+
+@on_a_node
 def test_a_response_that_is_too_large_says_whether_anything_was_written(node, monkeypatch):
     monkeypatch.setattr(results, "RESPONSE_BYTES_MAX", 1_500)
     node.offer(Put(b"etcd/a", bytes(1_000)), Put(b"etcd/b", bytes(1_000)))
