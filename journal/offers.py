@@ -388,6 +388,8 @@ def pack_offer(sequence: int, offer: Offer) -> bytes:
     """
     try:
         packed: bytes = _pack(offer_to_raw(sequence, offer))
+    except AttributeError:
+        raise OfferInvalid("offer", f"expected Offer((mutation, ...)), not {type(offer).__name__}") from None
     except (ValueError, TypeError, OverflowError) as error:
         raise OfferInvalid("offer", f"cannot be packed: {error}") from error
     return packed

@@ -24,7 +24,7 @@ from journal.connection import (
     ScanReply,
     at_least,
 )
-from journal.errors import ProtocolViolation, RevisionInFuture
+from journal.errors import InvalidRequest, ProtocolViolation, RevisionInFuture
 from journal.types import Revision
 from journal.versions import Record
 
@@ -46,7 +46,7 @@ class Reads:
         """Return the record of ``key``. It may travel with other gets."""
         if at is not None:
             return (await self.get_many([key], at, consistency, timeout_s)).records[0]
-        return await self._gather.get(key, consistency, timeout_s)
+        return await self._gather.get(key, self._level(None, consistency), timeout_s)
 
     async def get_many(
         self, keys: Sequence[bytes], at: int | None, consistency: Consistency, timeout_s: float | None
@@ -151,6 +151,9 @@ class Reads:
         To read the past, a node must have got there. If the client knows that the journal has,
         the node is told to wait for it; if not, a linearizable read tells whether it has.
         """
+        if not isinstance(consistency, Consistency):
+            why = f"expected LINEARIZABLE, LOCAL or at_least(revision) of journal.client, not {consistency!r}"
+            raise InvalidRequest("consistency", why)
         if at is None:
             return consistency
         return at_least(at) if at <= self._router.seen else LINEARIZABLE

@@ -8,7 +8,8 @@ import trio
 from journal import recipes
 from journal.client import connect
 from journal.connection_local import LocalConnection
-from journal.errors import InvalidRequest
+from journal.errors import InvalidRequest, OfferInvalid
+from journal.offers import Put
 from tests.journal.node.cluster import endpoint_of, running
 
 BALANCER = "balancer:7401"
@@ -158,6 +159,16 @@ async def test_a_key_that_is_no_bytes_is_refused_and_the_client_lives_on(autojum
             with pytest.raises(InvalidRequest, match=r"must be (a list of )?bytes"):
                 async with wrong:
                     pass
+        assert await journal.put(b"a", b"1")
+
+
+async def test_a_word_for_a_consistency_and_a_bare_mutation_are_refused(autojump_clock):
+    async with behind_balancer() as (_cluster, _routes, journal):
+        for read, arguments in ((journal.get, [b"a"]), (journal.scan, [b"a", b"b"]), (journal.revision, [])):
+            with pytest.raises(InvalidRequest, match=r"expected LINEARIZABLE, LOCAL .* not 'local'"):
+                await read(*arguments, consistency="local")
+        with pytest.raises(OfferInvalid, match=r"expected Offer.* not Put"):
+            await journal.offer(Put(b"a", b"1"))
         assert await journal.put(b"a", b"1")
 
 
