@@ -46,6 +46,7 @@ async def follow_members(router: Router) -> None:
     await router.reached.wait()
     await trio.sleep(min(FIRST_LOOK_S, interval_s))
     while True:
+        await router.close_retired()
         router.began_forwarding, leader = trio.Event(), None
         try:
             status = await router.anywhere(ask, interval_s, leader_first=True)

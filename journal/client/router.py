@@ -145,7 +145,6 @@ class Router:
         self._connections: dict[str, Connection] = {}
         self._connected_at: dict[str, float] = {}
         self._retired: deque[tuple[float, Connection]] = deque()  # each with the time to close it
-        self._proxies: frozenset[str] = frozenset()  # given endpoints that are no member's
         self._locks: dict[str, trio.Lock] = {}
         self.closed = False
         self._wrong: dict[str, WrongCluster] = {}
@@ -160,6 +159,8 @@ class Router:
         self._ring = list(dict.fromkeys(endpoints))
         rng.shuffle(self._ring)
         self._given = tuple(self._ring)
+        self._proxies = frozenset(self._given if len(self._given) == 1 else ())
+        """Given endpoints that are no member's. Until the members are known, a sole one may be such."""
         self._learned = Slot(0)
         self.reached = trio.Event()
         """Set by the first answer of any node."""
@@ -217,9 +218,7 @@ class Router:
         async with self._locks.setdefault(endpoint, trio.Lock()):
             if self.closed:
                 raise NotSent("this client is closed")
-            while self._retired and self._retired[0][0] <= trio.current_time():
-                with trio.CancelScope(shield=True):
-                    await self._retired.popleft()[1].aclose()
+            await self.close_retired()
             found = self._connections.get(endpoint)
             if found is None:
                 self._connected_at[endpoint] = trio.current_time()
@@ -229,10 +228,19 @@ class Router:
                     raise Unavailable(f"cannot connect to {endpoint}: {error}") from error
             return found
 
+    async def close_retired(self) -> None:
+        """Close the connections that were replaced, once their calls have had time to end."""
+        while self._retired and self._retired[0][0] <= trio.current_time():
+            with trio.CancelScope(shield=True):
+                await self._retired.popleft()[1].aclose()
+
     def _redial_if_proxy(self, endpoint: str, error: JournalError | None) -> None:
         now = trio.current_time()
-        is_well = isinstance(error, Overloaded) or (isinstance(error, NotLeader) and error.endpoint)
-        if is_well or endpoint not in self._proxies or endpoint not in self._connections:
+        if (
+            isinstance(error, Overloaded)
+            or endpoint not in self._proxies
+            or endpoint not in self._connections
+        ):
             return
         if now >= self._connected_at[endpoint] + REDIAL_S:
             self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
@@ -431,8 +439,10 @@ class Router:
         if not isinstance(error, NotLeader) or self.trouble is None:
             self.trouble = error
         was = self._leader
+        is_redirect = hint is not None and not self.is_forwarding
         self.stop_forwarding()
-        self._redial_if_proxy(was, error)
+        if not is_redirect:
+            self._redial_if_proxy(was, error)
         self.counters.troubles += 1
         if isinstance(error, NotLeader):
             self.counters.redirects += 1

@@ -96,10 +96,14 @@ async def semaphore(
     if not 1 <= permits <= PERMITS_MAX:
         raise InvalidRequest("permits", f"{permits} is not within 1 to PERMITS_MAX={PERMITS_MAX}")
     keys = [b"%s/permit/%d" % (name, number) for number in range(permits)]
+
+    async def is_any_free() -> bool:
+        return None in (await journal.get_many(keys, timeout_s=None)).records
+
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"no permit of {name!r} was free"):
             place = await _line_up_agreeing(journal, name, permits, lease)
-            await reach_front(journal, name, Line.SEMAPHORE, place)
+            await reach_front(journal, name, Line.SEMAPHORE, place, is_any_free)
             while True:
                 reply = await journal.get_many([*keys, place.key], timeout_s=None)
                 if None in reply.records:

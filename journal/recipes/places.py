@@ -14,7 +14,7 @@ and they count every place.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -129,8 +129,17 @@ async def line(
     return revision, sorted(places, key=lambda place: place[1].create)
 
 
-async def reach_front(journal: Journal, name: bytes, kind: Line, own: Held) -> None:
-    """Return when everybody who came before has gone. Raises ``LeaseLost`` where one's own place has."""
+async def reach_front(
+    journal: Journal,
+    name: bytes,
+    kind: Line,
+    own: Held,
+    is_any_free: Callable[[], Awaitable[bool]] | None = None,
+) -> None:
+    """Return when everybody who came before has gone. Raises ``LeaseLost`` where one's own place has.
+
+    While ``is_any_free``, those are only passing through, and even a single try lets them.
+    """
     while True:
         revision, places = await line(journal, name, kind)
         keys = [key for key, _record in places]
@@ -138,7 +147,10 @@ async def reach_front(journal: Journal, name: bytes, kind: Line, own: Held) -> N
             raise lost(own)
         if keys[0] == own.key:
             return
-        await changed(journal, revision, keys=(keys[keys.index(own.key) - 1], own.key))
+        if _TRY.get() is not None and is_any_free is not None and await is_any_free():
+            await _changed(journal, revision, (name + b"/line/",), ())
+        else:
+            await changed(journal, revision, keys=(keys[keys.index(own.key) - 1], own.key))
 
 
 async def claim(
@@ -208,6 +220,10 @@ async def changed(
 ) -> None:
     """Return when one of them was changed after a revision, or may have been."""
     await before_waiting()
+    await _changed(journal, after, prefixes, keys)
+
+
+async def _changed(journal: Journal, after: int, prefixes: Sequence[bytes], keys: Sequence[bytes]) -> None:
     with suppress(RevisionCompacted):
         async with journal.tail(after, prefixes, keys=keys) as tail:
             await anext(tail.commits())

@@ -68,10 +68,14 @@ async def take(
     ``taken.results``: they take effect once, however often the item was taken. ``LeaseLost`` and
     ``timeout_s`` as with ``lock``; ``OfferUnknown``: it may be removed, or be handed out again.
     """
+
+    async def is_any_free() -> bool:
+        return (await _free_item(journal, name))[1] is not None
+
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"there was nothing in {name!r}"):
             place = await line_up(journal, name, Line.QUEUE, lease)
-            await reach_front(journal, name, Line.QUEUE, place)
+            await reach_front(journal, name, Line.QUEUE, place, is_any_free)
             number, record = await _first_free(journal, name, place)
             item, key = b"%s/item/%s" % (name, number), b"%s/taken/%s" % (name, number)
             held = await claim(journal, place, key, b"", (item, record.mod))
@@ -87,17 +91,23 @@ async def take(
 
 async def _first_free(journal: Journal, name: bytes, place: Held) -> tuple[bytes, Record]:
     """Return the first item that nobody has, waiting for one. Only the first consumer in line is here."""
-    queue, hands = name + b"/item/", name + b"/taken/"
     while True:
-        revision, taken = await entries(journal, hands, ITEM_ID)
-        busy = {key.removeprefix(hands) for key, _record in taken}
-        _, first = await entries(journal, queue, ITEM_ID, limit=len(busy) + 1)
-        for key, record in first:
-            if key.removeprefix(queue) not in busy:
-                return key.removeprefix(queue), record
+        revision, item = await _free_item(journal, name)
+        if item is not None:
+            return item
         if await journal.get(place.key, timeout_s=None) is None:
             raise lost(place)
-        await changed(journal, revision, (queue, hands), keys=[place.key])
+        await changed(journal, revision, (name + b"/item/", name + b"/taken/"), keys=[place.key])
+
+
+async def _free_item(journal: Journal, name: bytes) -> tuple[Revision, tuple[bytes, Record] | None]:
+    """Return the revision of the look, and the id and record of the first item that nobody has."""
+    queue, hands = name + b"/item/", name + b"/taken/"
+    revision, taken = await entries(journal, hands, ITEM_ID)
+    busy = {key.removeprefix(hands) for key, _record in taken}
+    _, first = await entries(journal, queue, ITEM_ID, limit=len(busy) + 1)
+    items = ((key.removeprefix(queue), record) for key, record in first)
+    return revision, next((item for item in items if item[0] not in busy), None)
 
 
 @call

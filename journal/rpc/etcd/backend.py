@@ -38,7 +38,7 @@ LONG_READ_S: Final = 15.0
 """With the wait for its turn. A caller of the JSON gateway may have left long before, unnoticed."""
 LARGE_BYTES: Final = 128 * 1024
 ROOM_S: Final = 5.0
-"""How long a large response waits for earlier ones to be read. Then the slowest reader is hung up on."""
+"""How long a large response waits for earlier ones to be read. What is unread then counts as stalled."""
 _LOOK_S: Final = 0.01
 LEASES_MAX: Final = FOLD_LEASES_MAX * 9 // 10
 BINDINGS_MAX: Final = FOLD_BINDINGS_MAX * 9 // 10
@@ -60,6 +60,8 @@ class Backend:
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
         self._long_reads_begun = 0
         self._turn_for_room = asyncio.Lock()
+        self._stalled_bytes = 0
+        """Of readers that have stopped. They are cut off only at the node's limit."""
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
         self._cluster_id = int.from_bytes(digest[:8], "big") >> 1 | 1
 
@@ -133,11 +135,16 @@ class Backend:
         edge, until = self.edge, self.edge.loop.time() + ROOM_S
         most = min(edge.limits.direct_unread_bytes_max, edge.limits.direct_stream_bytes_max)
         async with self._turn_for_room:  # so only one of thousands looks
+            has_waited = False
             while edge.loop.time() < until:
+                stalled = self._stalled_bytes = min(self._stalled_bytes, unsent := edge.unsent_bytes())
                 # Half: what is written of a message counts twice until its last part is.
-                if edge.unsent_bytes() <= max(most // 2 - size, 0):
+                if unsent - stalled <= max((most - stalled) // 2 - size, 0):
                     return
+                has_waited = True
                 await asyncio.sleep(_LOOK_S)
+            if has_waited:
+                self._stalled_bytes = edge.unsent_bytes()
 
     @contextmanager
     def _counted_as_long(self) -> Iterator[None]:

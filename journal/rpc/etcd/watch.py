@@ -21,6 +21,7 @@ from journal.rpc.etcd.events import Wanted, responses
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import Conversation
+from journal.space import Space
 from journal.types import Revision
 
 WATCHES_MAX: Final = 10_000
@@ -32,6 +33,8 @@ LEADERLESS_TICKS_MAX: Final = 3
 """After so many ticks without a leader, a stream that asked for one ends. An election takes less."""
 CHUNK_BYTES: Final = 256 * 1024
 """Of the log, read for one watch before the next has its turn."""
+PREVIOUS_READS_MAX: Final = 32
+"""Previous values that are read to tell whether a chunk is large."""
 NO_WATCH: Final = -1
 
 
@@ -44,10 +47,18 @@ class _Watcher:
     """It had no events since the last round of progress notifications."""
 
 
-def _value_bytes(wanted: Wanted, commits: Iterable[Commit]) -> int:
-    """Return the bytes of the values of a watch's events."""
-    (start, end), changes = wanted.span, (change for commit in commits for change in commit.changes)
-    return sum(len(change.value) for change in changes if change.value and start <= change.key < end)
+def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int:
+    """Return about the bytes of the values of a watch's events."""
+    (start, end), size = wanted.span, 0
+    reads_left = PREVIOUS_READS_MAX if wanted.prev_kv else 0
+    for commit in commits:
+        for change in commit.changes:
+            if start <= change.key < end:
+                size += len(change.value or b"")
+                if reads_left and size <= LARGE_BYTES and commit.revision > space.compacted:
+                    previous = space.get(change.key, commit.revision - 1)
+                    size, reads_left = size + len(previous.value if previous else b""), reads_left - 1
+    return size
 
 
 class Watches:
@@ -197,7 +208,7 @@ class _Stream:
             return
         try:
             chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
-            if (size := _value_bytes(watcher.wanted, chunk.commits)) > LARGE_BYTES:
+            if (size := _value_bytes(node.space, watcher.wanted, chunk.commits)) > LARGE_BYTES:
                 del chunk  # thousands may wait
                 await self._backend.await_room(size)
                 watcher.watch.note(first)  # with what has come meanwhile, which must not be read twice

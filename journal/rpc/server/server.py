@@ -21,7 +21,7 @@ from grpc_health.v1 import health_pb2  # type: ignore[import-untyped]
 from structlog.typing import FilteringBoundLogger
 
 from journal.endpoints import host_port
-from journal.errors import JournalError
+from journal.errors import JournalError, NotLeader
 from journal.heartbeats import Heartbeats
 from journal.rpc import methods
 from journal.rpc.channels import MESSAGE_SLACK_BYTES
@@ -204,6 +204,10 @@ class Server:
             return int(_SERVING)
         if service not in (methods.JOURNAL, methods.ADMIN):
             return None
+        try:
+            self._node.check_following()
+        except NotLeader:  # its disk is full
+            return int(_NOT_SERVING)
         return int(_SERVING if self._node.leader_endpoint[0] is not None else _NOT_SERVING)
 
 

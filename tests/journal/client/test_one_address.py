@@ -1,6 +1,8 @@
 """A client that reaches one address, and perhaps no node by its own."""
 
 from contextlib import asynccontextmanager
+from functools import partial
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -10,7 +12,10 @@ from journal.client import connect
 from journal.connection_local import LocalConnection
 from journal.errors import InvalidRequest, OfferInvalid
 from journal.offers import Put
+from journal.rpc import methods
+from journal.rpc.server.server import Server
 from tests.journal.node.cluster import endpoint_of, running
+from tests.journal.node.test_full_disks import SMALL, rest, write
 
 BALANCER = "balancer:7401"
 
@@ -109,43 +114,109 @@ async def test_it_moves_to_the_leader_once_that_can_be_reached_and_back_when_not
         assert await forwards()
 
 
+class Sticky(Routes):
+    """A connection stays with the node that the balancer chose for it."""
+
+    def __init__(self, cluster, behind):
+        super().__init__(cluster, behind)
+        self.made, self.opened, self.unplugged = 0, [], set()
+
+    async def connect(self, endpoint):
+        if endpoint != BALANCER:
+            return Silent()
+        number, opened, unplugged = self.behind, self.opened, self.unplugged
+
+        class Line(LocalConnection):
+            async def aclose(self):
+                opened.remove(self)
+
+            def __getattribute__(self, name):
+                is_call = name in ("submit", "lease_keep_alive", "get", "status")
+                return Silent()._wait if is_call and number in unplugged else super().__getattribute__(name)
+
+        self.made += 1
+        opened.append(Line(endpoint, lambda: self.cluster.nodes.get(number)))
+        return opened[-1]
+
+
+@asynccontextmanager
+async def stuck_at_follower(**settings):
+    """The client's first connection leads to the node that is yielded, and further ones to another."""
+    async with running(3, **settings) as cluster:
+        routes = Sticky(cluster, first := (await cluster.leader()).config.node % 3 + 1)
+        async with connect([BALANCER], connector=routes) as journal:
+            await journal._router.connection(BALANCER)
+            routes.behind = first % 3 + 1
+            yield cluster, routes, journal, first
+        assert not routes.opened
+
+
 @pytest.mark.parametrize("is_unplugged", [False, True])
 async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to(
     autojump_clock, is_unplugged
 ):
-    class Sticky(Routes):
-        async def connect(self, endpoint):
-            if endpoint != BALANCER:
-                return Silent()
-            number = self.behind
+    async with stuck_at_follower() as (cluster, routes, journal, bad), journal.lease(10) as lease:
+        await trio.sleep(5)
+        cluster.isolate(cluster.nodes[bad])
+        routes.unplugged.update([bad] * is_unplugged)
+        for _ in range(60):
+            await journal.put(b"a", b"1", lease=lease.id)
+            await trio.sleep(1)
+        assert (routes.made, len(routes.opened)) == (2, 1)
 
-            class Line(LocalConnection):
-                async def aclose(self):
-                    opened.remove(self)
 
-                def __getattribute__(self, name):
-                    is_call = name in ("submit", "keep_alive", "get", "status")
-                    return (
-                        Silent()._wait if is_call and number in unplugged else super().__getattribute__(name)
-                    )
+async def test_it_leaves_a_node_that_is_cut_off_before_its_first_call(autojump_clock):
+    async with stuck_at_follower() as (cluster, _routes, journal, bad):
+        cluster.isolate(cluster.nodes[bad])
+        await trio.sleep(5)
+        assert await journal.get(b"a") is None
 
-            opened.append(Line(endpoint, lambda: self.cluster.nodes.get(number)))
-            return opened[-1]
 
-    opened, unplugged = [], set()
-    async with running(3) as cluster:
-        leader = (await cluster.leader()).config.node
-        routes = Sticky(cluster, bad := leader % 3 + 1)
-        async with connect([BALANCER], connector=routes) as journal, journal.lease(10) as lease:
-            await trio.sleep(5)
-            cluster.isolate(cluster.nodes[bad])
-            unplugged.update([bad] * is_unplugged)
-            routes.behind = bad % 3 + 1
-            for _ in range(30):
-                await journal.put(b"a", b"1", lease=lease.id)
-                await trio.sleep(1)
-            assert len(opened) == 2
-    assert not opened
+@pytest.mark.parametrize("reads", [False, True])
+async def test_it_leaves_a_node_whose_disk_is_full(autojump_clock, reads):
+    async with stuck_at_follower(limits=SMALL) as (cluster, _routes, journal, full):
+        await journal.put(b"a", b"1")
+        await trio.sleep(5)
+        await rest(cluster, full)
+        await write(cluster.leader_now(), 5)
+        await trio.sleep(1)
+        assert await (journal.get(b"a") if reads else journal.put(b"a", b"2"))
+        health = partial(Server._health_of, Mock(_node=cluster.nodes[full]))
+        assert health(methods.JOURNAL) != health("")
+
+
+async def test_it_does_not_storm_the_balancer_while_no_node_can_help(autojump_clock):
+    async with stuck_at_follower() as (cluster, routes, journal, _first):
+        await journal.put(b"a", b"1")
+        for node in cluster.nodes.values():
+            cluster.isolate(node)
+        await trio.sleep(5)
+        with trio.move_on_after(20):
+            async with trio.open_nursery() as nursery:
+                for key in range(20):
+                    nursery.start_soon(partial(journal.get_many, [b"%d" % key], timeout_s=None))
+        assert 2 < routes.made <= 22
+
+
+@pytest.mark.parametrize("recipe", ["take", "semaphore"])
+async def test_single_tries_at_once_get_all_that_is_free(autojump_clock, recipe):
+    async def try_once():
+        began = trio.current_time()
+        try:
+            async with getattr(recipes, recipe)(
+                journal, b"three", *[3] * (recipe == "semaphore"), timeout_s=0
+            ):
+                outcomes.append("held")
+                await trio.sleep(60)
+        except recipes.NotInTime:
+            outcomes.append("refused" if trio.current_time() - began < 2 else "late")
+
+    outcomes = []
+    async with behind_balancer() as (_cluster, _routes, journal), trio.open_nursery() as nursery:
+        await recipes.enqueue(journal, b"three", b"a", b"b", b"c")
+        for _ in range(5):
+            nursery.start_soon(try_once)
+    assert sorted(outcomes) == ["held"] * 3 + ["refused"] * 2
 
 
 async def test_a_key_that_is_no_bytes_is_refused_and_the_client_lives_on(autojump_clock):

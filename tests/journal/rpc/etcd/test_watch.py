@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -161,6 +163,33 @@ def test_a_large_value_reaches_many_watches_in_turn(node, monkeypatch):
         for size in (10**6, 0):
             node.etcd.put(b"a", bytes(size))
         assert [*results] == [[10**6, 0]] * 20
+
+
+@on_a_node(edge=EdgeLimits(direct_stream_bytes_max=4 * 2**20))
+def test_a_large_previous_value_reaches_many_watches_in_turn(node, monkeypatch):
+    monkeypatch.setattr(backend, "ROOM_S", 600)
+    node.etcd.put(b"a", bytes(10**6))
+    with ExitStack() as stack, ThreadPoolExecutor(20) as readers:
+        streams = [stack.enter_context(node.etcd.watch(key=b"a", prev_kv=True)) for _ in range(20)]
+        assert all(next(stream).created for stream in streams)
+        sizes = readers.map(lambda stream: len(next(stream).events[0].prev_kv.value), streams)
+        node.etcd(pb.DeleteRangeRequest(key=b"a"))
+        assert [*sizes] == [10**6] * 20
+
+
+def test_a_reader_that_has_stopped_is_waited_for_once(monkeypatch):
+    async def waits(unsent_mib):
+        edge.loop, edge.unsent_bytes = asyncio.get_running_loop(), Mock(return_value=unsent_mib << 20)
+        await served.await_room(2**20)
+        return edge.unsent_bytes.call_count > 1
+
+    async def sequence():
+        return [await waits(unsent_mib) for unsent_mib in (40, 40, 45, 0, 40)]
+
+    monkeypatch.setattr(backend, "ROOM_S", 0.2)
+    edge = Mock(limits=EdgeLimits(), **{"node.config.cluster": "c"})
+    served = backend.Backend(edge)
+    assert asyncio.run(sequence()) == [True, False, False, False, True]
 
 
 @on_a_node
