@@ -188,8 +188,8 @@ async def test_it_leaves_a_node_whose_disk_is_full(autojump_clock, reads):
 async def test_it_does_not_storm_the_balancer_while_no_node_can_help(autojump_clock):
     async with stuck_at_follower() as (cluster, routes, journal, _first):
         await journal.put(b"a", b"1")
-        for node in cluster.nodes.values():
-            cluster.isolate(node)
+        for node in list(cluster.nodes):
+            await cluster.kill(node)
         await trio.sleep(5)
         with trio.move_on_after(20):
             async with trio.open_nursery() as nursery:
