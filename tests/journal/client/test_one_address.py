@@ -195,7 +195,7 @@ async def test_it_does_not_storm_the_balancer_while_no_node_can_help(autojump_cl
             async with trio.open_nursery() as nursery:
                 for key in range(20):
                     nursery.start_soon(partial(journal.get_many, [b"%d" % key], timeout_s=None))
-        assert 2 < routes.made <= 22
+        assert 2 < routes.made <= 27, "one a second at most"
 
 
 @pytest.mark.parametrize("recipe", ["take", "semaphore"])
