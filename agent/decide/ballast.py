@@ -11,7 +11,7 @@ from agent.decide.disk import Gauge
 
 RATIONS = 2
 """A task that is still unknown may take the first. That shows which it is."""
-PATIENCE_S, PATIENCE_S_MAX = 1.0, 10.0
+PATIENCE_S, PATIENCE_S_MAX = 1.0, 15.0
 """How long a ration is held back; and how long while tasks are still being searched for or killed."""
 ROOT_PART_MAX, ROOT_PART_OF_FREE_MAX = 16, 4
 

@@ -38,17 +38,18 @@ class Suspects:
     """Of one gauge: the workloads whose new files matched the last loss."""
 
     gauge: Gauge
+    has_ballast: bool = False
     _taken: dict[Workload, int] = field(default_factory=dict)
     """By their own files, in all the losses in a row that those have matched."""
-    _nearby: set[Workload] = field(default_factory=set)
+    _were_nearby: set[Workload] = field(default_factory=set)
 
     def clear(self) -> None:
-        self._taken, self._nearby = {}, set()
+        self._taken, self._were_nearby = {}, set()
 
-    def culprits(self, files: Mapping[Workload, NewFiles], loss: Loss) -> list[Workload]:
-        """Take in a search; return the workloads to stop."""
+    def culprits(self, files: Mapping[Workload, NewFiles], loss: Loss) -> dict[Workload, bool]:
+        """Take in a search; return the workloads to stop, each with whether the files are surely its own."""
         if loss.at_start < self.gauge.lines.much:
-            return []
+            return {}
         # Who has made much more than was lost deletes as well, as a database does.
         most = 2 * max(loss.at_start, loss.at_end)
         own = {workload: new.own for workload, new in files.items() if new.own <= most}
@@ -58,8 +59,8 @@ class Suspects:
             culprits = [each for each in taken if self._must_stop(each, files[each], taken[each], loss)]
         else:
             culprits = self._likeliest(nearby, files)
-        self._taken, self._nearby = taken, set() if culprits else nearby
-        return culprits
+        self._taken, self._were_nearby = taken, set() if culprits else nearby
+        return dict.fromkeys(culprits, bool(taken))
 
     def _must_stop(self, workload: Workload, new: NewFiles, taken: int, loss: Loss) -> bool:
         """One loss may be all that it wants, and stopping it frees nothing."""
@@ -69,13 +70,18 @@ class Suspects:
         return new.is_running and gauge.free_soon < (line if workload in self._taken else lines.needed)
 
     def _likeliest(self, nearby: set[Workload], files: Mapping[Workload, NewFiles]) -> list[Workload]:
-        """The newest goes first. If one has just ended, it may have been that, and no further ones start."""
-        is_urgent = self.gauge.free_soon < self.gauge.lines.critical
-        if not is_urgent or not all(files[workload].is_running for workload in nearby):
+        """If one has just ended, it may have been that, and no further ones start."""
+        gauge = self.gauge
+        if gauge.free_soon >= gauge.lines.critical or not all(files[each].is_running for each in nearby):
             return []
-        return sorted(nearby & self._nearby, key=lambda workload: (files[workload].started_at, workload))[-1:]
+        again = sorted(nearby & self._were_nearby, key=lambda each: (files[each].started_at, each))
+        if gauge.free >= gauge.lines.needed:
+            return again[-1:]
+        # The journal cannot wait for them to be tried one by one, and the ballast must not go to the culprit.
+        return sorted(nearby) if self.has_ballast else again
 
 
-def under_pressure(gauge: Gauge, path: str, largest: str) -> str:
-    where = f"where the task writes, such as {printable(largest)}"
-    return f"{gauge.pressure_on(path)}, and new files were filling it {where}"
+def under_pressure(gauge: Gauge, path: str, largest: str, *, is_certain: bool) -> str:
+    whose = "the task's new files were filling it"
+    whose = whose if is_certain else "new files were filling it where this task, or another, may write"
+    return f"{gauge.pressure_on(path)}, and {whose}, such as {printable(largest)}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,6 +45,10 @@ def room(path: str | Path, gauge: Gauge) -> tuple[int, int]:
 def _holder(agent_folder: Path, gauge: Gauge) -> Ballast | EmptyFiles:
     (folder := agent_folder / BALLAST).mkdir(0o700, exist_ok=True)
     return Ballast(folder) if gauge.resource.is_bytes else EmptyFiles(folder)
+
+
+def drop(agent_folder: Path) -> None:
+    shutil.rmtree(agent_folder / BALLAST, ignore_errors=True)
 
 
 def take(agent_folder: Path, gauge: Gauge) -> None:

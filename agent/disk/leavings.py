@@ -7,7 +7,7 @@ import re
 import time
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -46,8 +46,8 @@ class Search(NamedTuple):
     started_at: float
     """By the machine's wall clock."""
     paths: Collection[str]
-    of_others: Collection[str] = ()
-    """Where other work writes: what is there does not count."""
+    is_shared: Callable[[str], bool] = frozenset[str]().__contains__
+    """Whether other work writes to a path: what is there does not count."""
     has_temporary: bool = False
     """Whether the machine's temporary directories count."""
     user: int | None = None
@@ -65,6 +65,16 @@ class Left:
     def add(self, amounts: Mapping[tuple[int, Resource], int], largest: tuple[int, str]) -> None:
         self.amounts.update(amounts)
         self.largest = max(self.largest, largest)
+
+
+@dataclass(slots=True)
+class Earlier:
+    """What a search remembers for the next, so that it counts growth and not merely new files."""
+
+    sizes: dict[created.FileId, int] = field(default_factory=dict)
+    """Of the large files that were seen changing."""
+    totals: dict[str, Amounts] = field(default_factory=dict)
+    """Of the paths that the last search walked to their end."""
 
 
 def volumes_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
@@ -92,104 +102,135 @@ def places_of(local: LocalTask) -> set[str]:
     return {*filter(None, paths)}
 
 
-def names(local: LocalTask, path: str) -> bool:
+def by_path(writers: Iterable[Writer]) -> dict[str, list[Writer]]:
+    writing = defaultdict[str, list[Writer]](list)
+    for writer in writers:
+        for path in writer.paths:
+            writing[path].append(writer)
+    return writing
+
+
+def is_named_by(local: LocalTask, path: str) -> bool:
     """Say whether a task's command has a file's name as a word."""
     word = re.compile(rf"(?<![\w.-]){re.escape(Path(path).name)}(?![\w.-])")
     return bool(path) and any(word.search(" ".join(container.argv)) for container in local.containers)
 
 
-def is_anothers(path: str, suspect: LocalTask, others: Iterable[Writer]) -> bool:
-    """Say whether other work that could have made a file names it, and the suspect does not. Blocks."""
-    if names(suspect, path):
-        return False
-    above = {path, *map(str, Path(path).parents)}
-    try:
-        owner = os.lstat(path).st_uid
-    except OSError:
-        return False
-    return any(
-        names(other.local, path)
-        and other.user in (None, owner)
-        and above & created.real_paths([*other.paths, *(created.TEMPORARY if other.local.is_process else ())])
-        for other in others
-    )
+def discount_neighbours_file(left: Left, suspect: Writer, others: Iterable[Writer]) -> None:
+    """Leave out the largest file if only other work names it, and could have made it. Blocks."""
+    size, path = left.largest
+    if not path or suspect.user is not None or is_named_by(suspect.local, path):
+        return
+    with suppress(OSError):
+        facts, above = os.lstat(path), _with_parents(path)
+        for other in others:
+            if other.user in (None, facts.st_uid) and is_named_by(other.local, path):
+                temporary = created.TEMPORARY if other.local.is_process else ()
+                if above & created.real_paths([*other.paths, *temporary]):
+                    left.amounts[facts.st_dev, BYTES] -= size
+                    return
+
+
+def _with_parents(path: str) -> set[str]:
+    return {path, *map(str, Path(path).parents)}
 
 
 def find(
     searches: Mapping[K, Search],
-    left_out: Path,
+    paths: Collection[str],
+    left_out: Collection[str],
     devices: Collection[int],
     *,
     seconds: float = SEARCH_S,
-    sizes: dict[created.FileId, int] | None = None,
+    earlier: Earlier | None = None,
 ) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
-    A full disk makes many tasks fail together, so one walk serves all. ``sizes``: of the large files that
-    earlier walks saw changing. With them, what an older file has gained since then counts too.
+    A full disk makes many tasks fail together, so one walk serves all. ``paths``: where any work writes.
+    Each is walked by itself, as a *top*, and so not as a part of one above it.
     """
     temporary = created.real_paths(created.TEMPORARY)
-    named = {path for each in searches.values() for path in (*each.paths, *each.of_others)}
-    real = {path: created.real_paths([path]) - {"/", *temporary} for path in named}
-    tops = temporary.union(*real.values())
-    lineage = {top: {top, *map(str, Path(top).parents)} for top in tops}
-    counted = {}
-    for task, search in searches.items():
-        own = set[str](temporary if search.has_temporary else ()).union(*map(real.__getitem__, search.paths))
-        others = set[str]().union(*map(real.__getitem__, search.of_others))
-        counted[task] = [top for top in tops if lineage[top] & own and not lineage[top] & others]
-    starts = sorted(search.started_at for search in searches.values())
-    skipped = tops | created.real_paths([str(left_out)])
-    young = _young(set[str]().union(*counted.values()), skipped, starts, devices, seconds, sizes)
-    left = {task: Left() for task in searches}
-    for task, search in searches.items():
-        for top in counted[task]:
-            for (started_at, user), born in young[top].items():
-                if started_at >= search.started_at and search.user in (None, user):
-                    left[task].add(born.amounts, born.largest)
+    real = {path: created.real_paths([path]) - {"/", *temporary} for path in paths}
+    spellings = defaultdict[str, list[str]](list)
+    for path, resolved in real.items():
+        for top in resolved:
+            spellings[top].append(path)
+    above = {top: _with_parents(top) for top in {*spellings, *temporary}}
+    own = {
+        key: set[str](temporary if search.has_temporary else ()).union(*map(real.__getitem__, search.paths))
+        for key, search in searches.items()
+    }
+    searched = set[str]().union(*own.values())
+    walk = _Walk(sorted({each.started_at for each in searches.values()}), devices, earlier)
+    walk.run(
+        [top for top in above if above[top] & searched], {*above, *created.real_paths(left_out)}, seconds
+    )
+    below = defaultdict[str, list[str]](list)
+    for top in walk.young:
+        for path in above[top]:
+            below[path].append(top)
+    left = {key: Left() for key in searches}
+    for key, search in searches.items():
+        for top in {top for path in own[key] for top in below[path]}:
+            if not any(search.is_shared(path) for parent in above[top] for path in spellings[parent]):
+                there = walk.left_in(top, search)
+                left[key].add(there.amounts, there.largest)
     return left
 
 
-def _young(
-    tops: Collection[str],
-    skipped: Collection[str],
-    starts: list[float],
-    devices: Collection[int],
-    seconds: float,
-    sizes: dict[created.FileId, int] | None,
-) -> dict[str, dict[tuple[float, int], Left]]:
-    """Return the files of each top by the last of ``starts`` before their birth, and by user.
+class _Walk:
+    def __init__(self, starts: list[float], devices: Collection[int], earlier: Earlier | None) -> None:
+        self._starts, self._devices, self._earlier = starts, devices, earlier
+        self._passed: set[created.FileId] = set()
+        self._grown: dict[str, Amounts] = {}
+        self.young = defaultdict[str, dict[tuple[float, int], Left]](lambda: defaultdict(Left))
+        """The files of each top by the last of ``starts`` before their birth, and by user."""
 
-    The tops take turns: a directory of millions does not hide the others.
-    """
-    young: dict[str, dict[tuple[float, int], Left]] = {top: defaultdict(Left) for top in tops}
-    passed = created.being_written(devices) if tops else set()
-    walks = deque((top, _files_at(top, skipped, devices)) for top in tops)
-    until = time.monotonic() + seconds
-    while walks and time.monotonic() < until:
-        top, walk = walks.popleft()
-        if (entry := next(walk, None)) is None:
-            continue
-        walks.append((top, walk))
-        path, facts = entry
-        if facts.st_ctime <= starts[0]:
-            continue
-        file, size = created.file_id(facts), facts.st_blocks * BLOCK_BYTES
-        gained = 0
-        if sizes is not None and size >= MIB:
-            gained, sizes[file] = size - sizes.get(file, size), size
-        if file in passed:
-            continue
-        if earlier := bisect_left(starts, created.born_at(path)):
+    def run(self, tops: Collection[str], skipped: Collection[str], seconds: float) -> None:
+        """The tops take turns: a directory of millions does not hide the others."""
+        self._passed = created.being_written(self._devices) if tops else set()
+        walks = deque((top, _files_at(top, skipped, self._devices), Amounts()) for top in tops)
+        until, totals = time.monotonic() + seconds, {}
+        while walks and time.monotonic() < until:
+            top, files, total = walks[0]
+            if (entry := next(files, None)) is None:
+                totals[top] = total
+                walks.popleft()
+                continue
+            walks.rotate(-1)
+            path, facts = entry
+            total[facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
+            total[facts.st_dev, INODES] += 1
+            if facts.st_ctime > self._starts[0]:
+                self._add(top, path, facts)
+        if (earlier := self._earlier) is not None:
+            self._grown = {top: totals[top] - earlier.totals[top] for top in totals if top in earlier.totals}
+            earlier.totals = totals
+
+    def _add(self, top: str, path: str, facts: os.stat_result) -> None:
+        file, size, gained = created.file_id(facts), facts.st_blocks * BLOCK_BYTES, 0
+        if self._earlier is not None and size >= MIB:
+            gained, self._earlier.sizes[file] = size - self._earlier.sizes.get(file, size), size
+        if file in self._passed:
+            return
+        if count := bisect_left(self._starts, created.born_at(path)):
             amounts = {(facts.st_dev, BYTES): size, (facts.st_dev, INODES): 1}
         elif gained > 0:
-            earlier, amounts = bisect_left(starts, facts.st_ctime), {(facts.st_dev, BYTES): gained}
+            count, amounts = bisect_left(self._starts, facts.st_ctime), {(facts.st_dev, BYTES): gained}
         else:
-            continue
+            return
         if facts.st_nlink > 1:
-            passed.add(file)
-        young[top][starts[earlier - 1], facts.st_uid].add(amounts, (size, path))
-    return young
+            self._passed.add(file)
+        self.young[top][self._starts[count - 1], facts.st_uid].add(amounts, (size, path))
+
+    def left_in(self, top: str, search: Search) -> Left:
+        left = Left()
+        for (started_at, user), born in self.young[top].items():
+            if started_at >= search.started_at and search.user in (None, user):
+                left.add(born.amounts, born.largest)
+        if top in self._grown:  # files that have replaced others take no room
+            left.amounts &= self._grown[top]
+        return left
 
 
 def _files_at(

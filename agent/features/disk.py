@@ -91,10 +91,20 @@ class Disk(Feature):
         for local in self._agent.local.values():
             self.before_write(local)
         self._look()
-        self._searches = DiskSearches(context, self._watches, self._devices, self._fillers, self._evict)
+        self._searches = DiskSearches(
+            context,
+            self._watches,
+            self._devices,
+            self._fillers,
+            self._ballasted,
+            (engine_path, layers_path),
+            self._evict,
+        )
 
     @classmethod
     async def open(cls, context: Context) -> Self:
+        if context.options.reserve_for is not ReserveFor.SERVER:
+            await trio.to_thread.run_sync(ballast.drop, context.folder.path)
         info = {}
         if context.engine is not None:
             with suppress(DockerError):  # it has just answered, when its runtime was opened
@@ -156,6 +166,8 @@ class Disk(Feature):
                 rest_s = min(max(LOOK_S_MAX, MEASURING_PART * (trio.current_time() - began)), REST_S_MAX)
                 due_at = began + (0 if any(gauge.is_short for gauge in gauges) and not is_done else rest_s)
             self._searches.tend()
+            if self._evicted - self._final and any(gauge.is_short for gauge in gauges):
+                due_at, is_done = 0.0, False  # also after a search: the next round sees whether they are dead
             await self._tend_ballast(is_settled=is_done and not self._searches.is_under_way)
             await trio.sleep(min(gauge.pause_s for gauge in gauges))
 

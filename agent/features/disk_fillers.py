@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
 import trio
 
 from agent.decide import disk
-from agent.decide.disk import Gauge, Use, Workload
+from agent.decide.disk import Gauge, Use
 from agent.decide.model import LocalTask
 from agent.disk import leavings
 from agent.disk.leavings import Left, Search, Writer
@@ -118,31 +119,32 @@ class DiskFillers:
 
     def _search(self, tasks: Mapping[str, Ended], writers: Mapping[str, Writer]) -> dict[str, Left]:
         """Blocks."""
-        until = dict[tuple[Workload, str], float]()
-        for writer in writers.values():
-            for path in writer.paths:
-                key = disk.workload_of(writer.local), path
-                until[key] = max(until.get(key, -inf), writer.ended_at)
-        searches = {}
-        for task, (local, started_at, *_, is_suspect) in tasks.items():
-            own, writer = disk.workload_of(local), writers[task]
-            others = (path for (workload, path), end in until.items() if workload != own and end > started_at)
-            searches[task] = Search(
-                started_at,
-                writer.paths,
-                of_others=() if is_suspect else {*others},
-                has_temporary=is_suspect and writer.has_temporary,
-                user=writer.user,
+        writing = leavings.by_path(writers.values())
+
+        def beside(ended: Ended, others: Iterable[Writer]) -> Iterator[Writer]:
+            own = disk.workload_of(ended.local)
+            return (
+                each
+                for each in others
+                if each.ended_at > ended.started_at and disk.workload_of(each.local) != own
             )
-        young = leavings.find(searches, self._context.folder.path / "tasks", self._devices)
-        for task, (local, started_at, *_) in tasks.items():
-            beside = (
-                other
-                for other in writers.values()
-                if disk.workload_of(other.local) != disk.workload_of(local) and other.ended_at > started_at
+
+        def is_shared(ended: Ended, path: str) -> bool:
+            return not ended.is_suspect and any(beside(ended, writing[path]))
+
+        searches = {
+            task: Search(
+                ended.started_at,
+                writers[task].paths,
+                partial(is_shared, ended),
+                has_temporary=ended.is_suspect and writers[task].has_temporary,
+                user=writers[task].user,
             )
-            if young[task].amounts and leavings.is_anothers(young[task].largest[1], local, beside):
-                young[task] = Left()
+            for task, ended in tasks.items()
+        }
+        young = leavings.find(searches, writing, [str(self._context.folder.path / "tasks")], self._devices)
+        for task, ended in tasks.items():
+            leavings.discount_neighbours_file(young[task], writers[task], beside(ended, writers.values()))
         return young
 
     async def _judge(self, ended: Ended, young: Left) -> None:

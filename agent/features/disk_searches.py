@@ -16,8 +16,7 @@ from agent.decide import disk, new_files
 from agent.decide.disk import BRISK_S, Workload
 from agent.decide.new_files import Loss, NewFiles, Suspects
 from agent.disk import leavings
-from agent.disk.created import FileId
-from agent.disk.leavings import Left, Search, Writer
+from agent.disk.leavings import Earlier, Left, Search, Writer
 from agent.features import Context
 from agent.features.disk_fillers import DiskFillers, Watch
 
@@ -28,6 +27,7 @@ SIZES_MAX = 100_000
 OWN, NEARBY = "own", "nearby"
 
 Crews = Mapping[Workload, Sequence[Writer]]
+"""The tasks of each workload."""
 
 
 class _Moment(NamedTuple):
@@ -35,6 +35,13 @@ class _Moment(NamedTuple):
     """By the wall clock."""
     free: list[int]
     """By watch."""
+
+
+class _Result(NamedTuple):
+    since: _Moment
+    start: _Moment
+    crews: Crews
+    left: Mapping[tuple[Workload, str], Left]
 
 
 class DiskSearches:
@@ -46,12 +53,17 @@ class DiskSearches:
         watches: Sequence[Watch],
         devices: Collection[int],
         fillers: DiskFillers,
+        ballasted: Collection[Watch],
+        engine_paths: Collection[str],
         evict: Callable[[str, str, Watch], None],
     ) -> None:
         self._context, self._watches, self._devices = context, watches, devices
         self._fillers, self._evict = fillers, evict
-        self._suspects = [Suspects(watch.gauge) for watch in watches]
-        self._sizes: dict[FileId, int] = {}
+        self._suspects = [Suspects(watch.gauge, has_ballast=watch in ballasted) for watch in watches]
+        self._not_tasks = {*filter(None, engine_paths)}
+        """What grows there is the engine's, even if a task mounts it."""
+        self._earlier = Earlier()
+        self._result: _Result | None = None
         self._since = self._now()
         self.is_under_way = False
 
@@ -63,7 +75,10 @@ class DiskSearches:
         self._since.free[self._watches.index(watch)] += amount
 
     def tend(self) -> None:
-        """Call it just after a look at the disks."""
+        """Call it just after a look at the disks, and between rounds: a stop reads the meters."""
+        if (result := self._result) is not None:
+            self._result, self.is_under_way = None, False
+            self._judge_all(result)
         if self.is_under_way:
             return
         now = self._now()
@@ -81,39 +96,55 @@ class DiskSearches:
             self._since = now
         elif not losses or not (is_critical or 0 <= now.at - self._since.at < BRISK_S):
             self._since = now
-            self._sizes.clear()
+            if not losses:
+                self._earlier = Earlier()
             for suspects in self._suspects:
                 suspects.clear()
 
     async def _search(self, since: _Moment, start: _Moment) -> None:
+        crews, left = defaultdict[Workload, list[Writer]](list), {}
         with suppress(OSError):
-            crews = defaultdict[Workload, list[Writer]](list)
             for writer in self._fillers.writers(since.at).values():
                 if writer.paths and writer.started_at < inf:
                     crews[disk.workload_of(writer.local)].append(writer)
-            if len(self._sizes) > SIZES_MAX:
-                self._sizes.clear()
-            left = await trio.to_thread.run_sync(partial(self._find, crews, since.at), abandon_on_cancel=True)
-            for watch, suspects, before, free in zip(
-                self._watches, self._suspects, since.free, start.free, strict=True
-            ):
-                loss = Loss(before - free, before - watch.gauge.free, time.time() - since.at)
-                self._judge(watch, suspects, crews, left, loss)
-        self.is_under_way = False
+            if len(self._earlier.sizes) > SIZES_MAX:
+                self._earlier.sizes.clear()
+            left = await trio.to_thread.run_sync(self._find, crews, since.at, abandon_on_cancel=True)
+        self._result = _Result(since, start, crews if left else {}, left)
 
     def _find(self, crews: Crews, since: float) -> dict[tuple[Workload, str], Left]:
         """Blocks."""
-        paths = {workload: {path for each in crew for path in each.paths} for workload, crew in crews.items()}
+        writing = leavings.by_path(writer for crew in crews.values() for writer in crew)
+
+        def is_shared(workload: Workload, user: int | None, path: str) -> bool:
+            return any(
+                user in (None, each.user) and disk.workload_of(each.local) != workload
+                for each in writing[path]
+            )
+
         searches = {}
         for workload, crew in crews.items():
             user, born_after = crew[0].user, max(since, min(writer.started_at for writer in crew))
-            own = {path for each in crew for path in each.volumes} if user is None else paths[workload]
-            rivals = (other for other in crews if other != workload and user in (None, crews[other][0].user))
-            of_others = set[str]().union(*map(paths.__getitem__, rivals)) if own else ()
-            searches[workload, OWN] = Search(born_after, own, of_others, user=user)
-            searches[workload, NEARBY] = Search(born_after, paths[workload], user=user)
+            paths = {path for each in crew for path in each.paths} - self._not_tasks
+            volumes = {path for each in crew for path in each.volumes} & paths
+            if user is None and (local := crew[0].local).task.service:  # it may only read what it names
+                paths &= {*volumes, *(container.working_directory for container in local.containers)}
+            own = volumes if user is None else paths
+            searches[workload, OWN] = Search(born_after, own, partial(is_shared, workload, user), user=user)
+            searches[workload, NEARBY] = Search(born_after, paths, user=user)
         folder = self._context.folder.path
-        return leavings.find(searches, folder, self._devices, seconds=SEARCH_S, sizes=self._sizes)
+        left_out = [str(folder), str(folder.parent), *self._not_tasks]  # nodes have their folders beside it
+        return leavings.find(
+            searches, writing, left_out, self._devices, seconds=SEARCH_S, earlier=self._earlier
+        )
+
+    def _judge_all(self, result: _Result) -> None:
+        since, start, crews, left = result
+        for watch, suspects, before, free in zip(
+            self._watches, self._suspects, since.free, start.free, strict=True
+        ):
+            loss = Loss(before - free, before - watch.gauge.free, time.time() - since.at)
+            self._judge(watch, suspects, crews, left, loss)
 
     def _judge(
         self,
@@ -137,9 +168,12 @@ class DiskSearches:
             )
             for workload, crew in crews.items()
         }
-        for workload in suspects.culprits(files, loss):
+        for workload, is_certain in suspects.culprits(files, loss).items():
             gauge.note_stopped([workload], files[workload].nearby)
-            reason = new_files.under_pressure(gauge, path, left[workload, NEARBY].largest[1])
+            largest = left[workload, OWN if is_certain else NEARBY].largest[1]
             for task in running[workload]:
-                self._fillers.blamed.add(task)
-                self._evict(task, reason, watch)
+                if is_certain or not crews[workload][0].local.task.service:  # one that waits is an outage
+                    self._fillers.blamed.add(task)
+                self._evict(
+                    task, new_files.under_pressure(gauge, path, largest, is_certain=is_certain), watch
+                )

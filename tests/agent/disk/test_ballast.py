@@ -11,6 +11,8 @@ from agent.decide import ballast
 from agent.decide.disk import BYTES, INODES, MIB, Gauge, lines_of
 from agent.decide.reserve import ReserveFor
 from agent.disk.ballast import room
+from agent.features.disk import Disk
+from agent.features.disk_searches import SEARCH_S
 from tests.agent.disk.test_disk_feature import Machine
 from tests.agent.disk.test_new_files import mounting
 from tests.support.small_disk import small_ext4
@@ -56,7 +58,7 @@ def test_one_ration_is_given_at_a_time_and_never_makes_a_machine_ready():
 
 def test_a_ration_waits_for_tasks_to_die_but_not_for_ever():
     assert not ballast.is_due(0, is_settled=True) and ballast.is_due(1, is_settled=True)
-    assert not ballast.is_due(9, is_settled=False) and ballast.is_due(10, is_settled=False)
+    assert not ballast.is_due(SEARCH_S, is_settled=False) and ballast.is_due(15, is_settled=False)
 
 
 def take_all(directory, resource):
@@ -95,7 +97,9 @@ async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machin
 
 
 @pytest.mark.system
-async def test_a_worker_holds_nothing(machine):
+async def test_a_worker_holds_nothing_even_if_it_was_a_server(machine):
     async with machine.running(ReserveFor.WORKER):
+        (machine.folder / "ballast").mkdir()
+        await Disk.open(machine.disk.context)
         await machine.disk._tend_ballast(is_settled=True)
     assert not (machine.folder / "ballast").exists()

@@ -364,6 +364,16 @@ async def test_a_file_that_only_a_neighbours_command_names_is_the_neighbours(
         assert await machine.end(task, 0) == has_filled
 
 
+async def test_a_word_of_a_neighbour_clears_one_file_at_most(machine, tmp_path):
+    task = working_in(tmp_path / "project", "one")
+    async with machine.running():
+        machine.start(task), machine.start(working_in(tmp_path / "project", "other", "sleep 9"))
+        for number in range(10):
+            put(tmp_path / "project" / str(number), 2)
+        machine.free = LINES.critical
+        assert await machine.end(task, 1)
+
+
 async def test_a_confined_neighbour_does_not_answer_for_a_file_that_is_not_its_users(
     machine, tmp_path, monkeypatch
 ):

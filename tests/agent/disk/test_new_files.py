@@ -22,10 +22,10 @@ OWN, NEARBY, NONE = NewFiles(LOST, LOST), NewFiles(0, LOST), NewFiles(0, 0)
 NEWER = NEARBY._replace(started_at=1)
 
 
-def culprits(free, *searches, loss=Loss(LOST, LOST, 1)):  # noqa: B008
+def culprits(free, *searches, loss=Loss(LOST, LOST, 1), has_ballast=False):  # noqa: B008
     (gauge := Gauge(BYTES)).observe(0, free, CAPACITY)
-    suspects = Suspects(gauge)
-    return [suspects.culprits(files, loss) for files in searches][-1]
+    suspects = Suspects(gauge, has_ballast)
+    return [[*suspects.culprits(files, loss)] for files in searches][-1]
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,8 @@ def culprits(free, *searches, loss=Loss(LOST, LOST, 1)):  # noqa: B008
         (0, [{HOG: NEARBY}], []),
         (LINES.critical, [{HOG: NEARBY}] * 2, []),
         (LINES.critical - 1, [{HOG: NEWER, OTHER: NEARBY}] * 2, [HOG]),
-        (0, [{HOG: NEWER, OTHER: NEARBY}] * 2 + [{OTHER: NEARBY}], []),
+        (LINES.needed, [{HOG: NEWER, OTHER: NEARBY}] * 2 + [{OTHER: NEARBY}], []),
+        (LINES.needed - 1, [{HOG: NEARBY, OTHER: NEWER}] * 2, [HOG, OTHER]),
         (0, [{HOG: NEARBY._replace(is_running=False), OTHER: NEWER}] * 2, []),
         (0, [{HOG: OWN, OTHER: NEWER}] * 2, [HOG]),
     ],
@@ -57,6 +58,10 @@ def test_a_slow_task_is_stopped_late(free, stopped):
     assert culprits(free, {HOG: OWN}, {HOG: OWN}, loss=Loss(LOST, LOST, 600)) == stopped
 
 
+def test_no_ration_is_spent_on_finding_out_who_it_is():
+    assert culprits(0, {HOG: NEARBY, OTHER: NEWER}, has_ballast=True) == [HOG, OTHER]
+
+
 def mounting(path, task):
     local = local_task("true", task=task, mount_points=(MountPoint(source_volume="v", container_path="/v"),))
     volumes = (Volume(name="v", host=HostVolume(source_path=str(path))),)
@@ -67,8 +72,7 @@ def mounting(path, task):
 async def lose(machine, mib):
     machine.free -= mib * MIB
     machine.disk._look()
-    machine.disk._searches.tend()
-    await eventually(lambda: not machine.disk._searches.is_under_way)
+    await eventually(lambda: machine.disk._searches.tend() or not machine.disk._searches.is_under_way)
 
 
 @pytest.fixture(autouse=True)
@@ -115,7 +119,7 @@ async def test_of_those_that_share_a_place_the_newest_is_stopped_late_and_gets_n
         machine.start(place(tmp_path / "data", "other")), machine.start(hog)
         await fill(machine, tmp_path / "data", [3, 3])
         assert not machine.evicted
-        await fill(machine, tmp_path / "data", [3])
+        await fill(machine, tmp_path / "data", [3], "last")
         assert list(machine.evicted) == ["hog"]
         assert await machine.end(hog, 137, stopped_reason=machine.evicted["hog"])
 
@@ -149,6 +153,38 @@ async def test_nobody_is_stopped_for_files_that_are_older_elsewhere_or_open(mach
         with holding(put(tmp_path / "data/download", 2)):
             await lose(machine, 2)
     assert not machine.evicted
+
+
+async def test_a_service_that_replaces_its_file_does_not_explain_anothers_loss(machine, tmp_path):
+    machine.free = LINES.needed + 2 * MIB
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "redis"))
+        for _ in range(3):
+            start_time(machine.folder)
+            put(tmp_path / "data/next", 2).rename(tmp_path / "data/dump")
+            await lose(machine, 2)
+    assert not machine.evicted
+
+
+async def test_a_service_does_not_answer_for_a_directory_that_its_command_names(machine, tmp_path):
+    server, machine.free = working_in("", "web", f"serve {tmp_path}/www"), LINES.needed
+    async with machine.running():
+        machine.start(replace(server, task=replace(server.task, group="service:web")))
+        await fill(machine, tmp_path / "www", [2, 2, 2])
+    assert not machine.evicted
+
+
+async def test_a_search_stops_nobody_while_a_round_may_be_measuring(machine, tmp_path):
+    machine.free = LINES.needed
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        put(tmp_path / "data/big", 2)
+        machine.free -= 2 * MIB
+        machine.disk._look()
+        machine.disk._searches.tend()
+    assert not machine.evicted
+    machine.disk._searches.tend()
+    assert list(machine.evicted) == ["hog"]
 
 
 async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):
