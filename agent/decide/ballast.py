@@ -36,6 +36,12 @@ def after_giving(gauge: Gauge, held: int, *, had: int, free: int) -> int:
     return max(held - (ration(gauge) - free), min(kept, held)) if is_starved(gauge, free) else held
 
 
+def to_take_back(gauge: Gauge) -> int:
+    """Return how much of what was given to take now."""
+    spare = gauge.free - (gauge.lines.critical + gauge.lines.short) // 2
+    return min(gauge.owed, spare) if spare >= min(gauge.owed, gauge.lines.much) else 0
+
+
 def while_calm(gauge: Gauge, held: int, *, capacity: int, for_root: int) -> int:
     """Return how much to hold. It is taken only from room that is well above all lines.
 

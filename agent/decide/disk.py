@@ -137,6 +137,8 @@ class Gauge:
     free: int = 0
     is_short: bool = False
     is_watched: bool = False
+    owed: int = 0
+    """To the ballast. A machine that is ready again may be filled again at once, so that comes first."""
     refused: deque[Workload] = field(default_factory=lambda: deque(maxlen=REFUSED_MAX))
     """Those of which a task was stopped for files that stay. None of them starts while room is low."""
     _at: float | None = None
@@ -157,7 +159,7 @@ class Gauge:
             self._rates = self._rates[1], max(self.free - free, 0) / max(now - self._at, LOOK_S_MIN)
         self._at, self.free, self.lines = now, free, lines_of(self.resource, capacity)
         line = self.lines.recovered if self.is_short else self.lines.short
-        self.is_short = capacity > 0 and (free < line or self._deficit > 0)
+        self.is_short = capacity > 0 and (free < line or self._deficit > 0 or self.owed > 0)
         if self.is_short or free - self._rates[1] * NOTICE_S < self.lines.low:
             self._watched_until = now + NOTICE_S
         self.is_watched = now < self._watched_until

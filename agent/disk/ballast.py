@@ -59,6 +59,16 @@ def take(agent_folder: Path, gauge: Gauge) -> None:
         holder.resize(ballast.while_calm(gauge, holder.size, capacity=capacity, for_root=for_root))
 
 
+def take_back(agent_folder: Path, gauge: Gauge, amount: int) -> int:
+    """Return how much it has got."""
+    with suppress(OSError):
+        holder = _holder(agent_folder, gauge)
+        had = holder.size
+        holder.resize(had + amount)
+        return holder.size - had
+    return 0
+
+
 def give(agent_folder: Path, gauge: Gauge) -> int:
     """Give a ration; return what that took. No count shows how much of root's room has to be made up for."""
     given = 0

@@ -12,7 +12,6 @@ from typing import Self
 import trio
 
 from agent.decide import disk
-from agent.decide.ballast import is_due, is_starved, ration
 from agent.decide.disk import BYTES, INODES, LOOK_S_MAX, Gauge, Use
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
 from agent.decide.reserve import ReserveFor
@@ -24,6 +23,7 @@ from agent.docker.api import DockerError
 from agent.docker.storage import layers_directory
 from agent.features import Context, Feature
 from agent.features.directories import JobDirectories
+from agent.features.disk_ballast import DiskBallast
 from agent.features.disk_fillers import DiskFillers, Watch
 from agent.features.disk_searches import DiskSearches
 from agent.host.folder import VOLUMES
@@ -39,8 +39,6 @@ VOLUMES_S = 60.0
 """While there is room, pinned volumes are measured this often; those of a young task more often."""
 CACHES_S, CACHES_WAIT_S = 60.0, 10.0
 """How often caches are emptied while room is low, and how long a task that does not grow waits for that."""
-BALLAST_S = 30.0
-"""How often the ballast is brought to its size while there is room."""
 START_S = 1.0
 """How long a task may have run when its start is noted."""
 
@@ -74,13 +72,8 @@ class Disk(Feature):
         self._fillers = DiskFillers(
             context, self._watches, self._devices, engine_path, self._started_at, self._has_ended
         )
-        is_server, device = (
-            context.options.reserve_for is ReserveFor.SERVER,
-            _device(str(context.folder.path)),
-        )
-        self._ballasted = [watch for watch in self._watches if is_server and watch.device == device]
-        self._ballast_at = float("-inf")
-        self._starved_at: dict[disk.Resource, float] = {}
+        is_server = context.options.reserve_for is ReserveFor.SERVER
+        ballasted = [watch for watch in self._watches if is_server and watch.path == str(context.folder.path)]
         self._last_uses: list[dict[str, Use]] = [{} for _ in self._watches]
         """By watch. Meters cannot be asked while they measure."""
         self._evicted: set[str] = set()
@@ -96,10 +89,11 @@ class Disk(Feature):
             self._watches,
             self._devices,
             self._fillers,
-            self._ballasted,
+            ballasted,
             (engine_path, layers_path),
             self._evict,
         )
+        self._ballast = DiskBallast(context, ballasted, self._searches.note_given)
 
     @classmethod
     async def open(cls, context: Context) -> Self:
@@ -168,29 +162,8 @@ class Disk(Feature):
             self._searches.tend()
             if self._evicted - self._final and any(gauge.is_short for gauge in gauges):
                 due_at, is_done = 0.0, False  # also after a search: the next round sees whether they are dead
-            await self._tend_ballast(is_settled=is_done and not self._searches.is_under_way)
+            await self._ballast.tend(is_settled=is_done and not self._searches.is_under_way)
             await trio.sleep(min(gauge.pause_s for gauge in gauges))
-
-    async def _tend_ballast(self, *, is_settled: bool) -> None:
-        """``is_settled``: whoever is known to take room is dead, and its files are gone if they go."""
-        now, folder = trio.current_time(), self.context.folder.path
-        if is_time := now >= self._ballast_at + BALLAST_S:
-            self._ballast_at = now
-        for watch in self._ballasted:
-            path, _, gauge = watch
-            if not is_starved(gauge, gauge.free):
-                self._starved_at.pop(gauge.resource, None)
-                if is_time:
-                    await trio.to_thread.run_sync(ballast.take, folder, gauge, abandon_on_cancel=True)
-            elif is_due(now - self._starved_at.setdefault(gauge.resource, now), is_settled=is_settled):
-                del self._starved_at[gauge.resource]
-                if given := await trio.to_thread.run_sync(
-                    ballast.give, folder, gauge, abandon_on_cancel=True
-                ):
-                    self._searches.note_given(watch, min(given, ration(gauge)))
-                    self.context.log.warning(
-                        "disk.ballast_given", path=path, room=gauge.resource.shown(given)
-                    )
 
     def _look(self) -> None:
         """Read how much is free, and say whether the agent takes tasks."""
@@ -198,7 +171,10 @@ class Disk(Feature):
             with suppress(OSError):
                 gauge.observe(trio.current_time(), *ballast.room(path, gauge))
         low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
-        self._agent.presence.set_warning("; ".join(low), source="disk")
+        if not any(gauge.is_short for *_, gauge in self._watches):
+            self._fillers.largest = ""
+        left = [f"a task has left {disk.printable(self._fillers.largest)}"] if self._fillers.largest else []
+        self._agent.presence.set_warning("; ".join([*low, *left]), source="disk")
         self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
         trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
         if trouble != self._trouble:

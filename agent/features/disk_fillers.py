@@ -60,6 +60,8 @@ class DiskFillers:
         """By the wall clock."""
         self.blamed: set[str] = set()
         """Tasks that were stopped for new files: those count against them, wherever they are."""
+        self.largest = ""
+        """The path of the largest file that the last such task has left, for the operator."""
         self._waiting: dict[str, Ended] = {}
         self._turn = trio.Lock()
 
@@ -154,6 +156,7 @@ class DiskFillers:
                 self._context.log.warning(
                     "disk.filled", task=local.id, path=path, largest=ascii(young.largest[1])[1:-1]
                 )
+                self.largest = young.largest[1] or self.largest
                 with trio.move_on_after(TELLING_S):
                     await agent.presence.tell_filler(workload_name(*disk.workload_of(local)))
                 break

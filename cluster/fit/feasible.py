@@ -55,7 +55,7 @@ MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
 FILLED = (
     "such a task seems to have filled the disk of instance {} with files that stay; an operator must delete"
-    " them (the agent's log names the largest), or deregister that instance"
+    " them (`synod status` names the largest), or deregister that instance"
 )
 ROOM_MAX = 1_000_000
 """Tasks that claim nothing: so many of them fit."""

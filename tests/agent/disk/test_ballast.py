@@ -1,6 +1,7 @@
 """The room that a server's agent holds for the journal: its rules, and on a real file system."""
 
 import os
+import shutil
 from contextlib import suppress
 from itertools import count
 
@@ -13,6 +14,7 @@ from agent.decide.reserve import ReserveFor
 from agent.disk.ballast import room
 from agent.features.disk import Disk
 from agent.features.disk_searches import SEARCH_S
+from journal.storage.ballast import Ballast
 from tests.agent.disk.test_disk_feature import Machine
 from tests.agent.disk.test_new_files import mounting
 from tests.support.small_disk import small_ext4
@@ -61,6 +63,16 @@ def test_a_ration_waits_for_tasks_to_die_but_not_for_ever():
     assert not ballast.is_due(SEARCH_S, is_settled=False) and ballast.is_due(15, is_settled=False)
 
 
+def test_what_was_given_is_taken_back_before_there_is_room_for_tasks():
+    def taken(free):
+        (gauge := Gauge(BYTES, owed=BOTH)).observe(0, free, CAPACITY)
+        assert gauge.is_short
+        return ballast.to_take_back(gauge)
+
+    assert (taken(LINES.critical), taken(30 * GIB)) == (0, BOTH)
+    assert LINES.critical < LINES.recovered - taken(LINES.recovered) < LINES.short
+
+
 def take_all(directory, resource):
     with suppress(OSError):
         for number in count():
@@ -82,17 +94,25 @@ def machine(tmp_path, monkeypatch):
 
 @pytest.mark.system
 @pytest.mark.parametrize("resource", [BYTES, INODES], ids=["bytes", "inodes"])
-async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machine, resource):
+async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machine, monkeypatch, resource):
+    def held():
+        return Ballast(machine.folder / "ballast").size, len([*machine.folder.glob("ballast/[0-9]*")])
+
     data = machine.folder.with_name("data")
     async with machine.running(ReserveFor.SERVER), trio.open_nursery() as nursery:
         (gauge,) = (each for *_, each in machine.disk._watches if each.resource is resource)
         machine.start(mounting(data, "hog"))
         nursery.start_soon(machine.disk.run)
-        await eventually(lambda: len([*machine.folder.glob("ballast/*")]) > 300)
+        await eventually(lambda: held()[1] == 2 * ballast.ration(machine.disk._watches[1].gauge))
+        whole, held_when_ready = held(), []
         take_all(data, resource)
         assert room(data, gauge)[0] == 0
         await eventually(lambda: not ballast.is_starved(gauge, room(data, gauge)[0]))
         assert "new files were filling it" in machine.evicted["hog"] and gauge.is_short
+        machine.agent.presence.set_disk_short.side_effect = lambda _is_short: held_when_ready.append(held())
+        monkeypatch.setattr("agent.features.disk_ballast.RESIZE_S", 600)
+        shutil.rmtree(data)
+        assert await eventually(lambda: held_when_ready) == [whole]
         nursery.cancel_scope.cancel()
 
 
@@ -101,5 +121,5 @@ async def test_a_worker_holds_nothing_even_if_it_was_a_server(machine):
     async with machine.running(ReserveFor.WORKER):
         (machine.folder / "ballast").mkdir()
         await Disk.open(machine.disk.context)
-        await machine.disk._tend_ballast(is_settled=True)
+        await machine.disk._ballast.tend(is_settled=True)
     assert not (machine.folder / "ballast").exists()

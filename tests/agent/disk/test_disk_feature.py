@@ -327,6 +327,10 @@ async def test_a_quick_task_is_suspected_however_it_ends(machine, temporary, tmp
         machine.free = LINES.critical
         assert await machine.end(task, 0, stop_code=stop_code)
     assert machine.disk.context.log.warning.call_args.kwargs["largest"] == str(tmp_path / file)
+    for machine.free in (LINES.critical, LINES.kept):
+        machine.disk._look()
+        warning = machine.agent.presence.set_warning.call_args.args[0]
+        assert warning.endswith(f"a task has left {tmp_path / file}") == (machine.free == LINES.critical)
 
 
 @pytest.mark.parametrize("overlaps", [False, True])
