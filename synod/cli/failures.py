@@ -20,6 +20,7 @@ INTERRUPTED = 130
 
 
 SEE_STATUS = "`synod status` shows which nodes are running and whether they have a leader."
+FREE_SPACE = "Free space on the disks that `synod status` names. If the journal fills them, compact it."
 _OUR_PACKAGES = ("journal", "cluster", "schedulers", "agent", "api", "synod", "trio")
 
 
@@ -166,7 +167,7 @@ _HINTS = {
     "NotLeader": SEE_STATUS,
     "TooSlowError": SEE_STATUS,
     "Overloaded": "Try again a little later.",
-    "SpaceFull": "Free space on the disks that `synod status` names. If the journal fills them, compact it.",
+    "SpaceFull": FREE_SPACE,
     "NotTrusted": "",
     "WrongCluster": "The endpoints belong to a different cluster than the one you named. --cluster is the"
     " journal's id; to choose an ECS cluster, use --cluster-name.",

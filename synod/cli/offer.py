@@ -11,10 +11,20 @@ import click
 from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
-from journal.errors import InvalidRequest, JournalError, PermissionDenied, Unavailable
+from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
 from journal.offers import Delete, Offer, Put, Rejected, Verdict
 from synod.cli.common import Target, read_input, target_options, with_journal
-from synod.cli.failures import DONE, UNAVAILABLE, CommandFailed, misuse, rejected, unavailable, validating
+from synod.cli.failures import (
+    DONE,
+    FREE_SPACE,
+    SEE_STATUS,
+    UNAVAILABLE,
+    CommandFailed,
+    misuse,
+    rejected,
+    unavailable,
+    validating,
+)
 from synod.cli.offer_json import parse_offers
 from synod.cli.options import examples
 from synod.cli.output import json_list
@@ -113,7 +123,7 @@ def failed(verdict: Verdict | JournalError) -> CommandFailed:
     if isinstance(verdict, OfferUnknown):
         hint = "It may or may not have taken effect: read before you repeat it."
         return unavailable(str(verdict), hint)
-    return unavailable(str(verdict))
+    return unavailable(str(verdict), FREE_SPACE if isinstance(verdict, SpaceFull) else SEE_STATUS)
 
 
 def verdict_json(verdict: Verdict | JournalError) -> dict[str, Any]:

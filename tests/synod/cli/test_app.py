@@ -16,9 +16,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from journal.errors import SpaceFull
 from synod.cli.app import app, run
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed, unwrap
+from synod.cli.offer import failed
 
 HEAVY = ("grpc", "trio", "rich", "google.protobuf", "msgpack", "plyvel", "structlog", "psutil", "asyncio")
 
@@ -227,3 +229,7 @@ def test_help_and_version_are_commands_too(capsys: pytest.CaptureFixture[str]) -
     assert run(["version", "--json"]) == run(["--version"]) == 0
     document, line = capsys.readouterr().out.splitlines()
     assert line.endswith(json.loads(document)["version"])
+
+
+def test_a_write_to_a_full_disk_says_how_to_free_it():
+    assert "Free space on the disks" in failed(SpaceFull(1, 0, 1)).hint
