@@ -384,6 +384,7 @@ class Arena:
             return f"node {node} is not added: {error}"
         except JournalError as error:
             return f"node {node} does not vote yet: {error}"
+        self.cluster.mark_created([node])  # so it is started with --rejoin, should it lose its folder
         self.joining = None
         return f"node {node} votes"
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import psutil
 import pytest
@@ -54,6 +55,15 @@ async def test_the_last_promotion_is_tried_again(autojump_clock, arena, monkeypa
     arena.joining, arena.grow = 7, grow
     await arena.promote_last()
     assert word(arena) == result
+
+
+async def test_a_node_that_was_added_can_come_back_without_its_folder(arena, monkeypatch):
+    for call in ("ensure", "promote"):
+        monkeypatch.setattr(arenas, call, AsyncMock())
+    arena.cluster.__class__, arena.network, arena.start = arenas.ChaosCluster, Mock(), AsyncMock()
+    arena.journal = nullcontext
+    assert await arena.grow() == "node 2 votes"
+    assert arena.cluster.plans()[-1].created
 
 
 def test_a_busy_machine_excuses_a_missed_deadline_and_nothing_else(arena, monkeypatch):
