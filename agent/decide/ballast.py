@@ -11,8 +11,10 @@ from agent.decide.disk import Gauge
 
 RATIONS = 2
 """A task that is still unknown may take the first. That shows which it is."""
-PATIENCE_S, PATIENCE_S_MAX = 1.0, 15.0
-"""How long a ration is held back; and how long while tasks are still being searched for or killed."""
+PATIENCE_S = 1.0
+"""How long a ration is held back."""
+FIRST_PATIENCE_S_MAX, LAST_PATIENCE_S_MAX = 3.0, 65.0
+"""The same while tasks are being searched for or killed. The last one waits for a whole search."""
 ROOT_PART_MAX, ROOT_PART_OF_FREE_MAX = 16, 4
 
 
@@ -26,8 +28,9 @@ def is_starved(gauge: Gauge, free: int) -> bool:
     return free * 6 < ration(gauge) * 5
 
 
-def is_due(starved_s: float, *, is_settled: bool) -> bool:
-    return starved_s >= (PATIENCE_S if is_settled else PATIENCE_S_MAX)
+def is_due(gauge: Gauge, starved_s: float, *, is_settled: bool) -> bool:
+    most_s = LAST_PATIENCE_S_MAX if 2 * gauge.owed > ration(gauge) else FIRST_PATIENCE_S_MAX
+    return starved_s >= (PATIENCE_S if is_settled else most_s)
 
 
 def after_giving(gauge: Gauge, held: int, *, had: int, free: int) -> int:

@@ -21,10 +21,12 @@ else has filled costs few tasks, or none.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
+from math import inf
 from typing import NamedTuple, TypeVar
 
 from agent.decide.model import LocalTask
@@ -51,6 +53,7 @@ MATCH_PART = 10
 """Writes alone stop a task early only if they differ from the loss by no more than this part of it."""
 CLEANUP_S = 10.0
 """What it takes until the room of a cancelled pull or fetch is back."""
+HISTORY_S = 900
 REFUSED_MAX = 100
 """Workloads that a gauge refuses at once; the oldest is forgotten."""
 QUICK_S = 600.0
@@ -120,6 +123,8 @@ class Use(NamedTuple):
     is_loading: bool = False
     """Its image or its inputs are being fetched, to where no task is measured."""
     workload: Workload = ("", "", "")
+    measured_at: float = inf
+    """When the measurement of ``kept`` began. That of a large volume is minutes old."""
 
 
 class _Mark(NamedTuple):
@@ -152,12 +157,16 @@ class Gauge:
     _rates: tuple[float, float] = (0.0, 0.0)
     _watched_until: float = float("-inf")
     _marks: deque[_Mark] = field(default_factory=lambda: deque(maxlen=MARKS))
+    _history: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=HISTORY_S))
+    """Times, a second or more apart, and the room that was free then."""
 
     def observe(self, now: float, free: int, capacity: int) -> None:
         """``capacity`` 0: the file system has no such limit, as Btrfs has none for inodes."""
         if self._at is not None and now > self._at:
             self._rates = self._rates[1], max(self.free - free, 0) / max(now - self._at, LOOK_S_MIN)
         self._at, self.free, self.lines = now, free, lines_of(self.resource, capacity)
+        if not self._history or now >= self._history[-1][0] + 1:
+            self._history.append((now, free))
         line = self.lines.recovered if self.is_short else self.lines.short
         self.is_short = capacity > 0 and (free < line or self._deficit > 0 or self.owed > 0)
         if self.is_short or free - self._rates[1] * NOTICE_S < self.lines.low:
@@ -185,6 +194,7 @@ class Gauge:
         """Take in that writers of files that stay were stopped, and what they have left."""
         self.refused.extend({*workloads}.difference(self.refused))
         self._spares_up_to = left
+        self._marks.clear()  # the next task has to explain a further loss
 
     def pressure_on(self, path: str) -> str:
         """Return the beginning of a reason for a stop."""
@@ -266,7 +276,7 @@ class Gauge:
                 return []  # the next measurement shows who is growing
             loss = 0
         pairs = {task: (mark.uses[task], use) for task, use in running.items() if task in mark.uses}
-        kept = {task: new.kept - old.kept for task, (old, new) in pairs.items()}
+        kept = {task: self._share_of(loss, new.kept - old.kept, old) for task, (old, new) in pairs.items()}
         grown = {task: new.held - old.held + kept[task] for task, (old, new) in pairs.items()}
         suspects = explaining(grown, loss)
         loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
@@ -291,6 +301,12 @@ class Gauge:
             return []  # the room may have gone after the tasks were measured
         spares_idle = is_freeing or now < self._spares_until
         return self._over_claims(running, suspects, self._deficit - coming, spares_idle)
+
+    def _share_of(self, loss: int, growth: int, old: Use) -> int:
+        """Return the part of a recent loss that a growth since an older measurement accounts for."""
+        later = bisect_left(self._history, (old.measured_at, 0))
+        whole = self._history[later][1] - self.free if later < len(self._history) else 0
+        return growth * loss // whole if whole > loss > 0 else growth
 
     def _brisk_workloads(
         self, writers: list[str], running: dict[str, Use], since: _Mark, is_traced: bool

@@ -10,6 +10,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -21,6 +22,9 @@ from agent.host.folder import volume_directory
 
 K = TypeVar("K")
 SEARCH_S = 3.0
+LOOK_S = 0.5
+"""How often a walk looks whether it has found enough."""
+FILES_A_TURN = 64
 NAMED_MAX = 100
 _PATH = re.compile(r"""'(/[^']+)'|"(/[^"]+)"|(?<![\w./])(/[^\s'";|&<>()]+)""")
 
@@ -143,11 +147,13 @@ def find(
     *,
     seconds: float = SEARCH_S,
     earlier: Earlier | None = None,
+    enough: Amounts | None = None,
 ) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
     A full disk makes many tasks fail together, so one walk serves all. ``paths``: where any work writes.
-    Each is walked by itself, as a *top*, and so not as a part of one above it.
+    Each is walked by itself, as a *top*, and so not as a part of one above it. ``enough``: with so
+    much found, the rest is not searched.
     """
     temporary = created.real_paths(created.TEMPORARY)
     real = {path: created.real_paths([path]) - {"/", *temporary} for path in paths}
@@ -163,7 +169,10 @@ def find(
     searched = set[str]().union(*own.values())
     walk = _Walk(sorted({each.started_at for each in searches.values()}), devices, earlier)
     walk.run(
-        [top for top in above if above[top] & searched], {*above, *created.real_paths(left_out)}, seconds
+        [top for top in above if above[top] & searched],
+        {*above, *created.real_paths(left_out)},
+        seconds,
+        enough or Amounts(),
     )
     below = defaultdict[str, list[str]](list)
     for top in walk.young:
@@ -186,26 +195,32 @@ class _Walk:
         self.young = defaultdict[str, dict[tuple[float, int], Left]](lambda: defaultdict(Left))
         """The files of each top by the last of ``starts`` before their birth, and by user."""
 
-    def run(self, tops: Collection[str], skipped: Collection[str], seconds: float) -> None:
+    def run(self, tops: Collection[str], skipped: Collection[str], seconds: float, enough: Amounts) -> None:
         """The tops take turns: a directory of millions does not hide the others."""
         self._passed = created.being_written(self._devices) if tops else set()
         walks = deque((top, _files_at(top, skipped, self._devices), Amounts()) for top in tops)
-        until, totals = time.monotonic() + seconds, {}
-        while walks and time.monotonic() < until:
-            top, files, total = walks[0]
-            if (entry := next(files, None)) is None:
-                totals[top] = total
-                walks.popleft()
+        before = self._earlier.totals if self._earlier else {}
+        began, looks, totals = time.monotonic(), 1, {}
+        while walks and (passed_s := time.monotonic() - began) < seconds:
+            if enough and passed_s >= looks * LOOK_S:
+                looks += 1
+                if sum((self.left_in(top, Search(0, ())).amounts for top in self.young), Amounts()) >= enough:
+                    break
+            top, files, total = walks.popleft()
+            batch = [*islice(files, FILES_A_TURN)]
+            for path, facts in batch:
+                total[facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
+                total[facts.st_dev, INODES] += 1
+                if facts.st_ctime > self._starts[0]:
+                    self._add(top, path, facts)
+            if len(batch) == FILES_A_TURN:
+                walks.append((top, files, total))
                 continue
-            walks.rotate(-1)
-            path, facts = entry
-            total[facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
-            total[facts.st_dev, INODES] += 1
-            if facts.st_ctime > self._starts[0]:
-                self._add(top, path, facts)
-        if (earlier := self._earlier) is not None:
-            self._grown = {top: totals[top] - earlier.totals[top] for top in totals if top in earlier.totals}
-            earlier.totals = totals
+            totals[top] = total
+            if top in before:
+                self._grown[top] = total - before[top]
+        if self._earlier is not None:
+            self._earlier.totals = totals
 
     def _add(self, top: str, path: str, facts: os.stat_result) -> None:
         file, size, gained = created.file_id(facts), facts.st_blocks * BLOCK_BYTES, 0

@@ -46,12 +46,15 @@ class Subject(NamedTuple):
     """By the machine's wall clock. Younger files in its volumes are growth even when they are first seen."""
     skips_kept: bool = False
     """Whether its volumes count as they were last measured."""
+    now: float = float("inf")
+    """By the gauges' clock."""
 
 
 @dataclass(slots=True)
 class _Tally:
     held: Amounts = field(default_factory=Counter)
     scratch_bytes: int = 0
+    kept_at: float = float("inf")
     kept: dict[str, Amounts] = field(default_factory=dict)
     young: defaultdict[str, Amounts] = field(default_factory=lambda: defaultdict(Counter))
     """The part of ``kept`` that is younger than the task, in places that are measured for the first time."""
@@ -108,6 +111,7 @@ class Meter:
             kept=sum(self._growth(place)[key] for place in self._last.kept),
             written=self._written if resource is BYTES else self._written // PAGE_BYTES,
             is_complete=self.is_complete,
+            measured_at=self._last.kept_at,
         )
 
     def grown_most(self, device: int, resource: Resource) -> str:
@@ -137,6 +141,7 @@ class Meter:
 
     def _measure(self, subject: Subject, pids: Collection[int], watched: Collection[int]) -> Generator[None]:
         tally, opened = self._next, dict[tuple[int, int], OpenFile]()
+        tally.kept_at = min(self._last.kept_at, subject.now) if subject.skips_kept else subject.now
         if subject.layer_bytes:
             tally.add(Kind.SCRATCH, "", subject.layer_device, subject.layer_bytes)
         for file in open_files(pids, watched):

@@ -172,8 +172,8 @@ class Disk(Feature):
                 gauge.observe(trio.current_time(), *ballast.room(path, gauge))
         low = (disk.warning(gauge, path) for path, _, gauge in self._watches if gauge.free < gauge.lines.low)
         if not any(gauge.is_short for *_, gauge in self._watches):
-            self._fillers.largest = ""
-        left = [f"a task has left {disk.printable(self._fillers.largest)}"] if self._fillers.largest else []
+            self._fillers.left.clear()
+        left = [f"a task has left {disk.printable(path)}" for path in self._fillers.largest_left()]
         self._agent.presence.set_warning("; ".join([*low, *left]), source="disk")
         self._agent.presence.set_refused_services(disk.refused_services(gauge for *_, gauge in self._watches))
         trouble = "; ".join(disk.trouble(gauge, path) for path, _, gauge in self._watches if gauge.is_short)
@@ -275,7 +275,12 @@ class Disk(Feature):
             if (is_due or is_under_way or task in claims) and (
                 subject := self._subject(self._agent.local[task])
             ):
-                yield task, subject._replace(started_at=self._start_of(task), skips_kept=not is_due)
+                yield (
+                    task,
+                    subject._replace(
+                        started_at=self._start_of(task), skips_kept=not is_due, now=trio.current_time()
+                    ),
+                )
 
     def _start_of(self, task: str) -> float:
         return self._started_at.get(task, float("inf"))

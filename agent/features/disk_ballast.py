@@ -41,7 +41,7 @@ class DiskBallast:
                     await self._take_back(watch)
                 elif is_time:
                     await trio.to_thread.run_sync(ballast.take, self._folder, gauge, abandon_on_cancel=True)
-            elif is_due(now - self._starved_at.setdefault(gauge.resource, now), is_settled=is_settled):
+            elif is_due(gauge, now - self._starved_at.setdefault(gauge.resource, now), is_settled=is_settled):
                 del self._starved_at[gauge.resource]
                 await self._give(watch)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +22,7 @@ from agent.process import accounts
 from cluster.records import TaskStatus
 from cluster.records.instances import workload_name
 
+LEFT_MAX = 100
 TELLING_S = 120.0
 """How long the report of a stop waits for the journal to take the name."""
 
@@ -60,8 +62,8 @@ class DiskFillers:
         """By the wall clock."""
         self.blamed: set[str] = set()
         """Tasks that were stopped for new files: those count against them, wherever they are."""
-        self.largest = ""
-        """The path of the largest file that the last such task has left, for the operator."""
+        self.left: list[tuple[int, str]] = []
+        """Bytes and path of the largest file that each such task has left, for the operator."""
         self._waiting: dict[str, Ended] = {}
         self._turn = trio.Lock()
 
@@ -78,6 +80,12 @@ class DiskFillers:
         self.examined.pop(task, None)
         self.ended_at.pop(task, None)
         self.blamed.discard(task)
+
+    def largest_left(self) -> list[str]:
+        """Return the one of them that is still there, if any. They are all on the watched disks."""
+        while self.left and not os.path.lexists(self.left[-1][1]):
+            self.left.pop()
+        return [path for _, path in self.left[-1:]]
 
     def writers(self, since: float, also: Collection[LocalTask] = ()) -> dict[str, Writer]:
         """Return the tasks that have run after a time, and ``also``, which may have been removed."""
@@ -156,7 +164,7 @@ class DiskFillers:
                 self._context.log.warning(
                     "disk.filled", task=local.id, path=path, largest=ascii(young.largest[1])[1:-1]
                 )
-                self.largest = young.largest[1] or self.largest
+                self.left = sorted({*self.left, young.largest})[-LEFT_MAX:]
                 with trio.move_on_after(TELLING_S):
                     await agent.presence.tell_filler(workload_name(*disk.workload_of(local)))
                 break

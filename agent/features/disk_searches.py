@@ -17,10 +17,11 @@ from agent.decide.disk import BRISK_S, Workload
 from agent.decide.new_files import Loss, NewFiles, Suspects
 from agent.disk import leavings
 from agent.disk.leavings import Earlier, Left, Search, Writer
+from agent.disk.meter import Amounts
 from agent.features import Context
 from agent.features.disk_fillers import DiskFillers, Watch
 
-SEARCH_S = 10.0
+SEARCH_S = 60.0
 CLOCK_TICK_S = 0.02
 """The clock that dates files may be this far behind."""
 SIZES_MAX = 100_000
@@ -103,16 +104,20 @@ class DiskSearches:
 
     async def _search(self, since: _Moment, start: _Moment) -> None:
         crews, left = defaultdict[Workload, list[Writer]](list), {}
+        enough = Amounts()
+        for (_, device, gauge), before, free in zip(self._watches, since.free, start.free, strict=True):
+            if gauge.is_watched and before - free >= gauge.lines.much:
+                enough[device, gauge.resource] = (before - free) * 3 // 4
         with suppress(OSError):
             for writer in self._fillers.writers(since.at).values():
                 if writer.paths and writer.started_at < inf:
                     crews[disk.workload_of(writer.local)].append(writer)
             if len(self._earlier.sizes) > SIZES_MAX:
                 self._earlier.sizes.clear()
-            left = await trio.to_thread.run_sync(self._find, crews, since.at, abandon_on_cancel=True)
+            left = await trio.to_thread.run_sync(self._find, crews, since.at, enough, abandon_on_cancel=True)
         self._result = _Result(since, start, crews if left else {}, left)
 
-    def _find(self, crews: Crews, since: float) -> dict[tuple[Workload, str], Left]:
+    def _find(self, crews: Crews, since: float, enough: Amounts) -> dict[tuple[Workload, str], Left]:
         """Blocks."""
         writing = leavings.by_path(writer for crew in crews.values() for writer in crew)
 
@@ -135,7 +140,7 @@ class DiskSearches:
         folder = self._context.folder.path
         left_out = [str(folder), str(folder.parent), *self._not_tasks]  # nodes have their folders beside it
         return leavings.find(
-            searches, writing, left_out, self._devices, seconds=SEARCH_S, earlier=self._earlier
+            searches, writing, left_out, self._devices, seconds=SEARCH_S, earlier=self._earlier, enough=enough
         )
 
     def _judge_all(self, result: _Result) -> None:

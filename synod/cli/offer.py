@@ -12,7 +12,7 @@ from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, SpaceFull, Unavailable
-from journal.offers import Delete, Offer, Put, Rejected, Verdict
+from journal.offers import Delete, Offer, Put, Reason, Rejected, Verdict
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import (
     DONE,
@@ -115,7 +115,10 @@ def in_order(offers: Sequence[Offer]) -> Iterator[Sequence[Offer]]:
 def failed(verdict: Verdict | JournalError) -> CommandFailed:
     """Return the fault that stands for a verdict which is not a revision."""
     if isinstance(verdict, Rejected):
-        return rejected(f"rejected: {verdict}", "Nothing was changed. Read the current values and retry.")
+        advice = "Read the current values and retry."
+        if verdict.reason is Reason.LIMIT:
+            advice = "Do less at once: docs/reference.md has the limits."
+        return rejected(f"rejected: {verdict}", f"Nothing was changed. {advice}")
     if isinstance(verdict, InvalidRequest):
         return misuse(str(verdict))
     if isinstance(verdict, (PermissionDenied, NotTrusted)):

@@ -59,8 +59,13 @@ def test_one_ration_is_given_at_a_time_and_never_makes_a_machine_ready():
 
 
 def test_a_ration_waits_for_tasks_to_die_but_not_for_ever():
-    assert not ballast.is_due(0, is_settled=True) and ballast.is_due(1, is_settled=True)
-    assert not ballast.is_due(SEARCH_S, is_settled=False) and ballast.is_due(15, is_settled=False)
+    gauge = gauge_at(0)
+    assert not ballast.is_due(gauge, 0, is_settled=True) and ballast.is_due(gauge, 1, is_settled=True)
+    assert not ballast.is_due(gauge, 2, is_settled=False) and ballast.is_due(gauge, 3, is_settled=False)
+    gauge.owed = LINES.needed
+    assert not ballast.is_due(gauge, SEARCH_S, is_settled=False) and ballast.is_due(
+        gauge, 65, is_settled=False
+    )
 
 
 def test_what_was_given_is_taken_back_before_there_is_room_for_tasks():

@@ -1,18 +1,20 @@
 """Tasks whose files are never seen open: the rules, and searches of real directories."""
 
+import itertools
 import os
 from dataclasses import replace
 
 import pytest
 
-from agent.decide.disk import BYTES, MIB, Gauge
+from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use
 from agent.decide.new_files import Loss, NewFiles, Suspects
+from agent.disk import leavings
 from agent.process import accounts
 from cluster.records import HostVolume, MountPoint, Volume
 from tests.agent.disk.test_disk_feature import CAPACITY, LINES, machine, working_in
 from tests.agent.disk.test_disk_meter import holding, put, start_time
 from tests.support.agent.processes import local_task
-from tests.support.waiting import eventually
+from tests.support.waiting import DEADLINE_S, eventually
 
 __all__ = ["machine"]
 
@@ -185,6 +187,46 @@ async def test_a_search_stops_nobody_while_a_round_may_be_measuring(machine, tmp
     assert not machine.evicted
     machine.disk._searches.tend()
     assert list(machine.evicted) == ["hog"]
+
+
+async def test_a_search_that_has_explained_the_loss_leaves_large_volumes_alone(
+    machine, tmp_path, monkeypatch
+):
+    def files_at(top, *rest):
+        return itertools.repeat((top, tmp_path.stat())) if top.endswith("endless") else real(top, *rest)
+
+    real, machine.free = leavings._files_at, LINES.needed
+    monkeypatch.setattr(leavings, "_files_at", files_at)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    async with machine.running():
+        (
+            machine.start(mounting(tmp_path / "endless", "database")),
+            machine.start(mounting(tmp_path / "data", "hog")),
+        )
+        await fill(machine, tmp_path / "data", [2])
+    assert list(machine.evicted) == ["hog"]
+
+
+@pytest.mark.parametrize(("grown", "stopped"), [(100_000, []), (350_000, ["task"])])
+def test_a_slowly_measured_volume_answers_for_its_share_of_all_that_was_lost_meanwhile(grown, stopped):
+    gauge = Gauge(INODES)
+    for now, free, kept in ((0, 490_000, 0), (60, 42_000, 0), (61, 40_000, grown)):
+        gauge.observe(now, free, 500_000)
+        victims = gauge.victims({"task": Use(kept=kept, measured_at=55 if kept else 0)}, is_freeing=False)
+    assert victims == stopped
+
+
+async def test_the_warning_names_the_largest_file_that_is_still_there(machine, tmp_path):
+    machine.free = LINES.critical
+    async with machine.running():
+        for task, mib in (("large", 30), ("small", 20)):
+            machine.start(local := working_in(tmp_path / task, task))
+            put(tmp_path / task / "file", mib)
+            assert await machine.end(local, 1)
+    for task in ("large", "small"):
+        machine.disk._look()
+        assert machine.agent.presence.set_warning.call_args.args[0].endswith(f"{task}/file")
+        (tmp_path / task / "file").unlink()
 
 
 async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):

@@ -17,6 +17,7 @@ import trio
 from trio.testing import MockClock
 
 from journal.errors import SpaceFull
+from journal.offers import Reason, Rejected
 from synod.cli.app import app, run
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed, unwrap
@@ -231,5 +232,6 @@ def test_help_and_version_are_commands_too(capsys: pytest.CaptureFixture[str]) -
     assert line.endswith(json.loads(document)["version"])
 
 
-def test_a_write_to_a_full_disk_says_how_to_free_it():
+def test_a_write_that_cannot_succeed_says_what_else_to_do():
+    assert "Do less at once" in failed(Rejected(Reason.LIMIT, "mutations")).hint
     assert "Free space on the disks" in failed(SpaceFull(1, 0, 1)).hint
