@@ -152,6 +152,7 @@ ASSIGNABLE = {
     *("stream.*", "job.*", "watched.at", "watched.cpu_s", "watched.counters", "task.info", "task.is_to_kill"),
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
     *("self._retention.rules", "queue.given_up_at", "self._absences[-1].until"),
+    *("self._earlier.totals", "left.amounts", "tally.kept_at", "gauge.owed"),
 }
 
 
