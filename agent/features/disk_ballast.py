@@ -58,8 +58,7 @@ class DiskBallast:
             taken = await trio.to_thread.run_sync(
                 ballast.take_back, self._folder, gauge, amount, abandon_on_cancel=True
             )
-            gauge.owed = (
-                max(gauge.owed - taken, 0) if taken else 0
-            )  # a failure must not keep tasks away for ever
+            # A failure must not keep tasks away for ever.
+            gauge.owed = max(gauge.owed - taken, 0) if taken else 0
             if taken and not gauge.owed:
                 self._log.info("disk.ballast_back", path=path)
