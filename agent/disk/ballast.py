@@ -47,6 +47,22 @@ def _holder(agent_folder: Path, gauge: Gauge) -> Ballast | EmptyFiles:
     return Ballast(folder) if gauge.resource.is_bytes else EmptyFiles(folder)
 
 
+def _debt(agent_folder: Path, gauge: Gauge) -> Path:
+    """A sparse file whose length is ``Gauge.owed``: changing that takes no room."""
+    return agent_folder / BALLAST / ("owed-bytes" if gauge.resource.is_bytes else "owed-inodes")
+
+
+def recall_owed(agent_folder: Path, gauge: Gauge) -> int:
+    with suppress(OSError):
+        return _debt(agent_folder, gauge).stat().st_size
+    return 0
+
+
+def record_owed(agent_folder: Path, gauge: Gauge) -> None:
+    with suppress(OSError), _debt(agent_folder, gauge).open("ab") as file:
+        file.truncate(gauge.owed)
+
+
 def drop(agent_folder: Path) -> None:
     shutil.rmtree(agent_folder / BALLAST, ignore_errors=True)
 
@@ -56,6 +72,7 @@ def take(agent_folder: Path, gauge: Gauge) -> None:
         holder, facts = _holder(agent_folder, gauge), os.statvfs(agent_folder)
         for_root = (facts.f_bfree - facts.f_bavail) * facts.f_frsize if gauge.resource.is_bytes else 0
         capacity = room(agent_folder, gauge)[1]
+        _debt(agent_folder, gauge).touch()
         holder.resize(ballast.while_calm(gauge, holder.size, capacity=capacity, for_root=for_root))
 
 

@@ -74,6 +74,8 @@ class Disk(Feature):
         )
         is_server = context.options.reserve_for is ReserveFor.SERVER
         ballasted = [watch for watch in self._watches if is_server and watch.path == str(context.folder.path)]
+        for *_, gauge in ballasted:
+            gauge.owed = ballast.recall_owed(context.folder.path, gauge)
         self._last_uses: list[dict[str, Use]] = [{} for _ in self._watches]
         """By watch. Meters cannot be asked while they measure."""
         self._evicted: set[str] = set()

@@ -8,7 +8,7 @@ from math import inf
 import trio
 
 from agent.decide.ballast import is_due, is_starved, ration, to_take_back
-from agent.decide.disk import Resource
+from agent.decide.disk import Gauge, Resource
 from agent.disk import ballast
 from agent.features import Context
 from agent.features.disk_fillers import Watch
@@ -48,7 +48,7 @@ class DiskBallast:
     async def _give(self, watch: Watch) -> None:
         path, _, gauge = watch
         if given := await trio.to_thread.run_sync(ballast.give, self._folder, gauge, abandon_on_cancel=True):
-            gauge.owed += given
+            await self._owe(gauge, gauge.owed + given)
             self._note_given(watch, min(given, ration(gauge)))
             self._log.warning("disk.ballast_given", path=path, room=gauge.resource.shown(given))
 
@@ -59,6 +59,10 @@ class DiskBallast:
                 ballast.take_back, self._folder, gauge, amount, abandon_on_cancel=True
             )
             # A failure must not keep tasks away for ever.
-            gauge.owed = max(gauge.owed - taken, 0) if taken else 0
+            await self._owe(gauge, max(gauge.owed - taken, 0) if taken else 0)
             if taken and not gauge.owed:
                 self._log.info("disk.ballast_back", path=path)
+
+    async def _owe(self, gauge: Gauge, amount: int) -> None:
+        gauge.owed = amount
+        await trio.to_thread.run_sync(ballast.record_owed, self._folder, gauge, abandon_on_cancel=True)

@@ -15,10 +15,12 @@ from agent.disk.ballast import room
 from agent.features.disk import Disk
 from agent.features.disk_searches import SEARCH_S
 from journal.storage.ballast import Ballast
+from journal.sync import connect
+from synod.local.cluster import LocalCluster
 from tests.agent.disk.test_disk_feature import Machine
 from tests.agent.disk.test_new_files import mounting
-from tests.support.small_disk import small_ext4
-from tests.support.waiting import eventually
+from tests.support.small_disk import is_taken, small_ext4
+from tests.support.waiting import eventually, until
 
 GIB = 1024 * MIB
 CAPACITY = 40 * GIB
@@ -78,6 +80,10 @@ def test_what_was_given_is_taken_back_before_there_is_room_for_tasks():
     assert LINES.critical < LINES.recovered - taken(LINES.recovered) < LINES.short
 
 
+def owed_after_restart(machine):
+    return [gauge.owed for *_, gauge in Disk(machine.disk.context, "", "")._watches if gauge.owed]
+
+
 def take_all(directory, resource):
     with suppress(OSError):
         for number in count():
@@ -97,9 +103,24 @@ def machine(tmp_path, monkeypatch):
         yield machine
 
 
+@pytest.fixture
+def journal(machine):
+    """A node on the same disk."""
+    cluster = LocalCluster.create(machine.folder.with_name("cluster"), nodes=1)
+    try:
+        cluster.start()
+        cluster.wait_ready(120)
+        with connect(cluster.endpoints, **cluster.terms) as journal:
+            yield journal
+    finally:
+        cluster.stop()
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("resource", [BYTES, INODES], ids=["bytes", "inodes"])
-async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machine, monkeypatch, resource):
+async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(
+    machine, journal, monkeypatch, resource
+):
     def held():
         return Ballast(machine.folder / "ballast").size, len([*machine.folder.glob("ballast/[0-9]*")])
 
@@ -114,10 +135,13 @@ async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(machin
         assert room(data, gauge)[0] == 0
         await eventually(lambda: not ballast.is_starved(gauge, room(data, gauge)[0]))
         assert "new files were filling it" in machine.evicted["hog"] and gauge.is_short
+        await trio.to_thread.run_sync(until, lambda: is_taken(journal, b"probe"))
+        await eventually(lambda: gauge.owed and owed_after_restart(machine) == [gauge.owed])
         machine.agent.presence.set_disk_short.side_effect = lambda _is_short: held_when_ready.append(held())
         monkeypatch.setattr("agent.features.disk_ballast.RESIZE_S", 600)
         shutil.rmtree(data)
         assert await eventually(lambda: held_when_ready) == [whole]
+        assert not owed_after_restart(machine)
         nursery.cancel_scope.cancel()
 
 

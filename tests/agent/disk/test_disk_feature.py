@@ -52,6 +52,7 @@ class Machine:
         sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
         monkeypatch.setattr(os, "statvfs", lambda _path: Mock(f_bavail=self.free, **sizes))
         monkeypatch.setattr("agent.features.disk.ROUND_S", 600)
+        monkeypatch.setattr(created, "TEMPORARY", [str(folder.with_name("tmp"))])  # other tests write to /tmp
         folder.mkdir()
 
     @asynccontextmanager
