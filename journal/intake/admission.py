@@ -159,6 +159,10 @@ class Admission:
         return not self._is_held if self._queue else False
 
     @property
+    def waiting_calls(self) -> int:
+        return len(self._queue)
+
+    @property
     def idle(self) -> bool:
         return self.offers == 0
 

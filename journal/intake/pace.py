@@ -9,8 +9,8 @@ under load offers should share slots, and alone none should wait. Three rules co
 * *Company.* Clients that send each offer in a call of its own come back one by one, when those of an earlier
   slot are answered. The disk is faster than that: a slot for each one or two of them left a
   node no time to take in more, and so slots stayed small (docs/performance.md). So where slots have carried
-  the calls of several clients of late, the next one comes a little after the last. A client that is alone,
-  or sends many offers in one message, never waits for others.
+  the calls of several clients of late, the next one comes a little after the last, or as soon as that many
+  are waiting. A client that is alone, or sends many offers in one message, never waits for others.
 """
 
 from __future__ import annotations
@@ -46,17 +46,19 @@ class Pace:
         self._company = max(float(calls), self._company * COMPANY_KEPT)
         self._proposed_at = now
 
-    def wait_s(self, now: float, *, bytes: int, slots_in_flight: int, write_s: float | None) -> float:
+    def wait_s(
+        self, now: float, *, bytes: int, slots_in_flight: int, write_s: float | None, calls: int = 1
+    ) -> float:
         """Return how long, from now, what waits is to wait. 0: it is to be proposed; inf: until something
         happens that brings the node a turn by itself.
 
-        ``bytes`` wait, and a write to the disk has been under way for ``write_s`` (None: none is).
+        ``bytes`` wait in ``calls``, and a write has been under way for ``write_s`` (None: none is).
         """
         if bytes >= self._full_bytes:
             return 0.0
         if (write_s is not None and write_s < GATHER_S_MAX) or slots_in_flight >= self._slots_max:
             return inf
-        if self._company < COMPANY_MIN:
+        if self._company < COMPANY_MIN or calls >= self._company:
             return 0.0
         pause_s = min(self._company * COMPANY_WAIT_S, COMPANY_WAIT_S_MAX)
         return max(0.0, self._proposed_at + pause_s - now)

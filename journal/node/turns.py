@@ -292,6 +292,7 @@ class Turns:
         return self._pace.wait_s(
             now,
             bytes=self._admission.waiting_bytes,
+            calls=self._admission.waiting_calls,
             slots_in_flight=self._core.slots_in_flight,
             write_s=self._writer.under_way_s if self._writer.is_writing else None,
         )

@@ -50,6 +50,12 @@ def test_in_company_the_next_slot_comes_a_little_after_the_last() -> None:
     assert wait(pace((10_000, 1.0)), 1.0) == approx(COMPANY_WAIT_S_MAX)
 
 
+def test_company_that_is_complete_does_not_wait() -> None:
+    terms = {"bytes": 10, "slots_in_flight": 0, "write_s": None}
+    assert pace((4, 1.0)).wait_s(1.0, calls=3, **terms) > 0
+    assert pace((4, 1.0)).wait_s(1.0, calls=4, **terms) == 0
+
+
 def test_company_fades() -> None:
     after = pace((4, 1.0), (1, 1.0))
     assert wait(after, 1.0) == approx(4 * COMPANY_KEPT * COMPANY_WAIT_S)
