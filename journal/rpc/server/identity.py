@@ -244,7 +244,9 @@ class IdentityService:
     # -- exchanging the authority -----------------------------------------------------------------
 
     async def rotate(self, request: pb.RotateRequest, caller: Caller) -> pb.RotateReply:
-        if not self._leads:
+        own = self._node.config.node
+        if not any(member.voter and member.node == own for member in self._node.newest_members):
+            # Nodes ask only voters for a new key, so it must be made on one.
             raise NotLeader(*self._node.leader_endpoint)
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         authorities = self._authorities()
@@ -252,7 +254,7 @@ class IdentityService:
             await self._begin(authorities, caller)
         elif request.step == pb.RotateRequest.STEP_FINISH and authorities.are_exchanged:
             await self._finish(authorities)
-        await self._go_on()
+        await self._take_steps()
         authorities = self._authorities()
         return pb.RotateReply(
             trusted=[fingerprint_of(pem) for pem in self._registrar.trusted(authorities)],
@@ -289,9 +291,13 @@ class IdentityService:
             await self._offer("not renewed in time", *revoked)
 
     async def _go_on(self) -> None:
-        """Take the next steps of an exchange that nobody is waited for any more: whoever asks the leader for
-        anything here moves it on."""
-        while self._leads and (authorities := self._authorities()).are_exchanged:
+        """Whoever asks the leader for anything here moves an exchange on."""
+        if self._leads:
+            await self._take_steps()
+
+    async def _take_steps(self) -> None:
+        """Take the next steps of an exchange that nobody is waited for any more."""
+        while (authorities := self._authorities()).are_exchanged:
             if self._waits_for(authorities):
                 return
             try:

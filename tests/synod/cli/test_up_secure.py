@@ -146,11 +146,14 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
 
 
 def test_the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
-    """Every process renews for that, and none is restarted."""
+    """Every process renews for that, and none is restarted. A follower makes the new key."""
+    follower = min({*secure.nodes} - {secure.leader()})
     until(lambda: sum(not who.startswith("node/") for who in states(synod)) >= len(secure.programs()))
     old, running = issued(synod, secure, tmp_path / "old", "operator"), secure.running()
     with Load(b"rotated/", secure.endpoints, identity=secure.identity()) as load:
-        [new] = synod_alone("ca", "rotate", "--json", timeout_s=150).json["trusted"]
+        rotate = "ca", "rotate", "--json", "--endpoints", secure.endpoint(follower)
+        [new] = synod_alone(*rotate, "--identity", str(secure.identity()), timeout_s=150).json["trusted"]
+        assert new in (secure.node_folder(follower) / "audit/audit.log").read_text()
         until(
             lambda: (
                 {(secure.identity(name) / "trusted.pem").read_text() for name in running}

@@ -17,7 +17,7 @@ from cluster.access.policy import Roles
 from journal.client import ClientConfig, OffersUnresolved, connect
 from journal.client.join_tokens import new_token
 from journal.client.keeper import Keeper
-from journal.errors import InvalidRequest, PermissionDenied, Unavailable
+from journal.errors import InvalidRequest, NotLeader, PermissionDenied, Unavailable
 from journal.offers import Offer, Put
 from journal.program.issued import _enter
 from journal.rpc import bridge, methods
@@ -27,6 +27,7 @@ from journal.rpc.pb import identity_pb2 as pb
 from journal.rpc.pb import journal_pb2
 from journal.rpc.server import direct_port
 from journal.rpc.server.guard import Guard
+from journal.rpc.server.identity import IdentityService
 from journal.security.access import Access
 from journal.security.audit import Audit
 from journal.security.authority import Authority
@@ -299,6 +300,16 @@ async def test_a_new_key_goes_to_nodes_alone_and_outlives_a_late_answer(tmp_path
         assert list(Keyring(here.home).authorities()) == both
         for who, keys in ((node, 2), (agent, 0), (Credentials(here.home / "operator"), 0)):
             assert len((await trio.to_thread.run_sync(client.look, who, [here.at])).authorities) == keys
+
+
+@guest
+async def test_a_node_that_does_not_vote_makes_no_key(tmp_path, monkeypatch):
+    async with founded(tmp_path / "node-1") as here:
+        monkeypatch.setattr(type(here.node), "newest_members", ())
+        with pytest.raises(NotLeader):
+            await IdentityService(here.server.edge, here.server._registrar).rotate(
+                pb.RotateRequest(step=pb.RotateRequest.STEP_BEGIN), None
+            )
 
 
 @guest
