@@ -28,8 +28,8 @@ def is_starved(gauge: Gauge, free: int) -> bool:
     return free * 6 < ration(gauge) * 5
 
 
-def is_due(gauge: Gauge, starved_s: float, *, is_settled: bool) -> bool:
-    most_s = LAST_PATIENCE_S_MAX if 2 * gauge.owed > ration(gauge) else FIRST_PATIENCE_S_MAX
+def is_due(gauge: Gauge, starved_s: float, *, held: int, is_settled: bool) -> bool:
+    most_s = LAST_PATIENCE_S_MAX if 2 * held < 3 * ration(gauge) else FIRST_PATIENCE_S_MAX
     return starved_s >= (PATIENCE_S if is_settled else most_s)
 
 

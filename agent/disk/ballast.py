@@ -58,9 +58,15 @@ def recall_owed(agent_folder: Path, gauge: Gauge) -> int:
     return 0
 
 
-def record_owed(agent_folder: Path, gauge: Gauge) -> None:
+def record_owed(agent_folder: Path, gauge: Gauge, amount: int) -> None:
     with suppress(OSError), _debt(agent_folder, gauge).open("ab") as file:
-        file.truncate(gauge.owed)
+        file.truncate(amount)
+
+
+def held(agent_folder: Path, gauge: Gauge) -> int:
+    with suppress(OSError):
+        return _holder(agent_folder, gauge).size
+    return 0
 
 
 def drop(agent_folder: Path) -> None:
@@ -78,6 +84,7 @@ def take(agent_folder: Path, gauge: Gauge) -> None:
 
 def take_back(agent_folder: Path, gauge: Gauge, amount: int) -> int:
     """Return how much it has got."""
+    record_owed(agent_folder, gauge, max(gauge.owed - amount, 0))  # first, or a restart may take it twice
     with suppress(OSError):
         holder = _holder(agent_folder, gauge)
         had = holder.size

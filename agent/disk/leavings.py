@@ -78,7 +78,7 @@ class Earlier:
     sizes: dict[created.FileId, int] = field(default_factory=dict)
     """Of the large files that were seen changing."""
     totals: dict[str, Amounts] = field(default_factory=dict)
-    """Of the paths that the last search walked to their end."""
+    """Of the paths that a search has walked to their end."""
 
 
 def volumes_of(local: LocalTask, agent_folder: Path, engine_path: str) -> set[str]:
@@ -148,12 +148,13 @@ def find(
     seconds: float = SEARCH_S,
     earlier: Earlier | None = None,
     enough: Amounts | None = None,
+    is_outdated: Callable[[], bool] = bool,
 ) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
     A full disk makes many tasks fail together, so one walk serves all. ``paths``: where any work writes.
     Each is walked by itself, as a *top*, and so not as a part of one above it. ``enough``: with so
-    much found, the rest is not searched.
+    much found, the rest is not searched; nor is it once the search ``is_outdated``.
     """
     temporary = created.real_paths(created.TEMPORARY)
     real = {path: created.real_paths([path]) - {"/", *temporary} for path in paths}
@@ -173,6 +174,7 @@ def find(
         {*above, *created.real_paths(left_out)},
         seconds,
         enough or Amounts(),
+        is_outdated,
     )
     below = defaultdict[str, list[str]](list)
     for top in walk.young:
@@ -195,16 +197,27 @@ class _Walk:
         self.young = defaultdict[str, dict[tuple[float, int], Left]](lambda: defaultdict(Left))
         """The files of each top by the last of ``starts`` before their birth, and by user."""
 
-    def run(self, tops: Collection[str], skipped: Collection[str], seconds: float, enough: Amounts) -> None:
+    def run(
+        self,
+        tops: Collection[str],
+        skipped: Collection[str],
+        seconds: float,
+        enough: Amounts,
+        is_outdated: Callable[[], bool],
+    ) -> None:
         """The tops take turns: a directory of millions does not hide the others."""
         self._passed = created.being_written(self._devices) if tops else set()
         walks = deque((top, _files_at(top, skipped, self._devices), Amounts()) for top in tops)
         before = self._earlier.totals if self._earlier else {}
-        began, looks, totals = time.monotonic(), 1, {}
+        began, looks, totals = time.monotonic(), 1, dict[str, Amounts]()
         while walks and (passed_s := time.monotonic() - began) < seconds:
             if enough and passed_s >= looks * LOOK_S:
                 looks += 1
-                if sum((self.left_in(top, Search(0, ())).amounts for top in self.young), Amounts()) >= enough:
+                # Only a whole walk tells growth from files that have replaced others.
+                grown = sum((self.left_in(top, Search(0, ())).amounts for top in totals), Amounts())
+                if grown >= enough or is_outdated():
+                    for top, *_ in walks:
+                        self.young.pop(top, None)
                     break
             top, files, total = walks.popleft()
             batch = [*islice(files, FILES_A_TURN)]
@@ -220,7 +233,7 @@ class _Walk:
             if top in before:
                 self._grown[top] = total - before[top]
         if self._earlier is not None:
-            self._earlier.totals = totals
+            self._earlier.totals = totals | {top: before[top] for top, *_ in walks if top in before}
 
     def _add(self, top: str, path: str, facts: os.stat_result) -> None:
         file, size, gained = created.file_id(facts), facts.st_blocks * BLOCK_BYTES, 0

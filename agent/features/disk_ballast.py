@@ -41,7 +41,10 @@ class DiskBallast:
                     await self._take_back(watch)
                 elif is_time:
                     await trio.to_thread.run_sync(ballast.take, self._folder, gauge, abandon_on_cancel=True)
-            elif is_due(gauge, now - self._starved_at.setdefault(gauge.resource, now), is_settled=is_settled):
+                continue
+            starved_s = now - self._starved_at.setdefault(gauge.resource, now)
+            held = await trio.to_thread.run_sync(ballast.held, self._folder, gauge, abandon_on_cancel=True)
+            if is_due(gauge, starved_s, held=held, is_settled=is_settled):
                 del self._starved_at[gauge.resource]
                 await self._give(watch)
 
@@ -65,4 +68,6 @@ class DiskBallast:
 
     async def _owe(self, gauge: Gauge, amount: int) -> None:
         gauge.owed = amount
-        await trio.to_thread.run_sync(ballast.record_owed, self._folder, gauge, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(
+            ballast.record_owed, self._folder, gauge, amount, abandon_on_cancel=True
+        )

@@ -68,6 +68,13 @@ class DiskSearches:
         self._since = self._now()
         self.is_under_way = False
 
+    def _is_outdated(self, start: _Moment) -> bool:
+        """A long search for a harmless loss must not delay that for one which leaves the journal short."""
+        return any(
+            gauge.free < gauge.lines.needed <= free - gauge.lines.much
+            for (*_, gauge), free in zip(self._watches, start.free, strict=True)
+        )
+
     def _now(self) -> _Moment:
         return _Moment(time.time() - CLOCK_TICK_S, [watch.gauge.free for watch in self._watches])
 
@@ -114,10 +121,13 @@ class DiskSearches:
                     crews[disk.workload_of(writer.local)].append(writer)
             if len(self._earlier.sizes) > SIZES_MAX:
                 self._earlier.sizes.clear()
-            left = await trio.to_thread.run_sync(self._find, crews, since.at, enough, abandon_on_cancel=True)
+            find = partial(self._find, crews, since.at, start, enough)
+            left = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
         self._result = _Result(since, start, crews if left else {}, left)
 
-    def _find(self, crews: Crews, since: float, enough: Amounts) -> dict[tuple[Workload, str], Left]:
+    def _find(
+        self, crews: Crews, since: float, start: _Moment, enough: Amounts
+    ) -> dict[tuple[Workload, str], Left]:
         """Blocks."""
         writing = leavings.by_path(writer for crew in crews.values() for writer in crew)
 
@@ -140,7 +150,14 @@ class DiskSearches:
         folder = self._context.folder.path
         left_out = [str(folder), str(folder.parent), *self._not_tasks]  # nodes have their folders beside it
         return leavings.find(
-            searches, writing, left_out, self._devices, seconds=SEARCH_S, earlier=self._earlier, enough=enough
+            searches,
+            writing,
+            left_out,
+            self._devices,
+            seconds=SEARCH_S,
+            earlier=self._earlier,
+            enough=enough,
+            is_outdated=partial(self._is_outdated, start),
         )
 
     def _judge_all(self, result: _Result) -> None:

@@ -3,6 +3,7 @@
 import os
 import shutil
 from contextlib import suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -20,7 +21,7 @@ from synod.local.cluster import LocalCluster
 from tests.agent.disk.test_disk_feature import Machine
 from tests.agent.disk.test_new_files import mounting
 from tests.support.small_disk import is_taken, small_ext4
-from tests.support.waiting import eventually, until
+from tests.support.waiting import DEADLINE_S, eventually, until
 
 GIB = 1024 * MIB
 CAPACITY = 40 * GIB
@@ -60,14 +61,12 @@ def test_one_ration_is_given_at_a_time_and_never_makes_a_machine_ready():
     assert ration < LINES.short
 
 
-def test_a_ration_waits_for_tasks_to_die_but_not_for_ever():
-    gauge = gauge_at(0)
-    assert not ballast.is_due(gauge, 0, is_settled=True) and ballast.is_due(gauge, 1, is_settled=True)
-    assert not ballast.is_due(gauge, 2, is_settled=False) and ballast.is_due(gauge, 3, is_settled=False)
-    gauge.owed = LINES.needed
-    assert not ballast.is_due(gauge, SEARCH_S, is_settled=False) and ballast.is_due(
-        gauge, 65, is_settled=False
-    )
+@pytest.mark.parametrize(
+    ("held", "is_settled", "wait_s"), [(BOTH, True, 1), (BOTH, False, 3), (LINES.needed, False, SEARCH_S + 5)]
+)
+def test_a_ration_waits_for_tasks_to_die_but_not_for_ever(held, is_settled, wait_s):
+    is_due = partial(ballast.is_due, gauge_at(0), held=held, is_settled=is_settled)
+    assert is_due(wait_s) and not is_due(wait_s - 0.1)
 
 
 def test_what_was_given_is_taken_back_before_there_is_room_for_tasks():
@@ -95,6 +94,8 @@ def take_all(directory, resource):
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(ballast, "PATIENCE_S", 0.2)
+    for patience in ("FIRST_PATIENCE_S_MAX", "LAST_PATIENCE_S_MAX"):
+        monkeypatch.setattr(ballast, patience, DEADLINE_S)
     statvfs = os.statvfs
     with small_ext4(tmp_path / "disk", 4000, 8000, root_percent=5):
         machine = Machine(tmp_path / "disk/agent", monkeypatch)
@@ -131,8 +132,12 @@ async def test_the_journal_gets_room_after_root_has_taken_all_in_a_volume(
         nursery.start_soon(machine.disk.run)
         await eventually(lambda: held()[1] == 2 * ballast.ration(machine.disk._watches[1].gauge))
         whole, held_when_ready = held(), []
+        assert {path.name for path in machine.folder.glob("ballast/owed-*")} == {"owed-bytes", "owed-inodes"}
         take_all(data, resource)
         assert room(data, gauge)[0] == 0
+        if resource is BYTES:  # the agent stands still meanwhile
+            (log,) = data.parent.glob("cluster/**/node-1.log")
+            until(lambda: "disk.full" in log.read_text())
         await eventually(lambda: not ballast.is_starved(gauge, room(data, gauge)[0]))
         assert "new files were filling it" in machine.evicted["hog"] and gauge.is_short
         await trio.to_thread.run_sync(until, lambda: is_taken(journal, b"probe"))

@@ -5,6 +5,7 @@ import os
 from dataclasses import replace
 
 import pytest
+import trio
 
 from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use
 from agent.decide.new_files import Loss, NewFiles, Suspects
@@ -205,6 +206,73 @@ async def test_a_search_that_has_explained_the_loss_leaves_large_volumes_alone(
         )
         await fill(machine, tmp_path / "data", [2])
     assert list(machine.evicted) == ["hog"]
+
+
+@pytest.mark.parametrize("hog_turns", [2, 15])
+@pytest.mark.parametrize("replaced_mib", [3, 6])
+async def test_a_search_does_not_end_early_for_a_database_that_replaces_its_files(
+    machine, tmp_path, monkeypatch, replaced_mib, hog_turns
+):
+    def files_at(top, *rest):
+        old_files = itertools.repeat((str(old), old.stat()))
+        if top.endswith("db"):
+            return itertools.chain(real(top, *rest), itertools.islice(old_files, 10 * leavings.FILES_A_TURN))
+        return itertools.chain(
+            itertools.islice(old_files, hog_turns * leavings.FILES_A_TURN), real(top, *rest)
+        )
+
+    real, old, machine.free = leavings._files_at, put(tmp_path / "old", 0), LINES.kept + 2 * MIB
+    monkeypatch.setattr(leavings, "_files_at", files_at)
+    monkeypatch.setattr(leavings, "LOOK_S", 0)
+    put(tmp_path / "db/0", replaced_mib)
+    async with machine.running():
+        (
+            machine.start(mounting(tmp_path / "db", "database")),
+            machine.start(mounting(tmp_path / "data", "hog")),
+        )
+        for number in range(3):
+            start_time(machine.folder)
+            put(tmp_path / f"db/{number + 1}", replaced_mib)
+            (tmp_path / f"db/{number}").unlink()
+            put(tmp_path / f"data/{number}", 2)
+            start_time(machine.folder)
+            await lose(machine, 2)
+    assert list(machine.evicted) == ["hog"]
+
+
+async def test_a_long_search_gives_way_when_the_journal_runs_short(machine, tmp_path, monkeypatch):
+    def files_at(top, *rest):
+        yield from itertools.repeat((top, tmp_path.stat())) if top.endswith("endless") else real(top, *rest)
+        walked.append(top)
+
+    real, walked, machine.free = leavings._files_at, [], LINES.kept
+    monkeypatch.setattr(leavings, "_files_at", files_at)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    async with machine.running():
+        machine.start(mounting(tmp_path / "endless", "database"))
+        machine.start(mounting(tmp_path / "data", "hog"))
+        machine.free -= 2 * MIB
+        machine.disk._look(), machine.disk._searches.tend()
+        await eventually(lambda: walked)
+        await fill(machine, tmp_path / "data", [machine.free // MIB])
+    assert list(machine.evicted) == ["hog"]
+
+
+async def test_a_round_says_when_it_has_measured_a_volume(machine, tmp_path):
+    machine.free, before = LINES.kept, trio.current_time()
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        await machine.round(pid=os.getpid())
+    assert before <= machine.disk._last_uses[0]["hog"].measured_at <= trio.current_time()
+
+
+def test_a_stop_leaves_nothing_to_be_explained():
+    gauge = Gauge(INODES)
+    for now, free, kept in ((0, 42_000, 0), (1, 1_000, 41_000)):
+        gauge.observe(now, free, 500_000)
+        if kept:
+            gauge.note_stopped([HOG], 0)
+        assert not gauge.victims({"task": Use(kept=kept)}, is_freeing=False)
 
 
 @pytest.mark.parametrize(("grown", "stopped"), [(100_000, []), (350_000, ["task"])])
