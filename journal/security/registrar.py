@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from cryptography.hazmat.primitives import hashes
 
 from journal.errors import InvalidRequest, Unavailable
 from journal.security.authority import LIFE, Authority, new_key, serial_of, write_identity
-from journal.security.credentials import host_name_of
+from journal.security.credentials import TRUSTED, host_name_of
 from journal.security.identity import Identity, Role, parse_identity
 from journal.security.keyring import Keyring
 from journal.security.records import Authorities, Issued
@@ -43,7 +44,12 @@ class Registrar:
         """Return whose word counts, PEM, the newest last; by the journal, where that says anything."""
         if authorities is not None:
             return [pem.encode() for pem in authorities.trusted]
-        return [authority.pem for authority in self.keyring.authorities().values()]
+        own = [authority.pem for authority in self.keyring.authorities().values()]
+        # A rotation that lost a race has left a key that nobody trusts.
+        with suppress(FileNotFoundError):
+            written = (self._folder / TRUSTED).read_bytes()
+            return [pem for pem in own if pem in written] or own
+        return own
 
     def signer(self, role: Role, authorities: Authorities | None) -> Authority:
         """Return who signs for a role. Raises ``Unavailable`` where this node has not its key yet."""

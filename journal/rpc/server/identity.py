@@ -307,6 +307,8 @@ class IdentityService:
 
     async def _put_authorities(self, authorities: Authorities, label: str) -> None:
         await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=(self._as_it_is(AUTHORITIES),))
+        # A follower that lags gets the verdict all the same, and would report the step before.
+        await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
 
     def _waits_for(self, authorities: Authorities) -> list[str]:
         if not authorities.are_exchanged:

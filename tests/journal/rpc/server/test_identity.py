@@ -26,6 +26,7 @@ from journal.rpc.client.identity import NotJoined
 from journal.rpc.pb import identity_pb2 as pb
 from journal.rpc.pb import journal_pb2
 from journal.rpc.server import direct_port
+from journal.rpc.server.edge import Edge
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.identity import IdentityService
 from journal.security.access import Access
@@ -310,6 +311,42 @@ async def test_a_node_that_does_not_vote_makes_no_key(tmp_path, monkeypatch):
             await IdentityService(here.server.edge, here.server._registrar).rotate(
                 pb.RotateRequest(step=pb.RotateRequest.STEP_BEGIN), None
             )
+
+
+@guest
+async def test_a_key_that_was_never_recorded_signs_nothing(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        [old] = Keyring(here.home).authorities().values()
+        stray = Authority.new(
+            CLUSTER, before=Authority.new(CLUSTER, before=old)
+        )  # endorsed by one that is gone
+        Keyring(here.home).take_in([stray.pack()])
+        await refreshed(here, issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(days=1)))
+
+
+@guest
+async def test_a_follower_reports_a_step_when_it_has_folded_it_and_takes_the_next(tmp_path, monkeypatch):
+    """Its offers are answered before it has folded them: here that is at its next barrier."""
+    unfolded, offer = [], IdentityService._offer
+
+    async def offer_and_lag(service, label, *mutations, **terms):
+        if mutations[0].key == AUTHORITIES:
+            unfolded.append(partial(offer, service, label, *mutations, **terms))
+        else:
+            await offer(service, label, *mutations, **terms)
+
+    async def catch_up(_edge, *_freshness):
+        while unfolded:
+            await unfolded.pop()()
+
+    monkeypatch.setattr(IdentityService, "_offer", offer_and_lag)
+    monkeypatch.setattr(IdentityService, "_leads", False)
+    monkeypatch.setattr(Edge, "barrier", catch_up)
+    async with founded(tmp_path / "node-1") as here:
+        await refreshed(here, Credentials(here.home / "operator"))
+        assert len((await rotated(here)).trusted) == 2
+        await refreshed(here, Credentials(here.home))
+        assert (await rotated(here, pb.RotateRequest.STEP_LOOK)).signs
 
 
 @guest
