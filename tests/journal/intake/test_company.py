@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from journal.intake.pace import COMPANY_WAIT_S_MAX
+from journal.intake.pace import COMPANY_WAIT_S, COMPANY_WAIT_S_MAX
 from journal.node import Node
 from journal.types import Slot
 from tests.journal.node.cluster import Cluster, put, running, submit
@@ -48,6 +48,13 @@ async def test_clients_that_come_one_by_one_share_slots(autojump_clock: MockCloc
         leader = await leader_at_rest(cluster)
         _seconds, slots = await rounds(leader, 8, 50)
         assert slots < 8 * 50 / 4
+
+
+async def test_clients_that_are_all_back_wait_no_longer(autojump_clock: MockClock) -> None:
+    async with running(1) as cluster:
+        leader = await leader_at_rest(cluster)
+        seconds, _slots = await rounds(leader, 8, 50)
+        assert seconds < 50 * 8 * COMPANY_WAIT_S / 2
 
 
 async def test_company_is_forgotten(autojump_clock: MockClock) -> None:
