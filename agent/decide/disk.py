@@ -157,6 +157,7 @@ class Gauge:
     _rates: tuple[float, float] = (0.0, 0.0)
     _watched_until: float = float("-inf")
     _marks: deque[_Mark] = field(default_factory=lambda: deque(maxlen=MARKS))
+    _started_over_at: float = float("-inf")
     _history: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=HISTORY_S))
     """Times, a second or more apart, and the room that was free then."""
 
@@ -194,7 +195,12 @@ class Gauge:
         """Take in that writers of files that stay were stopped, and what they have left."""
         self.refused.extend({*workloads}.difference(self.refused))
         self._spares_up_to = left
-        self._marks.clear()  # the next task has to explain a further loss
+        self._start_over()
+
+    def _start_over(self) -> None:
+        """The next task has to explain a further loss."""
+        self._marks.clear()
+        self._started_over_at = self._at or 0.0
 
     def pressure_on(self, path: str) -> str:
         """Return the beginning of a reason for a stop."""
@@ -259,11 +265,15 @@ class Gauge:
                 del mark.uses[task]
             for task, use in _complete(uses).items():
                 mark.uses.setdefault(task, use._replace(kept=0))
+        for mark in self._marks:
+            # A large volume is measured late. What a stopped task has left in it is no growth of the others.
+            for task, use in _complete(uses).items():
+                if mark.uses[task].measured_at < self._started_over_at:
+                    mark.uses[task] = use
         tasks = self._choose(uses, is_freeing) if self.free_soon < self.lines.kept else []
         self._had_deficit = self._deficit > 0
-        # After a stop, the next task has to explain a further loss.
         if tasks or (self._marks and self.free - self._marks[-1].free >= self.lines.much):
-            self._marks.clear()
+            self._start_over()
         if self.has_moved:
             self._marks.append(_Mark(self.free, _complete(uses), self._at or 0.0))
         return tasks

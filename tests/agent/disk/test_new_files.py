@@ -266,6 +266,26 @@ async def test_a_round_says_when_it_has_measured_a_volume(machine, tmp_path):
     assert before <= machine.disk._last_uses[0]["hog"].measured_at <= trio.current_time()
 
 
+@pytest.mark.parametrize("is_measured_first", [False, True])
+@pytest.mark.parametrize(("grown", "stopped"), [(0, []), (5_000, ["database"])])
+def test_a_database_does_not_answer_for_what_a_stopped_job_has_left_in_its_volume(
+    is_measured_first, grown, stopped
+):
+    def victims(now, free, kept, measured_at):
+        gauge.observe(now, free, 500_000)
+        return gauge.victims({"database": Use(kept=kept, measured_at=measured_at)}, is_freeing=False)
+
+    gauge = Gauge(INODES)
+    victims(0, 490_000, 0, 0)
+    gauge.observe(10, 20_000, 500_000)
+    gauge.note_stopped([HOG], 0)
+    assert not victims(11, 20_000, 0, 0)
+    if is_measured_first:
+        assert not victims(15, 20_000, 470_000, 11)
+    assert not victims(40, 15_000, 470_000, 35)  # another program's
+    assert victims(41, 15_000 - 2 * grown, 470_000 + 2 * grown, 40.5) == stopped
+
+
 def test_a_stop_leaves_nothing_to_be_explained():
     gauge = Gauge(INODES)
     for now, free, kept in ((0, 42_000, 0), (1, 1_000, 41_000)):
