@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import trio
 
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply
-from journal.errors import JournalError, Unavailable
+from journal.errors import Unavailable
 from journal.versions import Record
 
 CALLS_INFLIGHT_MAX = 4
@@ -105,7 +105,7 @@ class Gather:
             reply = await self._get_many(keys, None, consistency, _left(own.deadline))
             for asked, record in zip(batch, reply.records, strict=True):
                 asked.record, asked.is_answered = record, True
-        except JournalError:
+        except Exception:  # also a TypeError: the key that is no bytes may be another's
             if not others:
                 raise
         finally:

@@ -26,7 +26,7 @@ from sortedcontainers import SortedDict
 from journal.client.tails import SnapshotPage, Tail
 from journal.commits import Commit
 from journal.connection import TailMessage
-from journal.errors import JournalError, Unavailable, WrongCluster
+from journal.errors import InvalidRequest, JournalError, Unavailable, WrongCluster
 from journal.types import Revision
 from journal.versions import Record
 
@@ -58,6 +58,8 @@ class Replica:
         if self._replaced is not None:
             raise self._replaced
         record: Record | None = self._records.get(key)
+        if record is None and not isinstance(key, bytes | memoryview):
+            raise InvalidRequest("key", f"must be bytes, not {type(key).__name__}")
         return record
 
     def scan(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, Record]]:

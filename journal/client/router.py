@@ -535,7 +535,7 @@ class Router:
                 await trio.sleep(delay)
         if isinstance(error, Overloaded):
             raise error
-        within = "" if timeout_s is None else f" within {timeout_s:g} s"
+        within = "" if timeout_s is None else f" within {round(timeout_s, 2):g} s"
         raise Unavailable(
             f"no node answered{within}; last error: {error or f'{endpoint} had not answered yet'}"
         ) from error

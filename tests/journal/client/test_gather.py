@@ -132,6 +132,13 @@ async def test_an_error_is_only_for_those_who_caused_it(autojump_clock: object) 
     assert len(readers.values) == CALLS_INFLIGHT_MAX + 7
 
 
+async def test_a_key_that_is_no_bytes_fails_its_own_get_alone(autojump_clock: object) -> None:
+    async with trio.open_nursery() as nursery:
+        readers = Readers(Node(), nursery)
+        await readers.start(*names(CALLS_INFLIGHT_MAX), b"carrier", "text", b"other")
+    assert list(readers.errors) == ["text"] and isinstance(readers.errors["text"], TypeError)
+
+
 async def test_a_carrier_without_time_left_takes_none_from_the_others(autojump_clock: object) -> None:
     node = Node()
     async with trio.open_nursery() as nursery:

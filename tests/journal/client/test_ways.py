@@ -189,6 +189,8 @@ async def test_a_replica(way, cluster):
         assert (len(replica), b"p/a" in replica, replica.lag) == (1, True, 0)
         assert [(key, record.value) for key, record in replica.scan()] == [(b"p/a", b"1")]
         await way.until(lambda: changes == [(b"p/a", b"1")])
+        with pytest.raises(InvalidRequest, match="key: must be bytes, not str"):
+            replica.get("p/a")
 
 
 # -- recipes ------------------------------------------------------------------------------
