@@ -31,6 +31,8 @@ class Loss(NamedTuple):
     at_start: int
     at_end: int
     seconds: float
+    given: int = 0
+    """What the ballast has given during this one. That room does not excuse who made it necessary."""
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Suspects:
         if taken:
             culprits = [each for each in taken if self._must_stop(each, files[each], taken[each], loss)]
         else:
-            culprits = self._likeliest(nearby, files)
+            culprits = self._likeliest(nearby, files, loss.given)
         self._taken, self._were_nearby = taken, set() if culprits else nearby
         return dict.fromkeys(culprits, bool(taken))
 
@@ -67,15 +69,18 @@ class Suspects:
         gauge, lines = self.gauge, self.gauge.lines
         is_brisk = new.own * BRISK_S >= lines.much * loss.seconds
         line = max(min(lines.kept, lines.recovered + taken) if is_brisk else 0, lines.critical)
-        return new.is_running and gauge.free_soon < (line if workload in self._taken else lines.needed)
+        free = gauge.free_soon - loss.given
+        return new.is_running and free < (line if workload in self._taken else lines.needed)
 
-    def _likeliest(self, nearby: set[Workload], files: Mapping[Workload, NewFiles]) -> list[Workload]:
+    def _likeliest(
+        self, nearby: set[Workload], files: Mapping[Workload, NewFiles], given: int
+    ) -> list[Workload]:
         """If one has just ended, it may have been that, and no further ones start."""
         gauge = self.gauge
         if gauge.free_soon >= gauge.lines.critical or not all(files[each].is_running for each in nearby):
             return []
         again = sorted(nearby & self._were_nearby, key=lambda each: (files[each].started_at, each))
-        if gauge.free >= gauge.lines.needed:
+        if gauge.free - given >= gauge.lines.needed:
             return again[-1:]
         # The journal cannot wait for them to be tried one by one, and the ballast must not go to the culprit.
         return sorted(nearby) if self.has_ballast else again

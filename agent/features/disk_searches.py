@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
+from operator import add
 from typing import NamedTuple
 
 import trio
@@ -43,6 +44,7 @@ class _Result(NamedTuple):
     start: _Moment
     crews: Crews
     left: Mapping[tuple[Workload, str], Left]
+    is_cut_short: bool
 
 
 class DiskSearches:
@@ -66,14 +68,15 @@ class DiskSearches:
         self._earlier = Earlier()
         self._result: _Result | None = None
         self._since = self._now()
-        self.is_under_way = False
+        self.is_under_way = self._has_given_way = False
 
     def _is_outdated(self, start: _Moment) -> bool:
         """A long search for a harmless loss must not delay that for one which leaves the journal short."""
-        return any(
+        self._has_given_way = any(
             gauge.free < gauge.lines.needed <= free - gauge.lines.much
             for (*_, gauge), free in zip(self._watches, start.free, strict=True)
         )
+        return self._has_given_way
 
     def _now(self) -> _Moment:
         return _Moment(time.time() - CLOCK_TICK_S, [watch.gauge.free for watch in self._watches])
@@ -111,7 +114,7 @@ class DiskSearches:
 
     async def _search(self, since: _Moment, start: _Moment) -> None:
         crews, left = defaultdict[Workload, list[Writer]](list), {}
-        enough = Amounts()
+        enough, self._has_given_way = Amounts(), False
         for (_, device, gauge), before, free in zip(self._watches, since.free, start.free, strict=True):
             if gauge.is_watched and before - free >= gauge.lines.much:
                 enough[device, gauge.resource] = (before - free) * 3 // 4
@@ -123,7 +126,7 @@ class DiskSearches:
                 self._earlier.sizes.clear()
             find = partial(self._find, crews, since.at, start, enough)
             left = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
-        self._result = _Result(since, start, crews if left else {}, left)
+        self._result = _Result(since, start, crews if left else {}, left, self._has_given_way)
 
     def _find(
         self, crews: Crews, since: float, start: _Moment, enough: Amounts
@@ -161,12 +164,17 @@ class DiskSearches:
         )
 
     def _judge_all(self, result: _Result) -> None:
-        since, start, crews, left = result
-        for watch, suspects, before, free in zip(
-            self._watches, self._suspects, since.free, start.free, strict=True
+        since, start, crews, left, is_cut_short = result
+        rations = [after - free for after, free in zip(self._since.free, start.free, strict=True)]
+        ended = len(self._fillers.ended_at)
+        for watch, suspects, before, free, given in zip(
+            self._watches, self._suspects, since.free, start.free, rations, strict=True
         ):
-            loss = Loss(before - free, before - watch.gauge.free, time.time() - since.at)
+            loss = Loss(before - free, before + given - watch.gauge.free, time.time() - since.at, given)
             self._judge(watch, suspects, crews, left, loss)
+        if is_cut_short and len(self._fillers.ended_at) == ended:
+            # The next search takes this one's time over: a file may have been begun in it, and filled since.
+            self._since = _Moment(since.at, [*map(add, since.free, rations)])
 
     def _judge(
         self,

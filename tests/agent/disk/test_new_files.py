@@ -317,6 +317,45 @@ async def test_the_warning_names_the_largest_file_that_is_still_there(machine, t
         (tmp_path / task / "file").unlink()
 
 
+async def test_a_ration_that_comes_during_the_search_spares_nobody(machine, tmp_path):
+    machine.free = 8 * MIB
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        put(tmp_path / "data/big", 8)
+        machine.free = 0
+        machine.disk._look(), machine.disk._searches.tend()
+        machine.free = LINES.needed
+        machine.disk._searches.note_given(machine.disk._watches[0], LINES.needed)
+        await lose(machine, 0)
+    assert list(machine.evicted) == ["hog"]
+
+
+def test_nor_does_it_spare_those_that_share_a_place():
+    loss = Loss(LOST, LOST, 1, given=LINES.needed)
+    assert culprits(LINES.needed, {HOG: NEARBY}, loss=loss, has_ballast=True) == [HOG]
+
+
+async def test_a_file_that_a_search_had_not_reached_when_it_gave_way_counts_for_the_next(
+    machine, tmp_path, monkeypatch
+):
+    def files_at(top, *rest):
+        walks.append(top)
+        return real(top, *rest) if len(walks) > 1 else itertools.repeat((top, old))
+
+    real, walks, old, machine.free = leavings._files_at, [], machine.folder.stat(), LINES.needed + 4 * MIB
+    monkeypatch.setattr(leavings, "_files_at", files_at)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    async with machine.running():
+        machine.start(mounting(tmp_path / "data", "hog"))
+        put(tmp_path / "data/big", 2)
+        start_time(machine.folder)
+        machine.free -= 2 * MIB
+        machine.disk._look(), machine.disk._searches.tend()
+        await eventually(lambda: walks)
+        await fill(machine, tmp_path / "data", [4], "big")
+    assert list(machine.evicted) == ["hog"]
+
+
 async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):
     machine.free = 0
     async with machine.running():
