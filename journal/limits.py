@@ -71,9 +71,6 @@ class Limits:
     ranges delete. Over it the offer is rejected with ``LIMIT``; put many members into one mutation."""
     offer_replaced_bytes_max: int = 256 * 1024 * 1024
     """Existing values that one offer overwrites or deletes. Over it the offer is rejected with ``LIMIT``."""
-    offer_deleted_keys_max: int = 200_000
-    """Keys that the ranges and the revoked leases of one offer delete together. They go at one revision, and
-    meanwhile no node hears its peers. Over it the offer is rejected with ``LIMIT``."""
 
     batch_offers_max: int = 4_096
     """Offers of one client message."""

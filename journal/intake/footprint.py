@@ -26,7 +26,6 @@ from journal.offers import (
     DELETE_RANGE,
     INT64_MAX,
     LEASE_GRANT,
-    LEASE_REVOKE,
     PUT,
     SET_ADD,
     SET_REMOVE,
@@ -60,8 +59,6 @@ class Footprint:
     """Computed values and deleted keys: what the outcome record holds."""
     replaced_bytes: int = 0
     """Existing values that are overwritten or deleted."""
-    deleted_keys: int = 0
-    """By ranges, and with leases."""
     exceeds: str = ""
     """The name of the limit that it is over, if any. Counting stops there."""
 
@@ -75,8 +72,6 @@ class Footprint:
             self.exceeds = "offer_result_bytes_max"
         elif self.replaced_bytes > limits.offer_replaced_bytes_max:
             self.exceeds = "offer_replaced_bytes_max"
-        elif self.deleted_keys > limits.offer_deleted_keys_max:
-            self.exceeds = "offer_deleted_keys_max"
         return not self.exceeds
 
 
@@ -125,8 +120,7 @@ def measure(
     """Return the footprint of an offer in packed form, as the space looks now.
 
     ``pending`` gives what is proposed before it and may write a key; ``own`` has the offers before it in its
-    batch, and gets this one's mutations. A lease must be able to end: so its values do not count, and its
-    keys only if the offer has further mutations.
+    batch, and gets this one's mutations. Lease revocations do not count: a lease must be able to end.
     """
     footprint = Footprint()
     sizes: dict[bytes, int] = {}
@@ -138,8 +132,6 @@ def measure(
                 if not is_counted:
                     yield from _count_range(space, start, end, footprint, limits)
             looked.add(key, mutation[2])
-        elif kind == LEASE_REVOKE and len(offer[6]) > 1 and (lease := space.leases.get(key)) is not None:
-            footprint.deleted_keys += len(lease.keys)
         elif kind < LEASE_GRANT:
             if key not in sizes:
                 size = len(space.versions.current(key)[PAYLOAD])
@@ -192,7 +184,6 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
         for key, record in rows:
             if record[VERSION]:
                 live += 1
-                footprint.deleted_keys += 1
                 footprint.result_bytes += len(key)
                 footprint.replaced_bytes += len(record[PAYLOAD]) + RECORD_BYTES
         looked += len(rows)

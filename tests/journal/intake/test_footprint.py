@@ -148,20 +148,6 @@ def test_overlapping_ranges_count_once_and_a_lease_always_ends():
     assert leader.decide(Offer((LeaseRevoke(7),))) == [43]
 
 
-def test_the_keys_that_ranges_and_leases_delete_are_limited_together():
-    leader = Leader(Limits(offer_deleted_keys_max=10))
-    sizes = {1: 5, 2: 5, 3: 1, 4: 11}
-    for lease, count in sizes.items():
-        puts = (Put(b"%d/%d" % (lease, number), b"", lease) for number in range(count))
-        leader.decide(Offer((LeaseGrant(lease, 1_000), *puts)))
-    ranges = [DeleteRange(b"%d/" % lease, b"%d0" % lease) for lease in (1, 2, 3)]
-    revocations = [LeaseRevoke(lease) for lease in (1, 2, 3)]
-    refused = Rejected(Reason.LIMIT, "mutations", field="offer_deleted_keys_max")
-    for mutations in (ranges, revocations, [ranges[0], *revocations[1:]]):
-        assert leader.decide(Offer(tuple(mutations))) == [refused]
-    assert leader.decide(Offer((ranges[0], revocations[1])), Offer((LeaseRevoke(4),))) == [5, 6]
-
-
 def test_a_long_range_is_measured_over_several_turns():
     leader = Leader(Limits(entry_work_max=40))
     leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))
