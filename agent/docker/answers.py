@@ -19,7 +19,7 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)")
 _HEALTH = {"healthy": HealthStatus.HEALTHY, "unhealthy": HealthStatus.UNHEALTHY}
 
 
-def state_of(found: Mapping[str, Any]) -> ContainerState:
+def state_of(found: Mapping[str, Any], *, had_oom_kill: bool = False) -> ContainerState:
     """Return what an inspection says of a container that was started by us, or is to be."""
     state = found["State"]
     status = state["Status"]
@@ -38,7 +38,7 @@ def state_of(found: Mapping[str, Any]) -> ContainerState:
     )
     if phase is not Phase.STOPPED:
         return known
-    reason = after_oom_kill(int(state["ExitCode"])) if had_oom_kill(found) else None
+    reason = after_oom_kill(int(state["ExitCode"])) if had_oom_kill else None
     return replace(
         known,
         health=None,
@@ -48,11 +48,6 @@ def state_of(found: Mapping[str, Any]) -> ContainerState:
         reason=reason or (f"CannotStartContainerError: {state['Error']}" if state.get("Error") else None),
         failed_to_start=known.started_at is None,
     )
-
-
-def had_oom_kill(found: Mapping[str, Any]) -> bool:
-    """Say whether the kernel has killed any process of a container for memory."""
-    return bool(found["State"].get("OOMKilled"))
 
 
 def network_bindings(found: Mapping[str, Any]) -> tuple[NetworkBinding, ...]:

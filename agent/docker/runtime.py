@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -21,7 +22,7 @@ from agent.decide.network import has_own_network
 from agent.decide.reserve import UNBOUNDED, Bounds
 from agent.decide.volumes import Unfit
 from agent.docker import firelens, spec
-from agent.docker.answers import had_oom_kill, network_interfaces, state_of
+from agent.docker.answers import network_interfaces, state_of
 from agent.docker.api import DockerApi, DockerRefused
 from agent.docker.bridges import Bridges
 from agent.docker.creation import Creator
@@ -42,6 +43,7 @@ from agent.docker.stopping import stop_all
 from agent.host.cgroups import Cgroups
 from agent.host.checks import Checks
 from agent.host.folder import container_folder
+from agent.host.oom_log import OomLog
 from agent.mesos import fetching
 from agent.net import probes
 from agent.net.namespaces import check_enforceable
@@ -92,6 +94,7 @@ class DockerRuntime(Linked):
         self.bridges = bridges or Bridges(api, "", instance)
         self.sandboxes = Sandboxes(api, cgroups)
         self._checks = Checks(wall)
+        self._oom_log = OomLog()
         self.pauses = Pauses(api, instance, None if network is None else self._connect, link.is_reserved)
         self._notes = Notes(self._folder, wall)
         self._restarts = Restarts(api, instance, self._notes, wall, log)
@@ -177,12 +180,13 @@ class DockerRuntime(Linked):
                 stopped_at=self._notes.vanished_at(task, container, note),
                 **pull_times(note),
             )
-        state = replace(state_of(found), attempt=attempt, **pull_times(note))
+        had_oom_kill = await self._had_oom_kill(task, container, found["Id"], found["State"], note)
+        state = replace(state_of(found, had_oom_kill=had_oom_kill), attempt=attempt, **pull_times(note))
         state = replace(state, image_digest=note.get("imageDigest", state.image_digest))
         with faults_as_oserror():
             state = await self._restarts.judged(task, container, state)
             folder = container_folder(self._folder, task, container)
-            state = await self.sandboxes.judged(state, folder, had_oom_kill=had_oom_kill(found))
+            state = await self.sandboxes.judged(state, folder, had_oom_kill=had_oom_kill)
         if state.phase is Phase.STOPPED and note.get("after") == found["State"]["FinishedAt"]:
             return ContainerState(attempt=attempt, runtime_id=state.runtime_id)  # prepared, not started yet
         if state.phase is Phase.RUNNING and "probe" in note:
@@ -196,6 +200,22 @@ class DockerRuntime(Linked):
             own = address_of(self._task_folder(task))
             return replace(state, network_interfaces=interfaces or ((own,) if own else ()))
         return replace(state, addresses=tuple(it.private_ipv4_address for it in network_interfaces(found)))
+
+    async def _had_oom_kill(
+        self, task: str, container: str, container_id: str, state: Mapping[str, Any], note: Mapping[str, Any]
+    ) -> bool:
+        """Say whether the kernel killed a process for memory in the run of a container that has ended."""
+        if state.get("Running") or state["Status"] == "created":
+            return False
+        # A container keeps its id when it is restarted, so a record is noted with the end that it explains.
+        noted = note.get("oomKill", {})
+        if noted.get("endedAt") == state["FinishedAt"]:
+            return True
+        record = await self._oom_log.last_kill(container_id)
+        if record is None or record == noted.get("record"):
+            return bool(state.get("OOMKilled"))
+        self._notes.write_of_end(task, container, oomKill={"record": record, "endedAt": state["FinishedAt"]})
+        return True
 
     async def start(self, local: LocalTask, container: str, attempt: int = 0) -> None:
         known = await self.inspect(local.id, container)

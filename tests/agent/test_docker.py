@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import subprocess
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
@@ -20,7 +21,9 @@ from agent.docker import api as docker_api
 from agent.docker import spec as docker_spec
 from agent.docker.runtime import REFUSALS_MAX
 from agent.docker.spec import Image
+from agent.host import oom_log
 from agent.host.cgroups import Cgroups, remove_group
+from agent.supervision.reasons import OUT_OF_MEMORY
 from agent.task_hooks import STANDALONE
 from cluster.records import (
     ContainerDefinition,
@@ -197,6 +200,31 @@ async def test_without_groups_a_tasks_limits_are_its_containers(docker: Dockerd,
         state = await ended(runtime, local)
         assert state.reason == "OutOfMemoryError: Container killed due to memory usage"
         assert (await here.found(local))["HostConfig"]["CpuQuota"] == 50_000
+
+
+async def test_a_kill_for_memory_that_the_engine_has_missed_explains_only_its_own_run(docker, tmp_path):
+    def is_logged(state):  # the kernel logs ten kills in five seconds, and other tests have theirs
+        return state.runtime_id in subprocess.check_output(["dmesg"], text=True, errors="replace")
+
+    async with host(docker, tmp_path) as here:
+        inspect = here.api.inspect
+
+        async def unaware(name):
+            answer = await inspect(name)
+            return answer and answer | {"State": answer["State"] | {"OOMKilled": False}}
+
+        here.api.inspect, runtime, state = unaware, here.agent(), None
+        while state is None or not is_logged(state):
+            script = "[ -e /again ] && exit 3; touch /again; exec tail /dev/zero"
+            local = of_task(here.task("sh", "-c", script), memory=16)
+            await started(runtime, local)
+            state = await ended(runtime, local)
+        assert (state.exit_code, state.reason) == (137, OUT_OF_MEMORY)
+        with patch.object(oom_log, "LOG", tmp_path / "overwritten"):
+            assert await here.agent().inspect(local.id, "main") == state
+        await runtime.start(local, "main", 1)
+        state = await ended(runtime, local)
+        assert (state.attempt, state.exit_code, state.reason) == (1, 3, None)
 
 
 # -- what is told of a container ----------------------------------------------------------------

@@ -140,6 +140,15 @@ def test_with_swap_the_memory_limit_still_kills(site: Site, image: tuple[str, ..
     site.is_well()
 
 
+def test_a_kill_for_memory_is_named_even_before_docker_watches_the_container(site: Site) -> None:
+    slow = (
+        '#!/bin/sh\\ncase " $* " in *" start "*) runc.real "$@" && exec sleep 10;; esac\\nexec runc.real "$@"'
+    )
+    site.guest.ok(f"r=$(command -v runc); mv $r $r.real; printf '{slow}' > $r; chmod +x $r")
+    done = site.run("run", "--wait", "--json", "--memory", 32, "--image", IMAGE, "--", *ALLOCATE.split())
+    assert done.returncode != 0 and "OutOfMemory" in done.stdout, done
+
+
 def test_a_child_that_is_killed_for_memory_means_the_same_in_both_runtimes(site: Site) -> None:
     step = {"command": f"{ALLOCATE}; true", "memory": 32}
     job = {"name": "greedy", "tasks": {"process": step, "container": step | {"image": IMAGE}}}
