@@ -52,7 +52,7 @@ from journal.offers import (
     pack_raw_offers,
 )
 from journal.space import Folded, Space
-from journal.space.work import UNKNOWN, Steps, work_of
+from journal.space.work import OFFER, UNKNOWN, Steps, work_of
 from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
 
@@ -267,7 +267,9 @@ class Admission:
             offer = submission.raw.offers[index]
             is_resumed = part.measuring is not None
             steps, part.measuring = part.measuring or measure(offer, self._space, pending, own, limits), None
-            footprint = _within(steps, work_max - work)
+            # Sent again while it was measured or folded: to measure it again would hold up all behind it.
+            is_decided = self._space.seen(submission.raw.client, offer[0]) is not None
+            footprint = Footprint() if is_decided else _within(steps, work_max - work)
             if footprint is None:
                 if taken:
                     break
@@ -276,6 +278,8 @@ class Admission:
             cost = footprint.bytes // BYTES_PER_WORK
             if is_resumed or footprint.exceeds:
                 cost = work_max
+            elif is_decided:
+                cost = OFFER
             elif cost <= work_max:
                 cost += self._space.work_of(offer, work_max)
             if taken and work + cost > work_max:

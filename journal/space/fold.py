@@ -247,9 +247,15 @@ class Space:
         Nothing else that folds, checks offers or compacts may be. Who does not take all steps must load the
         space again before it folds.
         """
-        return self._fold(
-            Aside(self.versions, self._recent, self.lease_table, self.compacted), slot, entry, batches
-        )
+        aside = Aside(self.versions, self._recent, self.lease_table, self.compacted)
+        steps = self._fold(aside, slot, entry, batches)
+        try:
+            while True:
+                yield next(steps)
+                self.versions.trim()  # or what the slot has read would be evicted all at once
+        except StopIteration as over:
+            folded: Folded = over.value
+            return folded
 
     def _fold(
         self, ground: Space | Aside, slot: Slot, entry: bytes, batches: Sequence[Any] | None

@@ -88,11 +88,12 @@ class Unstored:
         for slot in slots:
             self._append(slot)
 
-    def folded(self, slot: Unsettled, unstored: dict[bytes, Stored], stored: Records) -> Records:
-        """Take in what the slot that was folded last has changed: what may stay ``unstored``, and what is
-        ``stored`` with it. Return what else is to be stored with it."""
+    def folded(self, slot: Unsettled, unstored: dict[bytes, Stored], replaced: list[bytes]) -> Records:
+        """Take in what the slot that was folded last has changed: what may stay ``unstored``, and the keys
+        whose unstored version is ``replaced`` by one that is stored with it. Return what else is to be
+        stored with it."""
         records = self.records
-        for key, _record in stored:
+        for key in replaced:
             records.pop(key, None)
         if not unstored and not self._slots:
             self.settled = slot.slot

@@ -29,6 +29,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
+from typing import Final
 
 from journal.errors import RecordDamaged
 from journal.space import plain
@@ -57,6 +58,9 @@ from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, f
 from journal.storage.state import State
 from journal.types import Revision, Slot
 from journal.versions import Record as Record
+
+TAKEN_IN_MAX: Final = 16_384
+"""So many records of a slot that was folded aside go into the cache, which cannot be done in steps."""
 
 Superseded = tuple[bytes, int, Stored]
 """(key, the revision that ended the record, the record)."""
@@ -137,6 +141,7 @@ class Versions:
         self._young_bytes = 0  # of payloads; a little more where tombstones were put anew
         self._old_bytes = 0
         self._unflushed: deque[SlotChanges] = deque()
+        self._uncached: deque[SlotChanges] = deque()  # the first of those, whose records the cache may lack
         self.unstored = Unstored(late_bytes)
         self._flushed_revision = 0
         self._cursor = HISTORY  # compaction has removed all history before it
@@ -177,6 +182,10 @@ class Versions:
 
     def _stored(self, key: bytes) -> Stored:
         """Return the current record of ``key``, if it is not in the cache."""
+        if self._uncached:
+            for slot in reversed(self._uncached):
+                if key in slot.changed:
+                    return slot.changed[key]
         record = self.unstored.records.get(key)
         if record is None:
             stored_key = CURRENT + key
@@ -295,21 +304,24 @@ class Versions:
         if page.keys:
             changes.floor = floor
             writes.append(page.record(changes.revision))
-        stored = (
-            [item for item in changed.items() if item[0] not in unstored]
-            if len(unstored) < len(changed)
-            else []
-        )
-        for index in range(0, len(stored), ROWS_TOGETHER):
-            writes += _records(stored[index : index + ROWS_TOGETHER])
-            yield ROWS_TOGETHER // OPERATION
+        replaced: list[bytes] = []
+        if len(unstored) < len(changed):
+            items, waiting = iter(changed.items()), self.unstored.records
+            for _ in range(0, len(changed), ROWS_TOGETHER):
+                stored = [item for item in islice(items, ROWS_TOGETHER) if item[0] not in unstored]
+                writes += _records(stored)
+                replaced += [key for key, _record in stored if key in waiting]
+                yield ROWS_TOGETHER // OPERATION
         slot = Unsettled(changes.slot, changes.revision, entry_bytes, list(unstored), bool(page.keys))
-        settled = self.unstored.folded(slot, unstored, stored)
+        settled = self.unstored.folded(slot, unstored, replaced)
         if settled:
             writes += _records(settled)
+        self._unflushed.append(changes)
+        if is_aside and len(changed) > TAKEN_IN_MAX:
+            self._empty_cache()
+            return
         if is_aside:
             cached_bytes = self._take_in(changed)
-        self._unflushed.append(changes)
         self._young_bytes += sum([len(record[PAYLOAD]) for record in changed.values()]) - cached_bytes
         self.trim()
 
@@ -354,6 +366,12 @@ class Versions:
         young.update(changed)
         return cached_bytes
 
+    def _empty_cache(self) -> None:
+        """Forget all that is cached. What is not in storage yet is looked up in its slot until it is."""
+        self.young, self._young_bytes = {}, 0
+        self._old, self._old_bytes = {}, 0
+        self._uncached = self._unflushed.copy()
+
     def trim(self) -> None:
         """Keep the cache within its bounds. Not while somebody holds ``young``."""
         if not self._evict():
@@ -386,6 +404,8 @@ class Versions:
         unflushed = self._unflushed
         while unflushed and unflushed[0].slot <= slot:
             self._flushed_revision = unflushed.popleft().revision
+        while self._uncached and self._uncached[0].slot <= slot:
+            self._uncached.popleft()
         self.unstored.flushed(slot)
 
     def outcome(self, slot: Slot) -> bytes | None:

@@ -156,6 +156,15 @@ def test_a_long_range_is_measured_over_several_turns():
     assert leader.turns > 5
 
 
+def test_an_offer_that_was_decided_is_not_measured_again():
+    leader, deletion = Leader(Limits(entry_work_max=40)), Offer((DeleteRange(b"k/", b"k0"),))
+    leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))
+    assert leader.decide(deletion, client=b"impatient") == [2]
+    leader.turns = 0
+    assert leader.decide(deletion, client=b"impatient") == [2]
+    assert leader.turns == 1
+
+
 def test_large_offers_are_spread_over_entries_of_which_few_are_in_flight():
     leader = Leader()
     verdicts = leader.propose(Offer((large(),)), *[Offer((Adjust(b"big", {"n": 1}),))] * 400)

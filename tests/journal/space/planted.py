@@ -690,6 +690,15 @@ def an_older_version_hides_what_a_slot_has_made_in_steps(patch: pytest.MonkeyPat
         return cached
 
 
+@bug_with(in_steps=True)
+def a_slot_that_was_never_cached_hides_later_ones_after_it_is_stored(patch: pytest.MonkeyPatch) -> None:
+    @instead_of(patch, Versions, "flushed")
+    def flushed(original: Any, self: Versions, slot: Any) -> None:
+        uncached = self._uncached.copy()
+        original(self, slot)
+        self._uncached = uncached
+
+
 # -- exactly once ----------------------------------------------------------------------
 
 

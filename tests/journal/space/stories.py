@@ -492,6 +492,7 @@ def take_small_steps(patch: pytest.MonkeyPatch) -> None:
     for place in ("conditions.ROWS_TOGETHER", "reached.ROWS_TOGETHER", "versions.ROWS_TOGETHER"):
         patch.setattr(f"journal.space.{place}", 2)
     patch.setattr("journal.space.attempt.TOGETHER", 1)
+    patch.setattr("journal.space.versions.TAKEN_IN_MAX", 3)
     patch.setattr("journal.space.recent.KEYS_TOGETHER", 1)
 
 
@@ -570,6 +571,10 @@ DIRECTED: dict[str, list[tuple[str, Any]]] = {
     ],
     "a version that is written, which nobody has reported yet, gets a follower": [
         *(one(A, B), ("flush unreported", None), one(Put(b"a", b"2"))),
+    ],
+    "slots that are too large for the cache follow others that are not stored": [
+        *(one(A), FLUSH, one(Put(b"ab", b"3")), one(Put(b"a", b"2"), B, C, Put(b"a\x00", b"1"))),
+        *(one(DeleteRange(b"a", b"")), one(A), FLUSH, one(B), one(C), one(Put(b"ab", b"2"))),
     ],
     "a deletion of nothing changes nothing": [one(Delete(b"c"))],
     "an offer that was rejected is refused once its client is forgotten": [

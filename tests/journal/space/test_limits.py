@@ -19,7 +19,7 @@ from journal.offers import (
     SetAdd,
     Verdict,
 )
-from journal.types import Revision
+from journal.types import Revision, Slot
 from tests.journal.space.world import World, batch, entry
 
 
@@ -222,3 +222,24 @@ def test_slot_of_and_chain_at_say_where_they_end() -> None:
     assert [world.space.slots.of_revision(Revision(revision)) for revision in (1, 2, 3)] == [1, 1, 3]
     with pytest.raises(RevisionInFuture):
         world.space.slots.of_revision(Revision(4))
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_slot_that_deletes_more_than_the_cache_holds_never_fills_it(is_flushed, monkeypatch):
+    """What is beyond the cache's size would be evicted in one turn, and at every read until it is stored."""
+    monkeypatch.setattr("journal.space.versions.TAKEN_IN_MAX", 1_000)
+    world, keys = World(cache_records_max=100), [b"k/%04d" % number for number in range(5_000)]
+    for start in range(0, len(keys), 50):
+        world.offer(Offer(tuple(Put(key, b"1") for key in keys[start : start + 50])))
+        world.flush()
+    world.offer(Offer((Put(b"other", b"2"), Put(keys[0], b"2"))))
+    space, versions = world.space, world.space.versions
+    slot = Slot(space.applied + 1)
+    steps = space.fold_in_steps(slot, entry(batch(Offer((DeleteRange(b"k/", b"k0"),)))))
+    for _work in steps:
+        assert len(versions.young) + len(versions._old) < 1_000
+    assert len(versions.young) + len(versions._old) <= 100
+    if is_flushed:
+        world.flush()
+    assert space.get(b"other").value == b"2"
+    assert not any(map(space.get, keys[:10] + keys[-10:]))
