@@ -7,6 +7,8 @@ import time
 from pathlib import Path
 
 from journal.client import Journal
+from journal.security.authority import write_whole
+from journal.security.credentials import TRUSTED
 from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
 from journal.security.vault import Vault
@@ -97,5 +99,7 @@ def copy_keys(folder: MachineFolder, place: Path) -> None:
     authorities, sealing = own.node_keys()
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
     Keyring(place).take_in(authorities)
-    Keyring(place).forget_before(own.trusted(None)[0])
+    trusted = own.trusted(None)
+    write_whole(place / TRUSTED, b"".join(trusted), 0o600)  # or a key that nobody trusts might sign
+    Keyring(place).forget_before(trusted[0])
     Vault.install(place, sealing)

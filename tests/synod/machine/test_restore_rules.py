@@ -18,8 +18,11 @@ from cluster import keys
 from cluster.records import Succession, UnknownTasks
 from journal.errors import DataFolderError
 from journal.offers import Offer, Put
-from journal.security.authority import LIFE
+from journal.security.authority import LIFE, Authority
 from journal.security.credentials import Credentials
+from journal.security.identity import Role
+from journal.security.keyring import Keyring
+from journal.security.registrar import Registrar
 from journal.security.vault import Vault
 from journal.snapshots.restore import RAISE_BY, REVISIONS_A_SECOND, next_mark
 from journal.space import Space
@@ -182,6 +185,14 @@ def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
     for place in (other, tmp_path, server.path / "keys"):
         with pytest.raises(MachineError, match=r"other than this cluster's keys|would be lost with it"):
             backups.check_keys_place(server, place)
+
+
+def test_a_copy_of_the_keys_signs_with_none_that_a_failed_rotation_has_left(server, tmp_path):
+    ring = Keyring(server.identity("node"))
+    [trusted] = ring.authorities().values()
+    ring.take_in([Authority.new(server.read().cluster, before=trusted).pack()])
+    backups.copy_keys(server, tmp_path / "keys")
+    assert Registrar(tmp_path / "keys").signer(Role.NODE, None).fingerprint == trusted.fingerprint
 
 
 def test_a_new_machine_does_not_delete_the_keys_that_it_restores_with(
