@@ -149,12 +149,14 @@ def find(
     earlier: Earlier | None = None,
     enough: Amounts | None = None,
     is_outdated: Callable[[], bool] = bool,
+    changed_after: float = 0.0,
 ) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
     A full disk makes many tasks fail together, so one walk serves all. ``paths``: where any work writes.
     Each is walked by itself, as a *top*, and so not as a part of one above it. ``enough``: with so
-    much found, the rest is not searched; nor is it once the search ``is_outdated``.
+    much found, the rest is not searched; nor is it once the search ``is_outdated``. Only files that were
+    ``changed_after`` count.
     """
     temporary = created.real_paths(created.TEMPORARY)
     real = {path: created.real_paths([path]) - {"/", *temporary} for path in paths}
@@ -168,7 +170,7 @@ def find(
         for key, search in searches.items()
     }
     searched = set[str]().union(*own.values())
-    walk = _Walk(sorted({each.started_at for each in searches.values()}), devices, earlier)
+    walk = _Walk(sorted({each.started_at for each in searches.values()}), devices, earlier, changed_after)
     walk.run(
         [top for top in above if above[top] & searched],
         {*above, *created.real_paths(left_out)},
@@ -190,8 +192,11 @@ def find(
 
 
 class _Walk:
-    def __init__(self, starts: list[float], devices: Collection[int], earlier: Earlier | None) -> None:
+    def __init__(
+        self, starts: list[float], devices: Collection[int], earlier: Earlier | None, changed_after: float
+    ) -> None:
         self._starts, self._devices, self._earlier = starts, devices, earlier
+        self._changed_after = max([changed_after, *starts[:1]])
         self._passed: set[created.FileId] = set()
         self._grown: dict[str, Amounts] = {}
         self.young = defaultdict[str, dict[tuple[float, int], Left]](lambda: defaultdict(Left))
@@ -224,7 +229,7 @@ class _Walk:
             for path, facts in batch:
                 total[facts.st_dev, BYTES] += facts.st_blocks * BLOCK_BYTES
                 total[facts.st_dev, INODES] += 1
-                if facts.st_ctime > self._starts[0]:
+                if facts.st_ctime > self._changed_after:
                     self._add(top, path, facts)
             if len(batch) == FILES_A_TURN:
                 walks.append((top, files, total))

@@ -37,6 +37,9 @@ class _Moment(NamedTuple):
     """By the wall clock."""
     free: list[int]
     """By watch."""
+    unsearched: _Moment | None = None
+    """Where the time began that a search up to this moment had not covered when it gave way. A file may have
+    been begun in that time, and filled since."""
 
 
 class _Result(NamedTuple):
@@ -119,17 +122,17 @@ class DiskSearches:
             if gauge.is_watched and before - free >= gauge.lines.much:
                 enough[device, gauge.resource] = (before - free) * 3 // 4
         with suppress(OSError):
-            for writer in self._fillers.writers(since.at).values():
+            for writer in self._fillers.writers((since.unsearched or since).at).values():
                 if writer.paths and writer.started_at < inf:
                     crews[disk.workload_of(writer.local)].append(writer)
             if len(self._earlier.sizes) > SIZES_MAX:
                 self._earlier.sizes.clear()
-            find = partial(self._find, crews, since.at, start, enough)
+            find = partial(self._find, crews, since, start, enough)
             left = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
         self._result = _Result(since, start, crews if left else {}, left, self._has_given_way)
 
     def _find(
-        self, crews: Crews, since: float, start: _Moment, enough: Amounts
+        self, crews: Crews, since: _Moment, start: _Moment, enough: Amounts
     ) -> dict[tuple[Workload, str], Left]:
         """Blocks."""
         writing = leavings.by_path(writer for crew in crews.values() for writer in crew)
@@ -142,7 +145,8 @@ class DiskSearches:
 
         searches = {}
         for workload, crew in crews.items():
-            user, born_after = crew[0].user, max(since, min(writer.started_at for writer in crew))
+            user, started_at = crew[0].user, min(writer.started_at for writer in crew)
+            born_after = max((since.unsearched or since).at, started_at)
             paths = {path for each in crew for path in each.paths} - self._not_tasks
             volumes = {path for each in crew for path in each.volumes} & paths
             if user is None and (local := crew[0].local).task.service:  # it may only read what it names
@@ -161,20 +165,21 @@ class DiskSearches:
             earlier=self._earlier,
             enough=enough,
             is_outdated=partial(self._is_outdated, start),
+            changed_after=since.at,
         )
 
     def _judge_all(self, result: _Result) -> None:
         since, start, crews, left, is_cut_short = result
         rations = [after - free for after, free in zip(self._since.free, start.free, strict=True)]
-        ended = len(self._fillers.ended_at)
-        for watch, suspects, before, free, given in zip(
-            self._watches, self._suspects, since.free, start.free, rations, strict=True
+        ended, first = len(self._fillers.ended_at), since.unsearched or since
+        for watch, suspects, at_first, before, free, given in zip(
+            self._watches, self._suspects, first.free, since.free, start.free, rations, strict=True
         ):
-            loss = Loss(before - free, before + given - watch.gauge.free, time.time() - since.at, given)
+            in_all = max(at_first, before) + given - watch.gauge.free
+            loss = Loss(before - free, in_all, time.time() - since.at, given)
             self._judge(watch, suspects, crews, left, loss)
         if is_cut_short and len(self._fillers.ended_at) == ended:
-            # The next search takes this one's time over: a file may have been begun in it, and filled since.
-            self._since = _Moment(since.at, [*map(add, since.free, rations)])
+            self._since = self._since._replace(unsearched=_Moment(first.at, [*map(add, first.free, rations)]))
 
     def _judge(
         self,

@@ -20,7 +20,7 @@ LOG = Path("/dev/kmsg")
 STATISTICS = Path("/proc/vmstat")
 RECORD_BYTES_MAX = 8192
 # A priority below 8 is the kernel's own: programs that write to the log cannot have it.
-_KILL = re.compile(rb"[0-7],(\d+),[^;]*;oom-kill:constraint=.*?,task_memcg=[^,]*?([0-9a-f]{64})")
+_KILL = re.compile(rb"[0-7],(\d+),[^;]*;oom-kill:constraint=.*?,task_memcg=[^,]*([0-9a-f]{64})")
 _COUNT = re.compile(r"^oom_kill (\d+)$", re.MULTILINE)
 
 

@@ -214,7 +214,7 @@ async def test_a_kill_for_memory_that_the_engine_has_missed_explains_only_its_ow
             return answer and answer | {"State": answer["State"] | {"OOMKilled": False}}
 
         here.api.inspect, runtime, state = unaware, here.agent(), None
-        while state is None or not is_logged(state):
+        while state is None or not is_logged(state):  # ``host`` has a deadline
             script = "[ -e /again ] && exit 3; touch /again; exec tail /dev/zero"
             local = of_task(here.task("sh", "-c", script), memory=16)
             await started(runtime, local)

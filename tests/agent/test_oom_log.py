@@ -8,7 +8,9 @@ ID = "5c" * 32
 KILL = "oom-kill:constraint=CONSTRAINT_MEMCG,cpuset={0},oom_memcg=/s,task_memcg={1},task=dd"
 
 
-@pytest.mark.parametrize("group", [f"/synod/i/t/{ID}", f"/synod.slice/docker-{ID}.scope"])
+@pytest.mark.parametrize(
+    "group", [f"/synod/i/t/{ID}", f"/docker/{'a' * 64}/docker/{ID}", f"/synod.slice/docker-{ID}.scope"]
+)
 def test_the_last_kill_is_found_under_either_cgroup_driver(group):
     records = [f"6,{number},99,-;{KILL.format('/', group)}\n".encode() for number in (7, 12)]
     assert kills_in(records) == {ID: 12}

@@ -356,6 +356,32 @@ async def test_a_file_that_a_search_had_not_reached_when_it_gave_way_counts_for_
     assert list(machine.evicted) == ["hog"]
 
 
+@pytest.mark.parametrize("first_place", ["db", "elsewhere"])
+async def test_the_harmless_loss_of_a_search_that_gave_way_neither_blames_nor_hides(
+    machine, tmp_path, monkeypatch, first_place
+):
+    def files_at(top, *rest):
+        if top.endswith("/db") and not walks:
+            walks.append(top)
+            return itertools.repeat((top, old))
+        return real(top, *rest)
+
+    real, walks, old, machine.free = leavings._files_at, [], machine.folder.stat(), LINES.needed + 12 * MIB
+    monkeypatch.setattr(leavings, "_files_at", files_at)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    (tmp_path / "db").mkdir()
+    async with machine.running():
+        machine.start(mounting(tmp_path / "db", "db")), machine.start(mounting(tmp_path / "data", "hog"))
+        start_time(machine.folder)
+        put(tmp_path / first_place / "once", 9)
+        start_time(machine.folder)
+        machine.free -= 9 * MIB
+        machine.disk._look(), machine.disk._searches.tend()
+        await eventually(lambda: walks)
+        await fill(machine, tmp_path / "data", [4], "big")
+    assert list(machine.evicted) == ["hog"]
+
+
 async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):
     machine.free = 0
     async with machine.running():
