@@ -125,6 +125,8 @@ class Use(NamedTuple):
     workload: Workload = ("", "", "")
     measured_at: float = inf
     """When the measurement of ``kept`` began. That of a large volume is minutes old."""
+    appended: int = 0
+    """The part of ``kept`` that is never old: the growth of the files that it has open in its volumes."""
 
 
 class _Mark(NamedTuple):
@@ -264,12 +266,13 @@ class Gauge:
             for task in mark.uses.keys() - uses.keys():
                 del mark.uses[task]
             for task, use in _complete(uses).items():
-                mark.uses.setdefault(task, use._replace(kept=0))
+                mark.uses.setdefault(task, use._replace(kept=0, appended=0))
         for mark in self._marks:
             # A large volume is measured late. What a stopped task has left in it is no growth of the others.
             for task, use in _complete(uses).items():
-                if mark.uses[task].measured_at < self._started_over_at:
-                    mark.uses[task] = use
+                if (old := mark.uses[task]).measured_at < self._started_over_at:
+                    own = max(use.appended - old.appended, 0)
+                    mark.uses[task] = use._replace(kept=use.kept - own, appended=use.appended - own)
         tasks = self._choose(uses, is_freeing) if self.free_soon < self.lines.kept else []
         self._had_deficit = self._deficit > 0
         if tasks or (self._marks and self.free - self._marks[-1].free >= self.lines.much):
@@ -286,7 +289,7 @@ class Gauge:
                 return []  # the next measurement shows who is growing
             loss = 0
         pairs = {task: (mark.uses[task], use) for task, use in running.items() if task in mark.uses}
-        kept = {task: self._share_of(loss, new.kept - old.kept, old) for task, (old, new) in pairs.items()}
+        kept = {task: self._kept_since(old, new, loss) for task, (old, new) in pairs.items()}
         grown = {task: new.held - old.held + kept[task] for task, (old, new) in pairs.items()}
         suspects = explaining(grown, loss)
         loading = [] if suspects or not loss else [task for task, use in running.items() if use.is_loading]
@@ -312,11 +315,13 @@ class Gauge:
         spares_idle = is_freeing or now < self._spares_until
         return self._over_claims(running, suspects, self._deficit - coming, spares_idle)
 
-    def _share_of(self, loss: int, growth: int, old: Use) -> int:
-        """Return the part of a recent loss that a growth since an older measurement accounts for."""
+    def _kept_since(self, old: Use, new: Use, loss: int) -> int:
+        """Return the part of a recent loss that the growth since an older measurement accounts for."""
+        growth, appended = new.kept - old.kept, new.appended - old.appended
         later = bisect_left(self._history, (old.measured_at, 0))
         whole = self._history[later][1] - self.free if later < len(self._history) else 0
-        return growth * loss // whole if whole > loss > 0 else growth
+        share = growth * loss // whole if whole > loss > 0 else growth
+        return max(share, appended) if appended > 0 else share
 
     def _brisk_workloads(
         self, writers: list[str], running: dict[str, Use], since: _Mark, is_traced: bool

@@ -16,13 +16,17 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
+from agent.disk.appended import BLOCK_BYTES as BLOCK_BYTES
+from agent.disk.appended import Appended, Inode
 from agent.disk.created import born_at, file_id
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
 
-BLOCK_BYTES, PAGE_BYTES = 512, 4096
+PAGE_BYTES = 4096
 SLICE_S_MIN = 0.002
+OPEN_FILES_S = 0.02
+"""The slice for open files, beside a walk that is not done."""
 FOLLOWED_FILES_MAX = 1_000
 """Of one task's files outside its directories."""
 
@@ -58,6 +62,8 @@ class _Tally:
     kept: dict[str, Amounts] = field(default_factory=dict)
     young: defaultdict[str, Amounts] = field(default_factory=lambda: defaultdict(Counter))
     """The part of ``kept`` that is younger than the task, in places that are measured for the first time."""
+    open_sizes: dict[Inode, int] = field(default_factory=dict)
+    """Of the files that ``Appended`` has."""
 
     def add(self, kind: Kind, place: str, device: int, size: int) -> None:
         amounts = self.kept.setdefault(place, Counter()) if kind is Kind.KEPT else self.held
@@ -72,8 +78,11 @@ class Meter:
 
     def __init__(self) -> None:
         self.is_complete = False
-        """Whether a measurement has ever ended."""
+        """Whether all but its volumes were ever measured."""
         self._walk: Generator[None] | None = None
+        self._look: Generator[None] | None = None
+        self._appended = Appended()
+        self._volumes: list[str] = []
         self._last, self._next = _Tally(), _Tally()
         self._first: dict[str, Amounts] = {}
         """What outlives the task, as it was when it was first seen."""
@@ -108,21 +117,31 @@ class Meter:
         key = device, resource
         return Use(
             held=max(self._last.held[key], self._next.held[key]),
-            kept=sum(self._growth(place)[key] for place in self._last.kept),
+            kept=sum(self._kept(device, resource).values()),
+            appended=self._appended.in_all(device) if resource is BYTES else 0,
             written=self._written if resource is BYTES else self._written // PAGE_BYTES,
             is_complete=self.is_complete,
             measured_at=self._last.kept_at,
         )
 
     def grown_most(self, device: int, resource: Resource) -> str:
-        return max(self._last.kept, key=lambda place: self._growth(place)[device, resource], default="")
+        kept = self._kept(device, resource)
+        return max(kept, key=kept.__getitem__, default="")
+
+    def _kept(self, device: int, resource: Resource) -> dict[str, int]:
+        """Return the growth of each place that outlives the task."""
+        kept = {place: self._growth(place)[device, resource] for place in self._last.kept}
+        for volume in self._volumes if resource is BYTES else ():
+            kept[volume] = kept.get(volume, 0) + self._appended.uncounted(device, volume)
+        return kept
 
     def _growth(self, place: str) -> Amounts:
         return self._last.kept[place] - self._first[place] if place in self._last.kept else Counter()
 
     def close(self) -> None:
-        if self._walk is not None:
-            self._walk.close()
+        for steps in (self._walk, self._look):
+            if steps is not None:
+                steps.close()
 
     def advance(
         self, subject: Subject, pids: Collection[int], watched: Collection[int], until: float
@@ -130,9 +149,15 @@ class Meter:
         """Go on with the measurement, or begin one."""
         self._written = written_bytes(pids)
         self._walk = self._walk or self._measure(subject, pids, watched)
-        for _ in self._walk:
-            if time.monotonic() >= until:
-                return
+        is_done = _is_done(self._walk, until)
+        self._volumes = [place for place, kind in subject.places.items() if kind is Kind.KEPT]
+        if self._volumes and (self._appended.files or not is_done):
+            self._look = self._look or self._appended.look(self._volumes, pids, watched)
+            if _is_done(self._look, time.monotonic() + OPEN_FILES_S):
+                self._look = None
+        if not is_done:
+            return
+        self._appended.walked(self._next.open_sizes)
         self._walk, self._last, self._next, self.is_complete = None, self._next, _Tally(), True
         self._first = {
             place: self._first.get(place, amounts - self._last.young[place])
@@ -142,6 +167,7 @@ class Meter:
     def _measure(self, subject: Subject, pids: Collection[int], watched: Collection[int]) -> Generator[None]:
         tally, opened = self._next, dict[tuple[int, int], OpenFile]()
         tally.kept_at = min(self._last.kept_at, subject.now) if subject.skips_kept else subject.now
+        self._last.kept_at = min(self._last.kept_at, subject.now)  # before the first has ended
         if subject.layer_bytes:
             tally.add(Kind.SCRATCH, "", subject.layer_device, subject.layer_bytes)
         for file in open_files(pids, watched):
@@ -149,7 +175,8 @@ class Meter:
                 opened[file.facts.st_dev, file.facts.st_ino] = file
             yield
         linked = set[tuple[int, int]]()
-        for place, kind in subject.places.items():
+        for place, kind in sorted(subject.places.items(), key=lambda item: item[1] is Kind.KEPT):
+            self.is_complete |= kind is Kind.KEPT
             if kind is Kind.KEPT and subject.skips_kept and place in self._last.kept:
                 tally.kept[place] = self._last.kept[place]
                 continue
@@ -157,6 +184,8 @@ class Meter:
             since = subject.started_at if is_new else float("inf")
             for path, facts in entries(place, subject.places):
                 opened.pop(key := (facts.st_dev, facts.st_ino), None)
+                if key in self._appended.files:
+                    tally.open_sizes[key] = facts.st_blocks * BLOCK_BYTES
                 if key not in linked:
                     tally.add(kind, place, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
                     if facts.st_ctime > since and born_at(path) > since:
@@ -188,6 +217,10 @@ class Meter:
                     self._followed[path] = file
         for path, facts in elsewhere.items():
             self._next.add(Kind.KEPT, path, facts.st_dev, facts.st_blocks * BLOCK_BYTES)
+
+
+def _is_done(steps: Generator[None], until: float) -> bool:
+    return all(time.monotonic() < until for _ in steps)
 
 
 def advance_all(subjects: Mapping[Meter, Subject], watched: Collection[int], budget_s: float) -> None:

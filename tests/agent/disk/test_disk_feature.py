@@ -1,5 +1,6 @@
 """The feature's rounds, one by one: real files and processes, a stand-in agent and an imagined disk."""
 
+import itertools
 import os
 import subprocess
 from contextlib import asynccontextmanager
@@ -13,7 +14,7 @@ import trio
 
 from agent.decide.disk import BYTES, MIB, lines_of
 from agent.decide.model import ContainerState, Phase
-from agent.disk import created, families, leavings
+from agent.disk import created, families, leavings, meter
 from agent.features.disk import Disk
 from agent.host.folder import volume_directory
 from agent.host.temporary import link_to
@@ -121,6 +122,41 @@ async def test_a_writer_in_its_real_directory_leaves_the_machine_ready_for_all_b
         machine.disk.before_write(local)
         assert machine.disk.needs_preparing(local) == (local is retry)
     assert "files that stay" in await machine.disk.prepare(retry)
+
+
+@pytest.mark.parametrize("walked_before", [False, True])
+@pytest.mark.parametrize("after_a_gain", [False, True])
+async def test_an_open_file_is_seen_to_grow_in_a_volume_that_takes_long_to_walk(
+    machine, monkeypatch, walked_before, after_a_gain
+):
+    def entries(top, skipped=()):
+        return itertools.repeat((top, machine.folder.stat())) if top == str(volume) else real(top, skipped)
+
+    hog, volume, real = local_task("true", task="hog"), volume_directory(machine.folder, "v"), meter.entries
+    monkeypatch.setattr("agent.disk.places.written_volumes", lambda _local: {"v"})
+    monkeypatch.setattr(meter, "OPEN_FILES_S", 600)
+    monkeypatch.setattr(meter, "written_bytes", lambda _pids: 0)
+    async with machine.running():
+        machine.start(hog)
+        with holding(big := put(volume / "deep" / "big")) as pid:
+            machine.free = LINES.low - MIB
+            if walked_before:
+                await machine.round(pid=pid)
+            monkeypatch.setattr(meter, "entries", entries)
+            monkeypatch.setattr("agent.features.disk.ROUND_S", 0.01)
+            machine.free = LINES.kept - 2 * MIB * after_a_gain  # none of this loss is its doing
+            await machine.round(pid=pid)
+            while not machine.disk._meters["hog"].is_complete:
+                await machine.round(pid=pid)
+            machine.free = LINES.kept
+            await machine.round(pid=pid)
+            assert not machine.evicted
+            for _ in range(3):
+                put(big, 2)
+                machine.free -= 2 * MIB
+                await machine.round(pid=pid)
+    assert list(machine.evicted) == ["hog"] and f"it wrote to {volume}" in machine.evicted["hog"]
+    machine.agent.presence.set_trouble.assert_not_called()
 
 
 @pytest.mark.parametrize("exits_first", [False, True])

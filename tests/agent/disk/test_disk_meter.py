@@ -92,6 +92,22 @@ def test_young_files_in_a_volume_are_growth_at_the_first_measurement(tmp_path):
     assert measured(meter, subject, device) == (0, 0, 3)
 
 
+def test_an_open_file_in_a_volume_counts_once_and_only_there(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.disk.meter.OPEN_FILES_S", 600)
+    files, device, meter = [put(tmp_path / name / "file") for name in "vs"], tmp_path.stat().st_dev, Meter()
+    kinds = {str(tmp_path / "v"): places.Kind.KEPT, str(tmp_path / "s"): places.Kind.SCRATCH}
+    with holding(*files) as pid:
+        subject = Subject(kinds, [pid])
+        measured(meter, subject, device)
+        for mib in (0, 2):
+            put(files[0], mib), put(files[1], mib)
+            meter.advance(subject, [pid], {device}, until=0)  # one step of the walk
+        use = meter.use(device, BYTES)
+        assert (use.kept // MIB, use.appended // MIB) == (2, 2)
+        assert measured(meter, subject, device) == (3, 3, 2)
+    assert measured(meter, subject, device) == (3, 3, 2) and not meter.use(device, BYTES).appended
+
+
 def test_only_temporary_files_that_a_task_has_created_and_filled_are_deleted(tmp_path, monkeypatch):
     temporary, device, meter = tmp_path / "tmp", tmp_path.stat().st_dev, Meter()
     monkeypatch.setattr(created, "TEMPORARY", [str(temporary)])
