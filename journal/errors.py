@@ -117,8 +117,8 @@ class Overloaded(JournalError):
     """A named limit is reached; try again after ``retry_after_ms``."""
 
     def __init__(self, limit: str, value: int, retry_after_ms: int) -> None:
-        cause = "the node's disk is full: " if limit == "disk_reserve_bytes" else ""
-        super().__init__(f"{cause}{limit}={value} is reached; retry after {retry_after_ms} ms")
+        cause = " (the node's disk is full)" if limit == "disk_reserve_bytes" else ""
+        super().__init__(f"{limit}={value} is reached{cause}; retry after {retry_after_ms} ms")
         self.limit = limit
         self.value = value
         self.retry_after_ms = retry_after_ms

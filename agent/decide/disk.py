@@ -321,7 +321,7 @@ class Gauge:
         later = bisect_left(self._history, (old.measured_at, 0))
         whole = self._history[later][1] - self.free if later < len(self._history) else 0
         share = growth * loss // whole if whole > loss > 0 else growth
-        return max(share, appended) if appended > 0 else share
+        return max(share, min(appended, growth))
 
     def _brisk_workloads(
         self, writers: list[str], running: dict[str, Use], since: _Mark, is_traced: bool

@@ -19,8 +19,9 @@ Inode = tuple[int, int]
 
 @dataclass(slots=True)
 class _File:
+    path: str
     volume: str
-    """Empty: it is in none."""
+    """Empty: it does not count."""
     first: int
     counted: int
     """Its size in the last whole walk, or else when it was first seen."""
@@ -41,16 +42,19 @@ class Appended:
             if file is not None and file.facts.st_nlink:
                 seen.add(inode := (file.facts.st_dev, file.facts.st_ino))
                 size = file.facts.st_blocks * BLOCK_BYTES
-                if inode not in self.files:
-                    self.files[inode] = _File(_volume_of(file, volumes), size, size, size)
-                self.files[inode].size = size
+                if (known := self.files.get(inode)) is None:
+                    self.files[inode] = _File(file.path, _volume_of(file, volumes), size, size, size)
+                elif known.path == file.path:
+                    known.size = size
+                else:  # it may have replaced another, which only a walk can tell
+                    known.volume = ""
             yield
         self.files = {inode: self.files[inode] for inode in seen}
 
     def walked(self, sizes: Mapping[Inode, int]) -> None:
         """Take in that a walk has ended, and the sizes that it found."""
-        for inode in sizes.keys() & self.files.keys():
-            self.files[inode].counted = sizes[inode]
+        for inode, known in self.files.items():
+            known.counted = sizes.get(inode, known.counted)
 
     def in_all(self, device: int) -> int:
         files = (file for (on, _), file in self.files.items() if on == device and file.volume)

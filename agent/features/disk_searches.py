@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from math import inf
 from operator import add
 from typing import NamedTuple
@@ -143,20 +144,21 @@ class DiskSearches:
                 for each in writing[path]
             )
 
-        searches = {}
-        for workload, crew in crews.items():
-            user, started_at = crew[0].user, min(writer.started_at for writer in crew)
-            born_after = max((since.unsearched or since).at, started_at)
+        searches, times = {}, (since.at, (since.unsearched or since).at)
+        for (workload, crew), at in product(crews.items(), {*times}):
+            user, born_after = crew[0].user, max(at, min(writer.started_at for writer in crew))
             paths = {path for each in crew for path in each.paths} - self._not_tasks
             volumes = {path for each in crew for path in each.volumes} & paths
             if user is None and (local := crew[0].local).task.service:  # it may only read what it names
                 paths &= {*volumes, *(container.working_directory for container in local.containers)}
             own = volumes if user is None else paths
-            searches[workload, OWN] = Search(born_after, own, partial(is_shared, workload, user), user=user)
-            searches[workload, NEARBY] = Search(born_after, paths, user=user)
+            searches[at, workload, OWN] = Search(
+                born_after, own, partial(is_shared, workload, user), user=user
+            )
+            searches[at, workload, NEARBY] = Search(born_after, paths, user=user)
         folder = self._context.folder.path
         left_out = [str(folder), str(folder.parent), *self._not_tasks]  # nodes have their folders beside it
-        return leavings.find(
+        left = leavings.find(
             searches,
             writing,
             left_out,
@@ -167,6 +169,10 @@ class DiskSearches:
             is_outdated=partial(self._is_outdated, start),
             changed_after=since.at,
         )
+        recent, begun_earlier = ({key[1:]: left[key] for key in left if key[0] == at} for at in times)
+        # All of a file that was begun earlier counts, however little of it is new: so it is the last resort.
+        is_explained = any(2 * each.amounts[key] >= enough[key] for each in recent.values() for key in enough)
+        return recent if is_explained else begun_earlier
 
     def _judge_all(self, result: _Result) -> None:
         since, start, crews, left, is_cut_short = result

@@ -153,6 +153,7 @@ ASSIGNABLE = {
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
     *("self._retention.rules", "queue.given_up_at", "self._absences[-1].until"),
     *("self._earlier.totals", "left.amounts", "tally.kept_at", "gauge.owed"),
+    *("self._last.kept_at", "known.counted", "known.volume", "known.size"),
 }
 
 

@@ -105,6 +105,9 @@ def test_an_open_file_in_a_volume_counts_once_and_only_there(tmp_path, monkeypat
         use = meter.use(device, BYTES)
         assert (use.kept // MIB, use.appended // MIB) == (2, 2)
         assert measured(meter, subject, device) == (3, 3, 2)
+        files[0].rename(tmp_path / "v" / "replaced")
+        meter.advance(subject, [pid], {device}, until=0)
+        assert not meter.use(device, BYTES).appended
     assert measured(meter, subject, device) == (3, 3, 2) and not meter.use(device, BYTES).appended
 
 

@@ -378,8 +378,17 @@ async def test_the_harmless_loss_of_a_search_that_gave_way_neither_blames_nor_hi
         machine.free -= 9 * MIB
         machine.disk._look(), machine.disk._searches.tend()
         await eventually(lambda: walks)
+        (tmp_path / first_place / "once").touch()
         await fill(machine, tmp_path / "data", [4], "big")
     assert list(machine.evicted) == ["hog"]
+
+
+def test_an_open_file_that_has_replaced_another_is_no_growth():
+    gauge = Gauge(BYTES)
+    for now, lost in enumerate((0, 4 * MIB)):
+        gauge.observe(now * 10, LINES.kept - lost, CAPACITY)
+        victims = gauge.victims({"db": Use(appended=5 * lost), "hog": Use(kept=lost)}, is_freeing=False)
+    assert victims == ["hog"]
 
 
 async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tmp_path):
