@@ -20,6 +20,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.model import ContainerState, LocalTask, Phase, Signalled
 from agent.host.folder import container_folder
 from agent.runtime import Runtime, TellsStarts
+from agent.supervision.state import TERMINATED
 from agent.task_hooks import HookRunner
 
 SIGNAL_RETRY_S = 0.05
@@ -27,8 +28,6 @@ MACHINE_RETRY_S = 1.0
 """After the machine refused something (disk full, no more processes, Docker away)."""
 ADOPTED_AT_ONCE_MAX = 16
 """Containers that are looked at at once after the agent's start."""
-TERMINATED = "terminated"
-"""An empty file in a container's directory. Many programs take a second SIGTERM as "quit at once"."""
 WATCHED = (Phase.STARTING, Phase.RUNNING)
 
 

@@ -47,7 +47,7 @@ from agent.process.supervisors import Supervisors
 from agent.sandbox.limits import read_verdict
 from agent.supervision.container import SUPERVISOR_KILLED
 from agent.supervision.isolation import hold_variables
-from agent.supervision.state import put_text
+from agent.supervision.state import put_text, start_time
 from agent.supervisor import boot_id, write_json
 from agent.task_hooks import STANDALONE, Link, Linked
 from cluster.records import HealthCheck, NetworkBinding
@@ -205,9 +205,9 @@ class ProcessRuntime(Linked):
                 send_signal(handle, signal.SIGUSR1 if kill else signal.SIGTERM)
             return True
         process = read_json(f"{folder}/process.json")
-        if process is None or not is_alive(process):
+        # The group can outlive its first process. It is the container's unless another has got that number.
+        if process is None or start_time(process["pid"]) not in (None, process["startTime"]):
             return False
-        # The group's first process is alive, so the group is its own.
         try:
             os.killpg(process["pid"], signal.SIGKILL if kill else signal.SIGTERM)
         except ProcessLookupError:

@@ -24,11 +24,14 @@ from agent.supervision.state import (
     READ_BYTES,
     START_TIME,
     STATE,
+    TERMINATED,
     identify,
     is_alive,
+    members_of,
     put_text,
     read_bytes,
     read_json,
+    start_time,
     stat_of,
     sync_by,
 )
@@ -43,6 +46,8 @@ GROUP_EMPTY_S_MAX = 2.0
 """How long killed processes may take to leave a control group."""
 LEFT_BYTES_MAX = 1 << 24
 """More than a pipe holds: a process that escaped and goes on writing must not delay the end for ever."""
+REST_S = 2.0
+"""How long what a command has started may outlive it: a ``tee`` has its last lines to write."""
 BEGUN = ("supervisor.json", "exit.json")
 KILLED = 128 + signal.SIGKILL
 SUPERVISOR_KILLED = "ContainerVanishedError: its supervisor was killed; the exit code is unknown"
@@ -143,7 +148,7 @@ def adopt(shared: Shared, folder: str, answer: Callable[[], None]) -> None:
         answer()
         _pump(output, log, handle, lambda: not is_alive(process))
         code = _orphans_code(process, handle)
-        _kill_group(process["pid"], folder)
+        _end_group(process["pid"], output, log, folder)
         _finish(shared.redo, folder, spec, process, code, output, log)
 
 
@@ -217,13 +222,33 @@ def _pidfd(pid: int, stack: ExitStack) -> int | None:
 
 
 def _watch(child: Child, output: Pipes, log: Log, folder: str) -> int:
-    """Copy output until the child has exited; kill the rest of its process group; return its exit code."""
+    """Copy output until the child has exited; end the rest of its process group; return its exit code."""
     with ExitStack() as stack:
-        # WNOWAIT: until it is waited for, its pid, which is its group's, stays its own.
         flags = os.WEXITED | os.WNOHANG | os.WNOWAIT
         _pump(output, log, _pidfd(child.pid, stack), lambda: bool(os.waitid(os.P_PID, child.pid, flags)))
-    _kill_group(child.pid, folder)
-    return _as_shell(child.reap())
+    code = _as_shell(child.reap())
+    _end_group(child.pid, output, log, folder, 0.0 if code == KILLED else REST_S)
+    return code
+
+
+def _end_group(group: int, output: Pipes, log: Log, folder: str, rest_s: float = REST_S) -> None:
+    """Let the rest of a process group finish, or kill it. Its number is not reused while it has members.
+
+    A shell dies of SIGTERM at once, while the program under it saves its work. That has the stop timeout.
+    """
+    deadline = time.monotonic() + rest_s
+    marks = f"{folder}/{TERMINATED}", f"{folder}/../{TERMINATED}"  # a restart's directory is below the first
+
+    def is_overdue() -> bool:
+        return time.monotonic() >= deadline and not any(map(os.path.isfile, marks))
+
+    while (members := members_of(group)) and not is_overdue():
+        _pump(output, log, None, lambda: start_time(members[0]) is None or is_overdue())
+    if members:
+        _kill_group(group, folder)
+    if members and rest_s:
+        left = f"{len(members)} process{'es' * (len(members) > 1)}"
+        log.write(f"[synod] killed {left} still running {rest_s:g} s after the command exited\n".encode())
 
 
 def _pump(output: Pipes, log: Log, handle: int | None, has_exited: Callable[[], bool]) -> None:

@@ -8,8 +8,9 @@ _KILLED, _TERMINATED = 137, 143
 def after_oom_kill(exit_code: int) -> str | None:
     """Return the reason of a container in which the kernel has killed a process, at any time of its life.
 
-    One that has coped with that and succeeded, or was stopped later, gets none: a reason fails a job.
+    A reason fails a job, also after exit code 0: a pipeline's is that of its last program. One that was
+    stopped later gets none.
     """
-    if exit_code in (0, _TERMINATED):
+    if exit_code == _TERMINATED:
         return None
     return OUT_OF_MEMORY if exit_code == _KILLED else CHILD_OUT_OF_MEMORY

@@ -9,8 +9,11 @@ from functools import cache
 from typing import Any
 
 READ_BYTES = 65536
-STATE, START_TIME, EXIT_STATUS = 0, 19, 49
+STATE, GROUP, START_TIME, EXIT_STATUS = 0, 2, 19, 49
 """Places in what ``stat_of`` returns."""
+TERMINATED = "terminated"
+"""An empty file in a container's directory: the agent has sent SIGTERM, and will send SIGKILL after the stop
+timeout. Many programs take a second SIGTERM as "quit at once"."""
 
 
 def write_json(path: str, value: dict[str, Any]) -> None:
@@ -96,6 +99,16 @@ def stat_of(pid: int) -> list[bytes]:
         return read_bytes(f"/proc/{pid}/stat").rpartition(b")")[2].split()  # the name may hold anything
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return []
+
+
+def members_of(group: int) -> list[int]:
+    """Return the living processes of a process group."""
+    try:
+        os.killpg(group, 0)
+    except OSError:  # the usual case, without a look at every process
+        return []
+    stats = ((int(name), stat_of(int(name))) for name in os.listdir("/proc") if name.isdecimal())
+    return [pid for pid, stat in stats if stat and int(stat[GROUP]) == group and stat[STATE] not in b"ZX"]
 
 
 def identify(pid: int) -> dict[str, Any]:

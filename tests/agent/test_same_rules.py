@@ -49,7 +49,7 @@ class Case(NamedTuple):
 CASES = {
     "over its limit": Case(f"{PAUSE}; exec {HOG}", 137, OUT_OF_MEMORY),
     "over its task's limit": Case(f"{PAUSE}; exec {HOG}", 137, OUT_OF_MEMORY, memory=None, task_memory=32),
-    "copes with a child's OOM kill": Case(f"{PAUSE}; {HOG}; {NOTICED}", 0),
+    "hides a child's OOM kill": Case(f"{PAUSE}; {HOG} | cat; {NOTICED}", 0, CHILD_OUT_OF_MEMORY),
     "fails after a child's OOM kill": Case(f"{PAUSE}; {HOG}; {NOTICED}; exit 3", 3, CHILD_OUT_OF_MEMORY),
     "is stopped after a child's OOM kill": Case(
         f"{PAUSE}; {HOG}; {NOTICED}; exec {READY}", 143, signal="TERM"
