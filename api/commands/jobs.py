@@ -11,18 +11,17 @@ from typing import Annotated
 
 import trio
 
-from api.auth.policy.charging import check_backlog, check_restart
-from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
-from api.commands.session import Json, Rejected, Session
+from api.auth.policy.charging import check_backlog
+from api.commands import REPEATS_MAX
+from api.commands.job_lookup import SEE, current, may, selected, visible_job
+from api.commands.session import Json, Misused, Session
 from api.console import job_rows
 from cluster.batch import jobs
 from cluster.batch.submission import Submission
 from cluster.offers import jobs as job_offers
-from cluster.records.jobs import Attempt, Cancellation, Job, Outcome
-from cluster.records.transitions import IllegalTransition
+from cluster.records.jobs import Attempt, Job, Outcome
 from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
-from cluster.update import change
 from journal.offers import Offer
 
 PAGE_ROWS = 200
@@ -31,25 +30,41 @@ PROGRESS_CPU_SHARE = 0.02
 """Of a process, for one waiting command: in a large cluster, finding out why tasks wait takes a while."""
 FAILURES_OF_STEP, FAILURES_MAX = 3, 12
 """Failed tasks that a description has in detail."""
-REASON_CHARACTERS_MAX = 255
 
 
 async def submit_job(
-    session: Session, *, cluster: str, submission: Submission, owner: str = "", wait: bool = False
+    session: Session,
+    *,
+    cluster: str,
+    submission: Submission,
+    owner: str = "",
+    wait: bool = False,
+    hold: bool = False,
+    after: tuple[str, ...] = (),
 ) -> Json:
-    """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``."""
+    """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``.
+
+    ``after``: jobs that must succeed before it starts.
+    """
     from api.commands.submission import prepare, store
 
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
     prepared, rng = await prepare(session, cluster, submission, owner), random.SystemRandom()
+    if len(after) > REPEATS_MAX:
+        raise Misused(f"--after: expected at most {REPEATS_MAX} jobs, got {len(after)}")
+    awaited = dict.fromkeys([(await visible_job(session, cluster, other)).id for other in after])
+    whole = replace(jobs.after_jobs(prepared.job, awaited), held_at=session.wall() if hold else None)
+    if problem := awaited and whole.problem():
+        raise Misused(f"--after: {problem}")
+    prepared = replace(prepared, job=whole)
 
     def decide(state: ClusterState, job: Job) -> tuple[Offer, str]:
         check_backlog(state, cluster, job)
         job_id = jobs.new_job_id(job.name, rng)
         return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=session.wall())), job_id
 
-    return await _changed(session, cluster, await store(session, prepared, decide), wait=wait)
+    return await report_change(session, cluster, await store(session, prepared, decide), wait=wait)
 
 
 async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
@@ -114,7 +129,7 @@ async def list_attempts(
         pages = jobs.attempt_pages(session.journal, feed, cluster, view.id, each.name, indexes)
         async with aclosing(pages):
             async for page in pages:
-                rows += [job_rows.attempt_row(feed.state, cluster, it) for it in page]
+                rows += [job_rows.attempt_row(feed.state, cluster, it, each) for it in page]
                 if len(rows) >= PAGE_ROWS:  # a table takes its widths from the first page
                     await session.send({"attempts": rows})
                     rows = []
@@ -122,43 +137,7 @@ async def list_attempts(
     return {}
 
 
-async def cancel_job(
-    session: Session, *, cluster: str, job: str, reason: str = "", wait: bool = False
-) -> Json:
-    """Stop a job's tasks, and start no others. Nothing happens to one that has ended."""
-    view = await visible_job(session, cluster, job, TOUCH)
-    by = f" by {name}" if (name := session.permissions.who.name) else ""
-    why = Cancellation(reason=reason[:REASON_CHARACTERS_MAX] or f"cancelled{by}", requested_at=session.wall())
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        return job_offers.cancel_job(current(state, cluster, view.id), why), None
-
-    await change(session.journal, await session.feed(), decide)
-    return await _changed(session, cluster, view.id, wait=wait)
-
-
-async def retry_job(session: Session, *, cluster: str, job: str, wait: bool = False) -> Json:
-    """Run again what has not succeeded. The caller needs what it would to run those tasks itself."""
-    view, feed = await visible_job(session, cluster, job, TOUCH), await session.feed()
-    check_restart(session.permissions.who, cluster, (it.run for it in view.job.steps), f"Job {view.id}")
-    for step in view.job.steps:  # one that has succeeded may run again too, after one that has not
-        overrides = step.run.overrides.to_map() if step.run.overrides else None
-        await session.permissions.require_run(cluster, step.run.task_definition, overrides)
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        try:
-            offer = job_offers.retry_job(current(state, cluster, view.id))
-        except IllegalTransition as error:
-            raise Rejected(str(error)) from None
-        if session.permissions.who.tenant_of(cluster):
-            check_backlog(state, cluster, view.job)
-        return offer, None
-
-    await change(session.journal, feed, decide)
-    return await _changed(session, cluster, view.id, wait=wait)
-
-
-async def _changed(session: Session, cluster: str, job_id: str, *, wait: bool) -> Json:
+async def report_change(session: Session, cluster: str, job_id: str, *, wait: bool) -> Json:
     """Report a change that a scheduler has to act on."""
     if wait:  # first: reading the state takes a leader
         await session.send({"resume": ("WaitJob", {"cluster": cluster, "job": job_id})})
@@ -177,7 +156,7 @@ async def _description(session: Session, view: JobView) -> Json:
     document["steps"] = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall()))
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
-    document["failures"] = [job_rows.attempt_row(state, cluster, attempt) for attempt in failed]
+    document["failures"] = [job_rows.attempt_row(state, cluster, it, view.job.step(it.step)) for it in failed]
     if failed:
         from api.commands.job_logs import last_lines
 

@@ -62,7 +62,7 @@ from cluster.state import At, ClusterState
 from cluster.update import change
 from journal.limits import Limits
 from journal.offers import Offer
-from schedulers.job.pending import need_of_run
+from schedulers.job.pending import need_of_run, with_memory
 
 T = TypeVar("T")
 
@@ -207,6 +207,8 @@ class _Checker:
                 raise Misused(why)
         if disk := given.step.run.overrides and given.step.run.overrides.disk:
             overrides = replace(overrides or TaskOverride(), disk=disk)
+        if given.step.max_memory is not None:
+            _check_max_memory(given.step.max_memory, definition, overrides)
         run = QueuedRun(
             task_definition="",
             count=given.step.count,
@@ -266,6 +268,15 @@ class _Checker:
 
 _OF_RUN = ("placementConstraints", "placementStrategy", "capacityProviderStrategy", "tags")
 _OF_EXISTING = ("taskDefinition", "overrides")
+
+
+def _check_max_memory(most: int, definition: TaskDefinition, overrides: TaskOverride | None) -> None:
+    """A retry raises the task's limit, so that must be the one that it runs into."""
+    memory = overrides.memory if overrides and overrides.memory else definition.memory
+    if not memory or any(each.memory for each in definition.containers(overrides) if each.essential):
+        raise Misused("max_memory needs a memory limit for the whole task, and none for its container")
+    if most <= memory:
+        raise Misused(f"max_memory: expected more than its memory of {memory} MiB, got {most}")
 
 
 @contextmanager
@@ -344,7 +355,9 @@ async def _warn_of_size(session: Session, prepared: Prepared, submission: Submis
     """Name the first steps that could never start. Steps that need the same are named once."""
     state, seen, said = (await session.feed()).state, set(), 0
     for given, step in zip(submission.steps, prepared.job.steps, strict=True):
-        need = need_of_run(step.run, prepared.definitions[step.name], prepared.job.team)
+        need = need_of_run(
+            with_memory(step.run, step.max_memory), prepared.definitions[step.name], prepared.job.team
+        )
         if (shape := (need, step.count if step.gang else 1)) not in seen and said < SIZE_WARNINGS_MAX:
             seen.add(shape)
             with suppress(QueryInvalid):  # of a stored definition: `synod job show` says so

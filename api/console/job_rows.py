@@ -31,6 +31,7 @@ def job_row(view: JobView) -> Json:
         "name": job.name,
         "state": str(status.state),
         "cancelling": job.cancellation is not None and not status.state.has_ended,
+        "held": job.held_at is not None and not status.state.has_ended,
         "team": job.team,
         "owner": job.owner,
         "priority": job.priority,
@@ -74,7 +75,7 @@ def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:
         "step": step.name,
         "state": next(name for name in _PRECEDENCE if getattr(tally, name) or name == "succeeded").upper(),
         "definition": step.run.task_definition,
-        "after": [f"{it.job}/{it.step}" if it.job else it.step for it in step.after],
+        "after": ["/".join(filter(None, (it.job, it.step))) for it in step.after],
         "when": str(step.when),
         "count": step.count,
         "tasks": _counts(tally),
@@ -108,7 +109,7 @@ def running_rows(state: ClusterState, view: JobView) -> list[Json]:
     return [attempt_row(state, view.cluster, attempt) for attempt in islice(oldest, RUNNING_SHOWN)]
 
 
-def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
+def attempt_row(state: ClusterState, cluster: str, attempt: Attempt, step: Step | None = None) -> Json:
     """Its ``state`` is its outcome, or its task's status until it has one."""
     shown, started_at = str(attempt.outcome or LastStatus.PENDING), attempt.started_at
     reasons = [attempt.reason, "" if attempt.stopped_reason == _EXITED else attempt.stopped_reason]
@@ -116,11 +117,13 @@ def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
         shown = str(task.phase)
         started_at = task.status.started_at if task.status else None
         reasons = [each.reason or "" for each in task.status.containers] if task.status else []
+    value = step.value(attempt.index) if step and attempt.index < step.count else None
     if _is_unreachable(state, cluster, attempt):
         reasons.append("its agent is unreachable")
     return {
         "step": attempt.step,
         "index": attempt.index,
+        **({} if value is None else {"value": value}),
         "attempt": attempt.number,
         "state": shown,
         "exit_code": attempt.exit_code,

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncGenerator, Callable, Iterable
+from dataclasses import replace
 
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.feed import Feed
 from cluster.ops import ClusterError, near
-from cluster.records.jobs import Attempt
+from cluster.records.jobs import Attempt, Dependency, Job
 from cluster.state import ClusterState, JobView
 from journal.client import Journal
 from journal.offers import prefix_range
@@ -24,6 +25,14 @@ class JobNotFound(ClusterError):
 def new_job_id(name: str, rng: random.Random) -> str:
     """Return ``<name>-<6 hex digits>``. It may be taken: then ``submit_job`` is rejected, so draw again."""
     return keys.job_id(name, f"{rng.getrandbits(24):06x}")
+
+
+def after_jobs(job: Job, others: Iterable[str]) -> Job:
+    """Return a job whose first steps wait for other jobs, by their ids, to succeed."""
+    awaited = tuple(Dependency(step="", job=other) for other in others)
+    return replace(
+        job, steps=tuple(step if step.after else replace(step, after=awaited) for step in job.steps)
+    )
 
 
 def find_job(

@@ -39,11 +39,19 @@ class Submission(Record):
     team: str = ""
     priority: int = 0
     keep_s: float = KEEP_S_DEFAULT
+    stop_after_failures: int | None = None
 
     def job(self) -> Job:
         """Return the job, whose steps name no definitions yet."""
         steps = tuple(each.step for each in self.steps)
-        return Job(name=self.name, steps=steps, team=self.team, priority=self.priority, keep_s=self.keep_s)
+        return Job(
+            name=self.name,
+            steps=steps,
+            team=self.team,
+            priority=self.priority,
+            keep_s=self.keep_s,
+            stop_after_failures=self.stop_after_failures,
+        )
 
     def to_params(self) -> dict[str, Any]:
         """Return ``to_map`` without the steps' defaults, which would take half of a request's size."""

@@ -17,7 +17,7 @@ from cluster.codec import Record, empty_map
 from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
 from cluster.records.clusters import QueuedRun
-from cluster.syntax import index_sets
+from cluster.syntax import index_sets, numbers
 
 STEPS_MAX = 1_000
 DEPENDENCIES_MAX = 10_000
@@ -35,7 +35,7 @@ class When(StrEnum):
     SUCCESS = "success"
     """All have succeeded."""
     FAILURE = "failure"
-    """All have ended, and one has not succeeded."""
+    """All have ended, and one has failed, was cancelled, or was skipped because of that."""
     ALWAYS = "always"
     """All have ended."""
 
@@ -71,6 +71,7 @@ class Outcome(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dependency(Record):
     step: str
+    """Empty: all of another job."""
     job: str = ""
     """The id of another job of the cluster; empty: the same job."""
     each: bool = False
@@ -119,10 +120,31 @@ class Step(Record):
     """Whether its tasks get ``SYNOD_CHECKPOINT``, ``SYNOD_OUTPUT`` and ``SYNOD_INPUTS``."""
     variables: Mapping[str, str] = empty_map()
     """Further environment variables, in whose values ``{index}`` and ``{attempt}`` are filled in."""
+    values: tuple[str, ...] = ()
+    numbers: str = ""
+    """Either gives each task a ``SYNOD_TASK_VALUE``. Numbers are written as ``cluster.syntax.numbers``."""
+    stop_after_failures: int | None = None
+    """Once so many of its tasks have failed, the others are cancelled."""
+    max_memory: int | None = None
+    """MiB. After a kill for memory the next attempt gets twice as much, up to this."""
 
     @property
     def count(self) -> int:
         return self.run.count
+
+    def value(self, index: int) -> str | None:
+        if self.numbers:
+            return str(numbers.nth(self.numbers, index))
+        return self.values[index] if self.values else None
+
+    def _problem_of_values(self) -> str | None:
+        try:
+            given = len(self.values) + (numbers.count(self.numbers) if self.numbers else 0)
+        except ValueError as error:
+            return f"numbers: {error}"
+        if self.values and self.numbers:
+            return "it has both values and numbers"
+        return f"it has {given} values for {self.count} tasks" if given not in (0, self.count) else None
 
     def problem(self) -> str | None:
         if not NAME.fullmatch(self.name):
@@ -143,9 +165,11 @@ class Step(Record):
             return "the timeout must be above 0"
         if self.run.group.startswith("service:"):
             return f"group {self.run.group[:60]!r} is a service's"
-        if not all(NAME.fullmatch(it.step) and NAME.fullmatch(it.job or "-") for it in self.after):
+        if not all(NAME.fullmatch(it.step or it.job) and NAME.fullmatch(it.job or "-") for it in self.after):
             return "after: expected names of steps and ids of jobs"
-        return None
+        if any(limit is not None and limit < 1 for limit in (self.stop_after_failures, self.max_memory)):
+            return "stopAfterFailures and maxMemory must be at least 1"
+        return self._problem_of_values()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,6 +205,14 @@ class Job(Record):
     cancellation: Cancellation | None = None
     retries: int = 0
     """Raised by one to run again what has not succeeded."""
+    retried: Mapping[str, str] = empty_map()
+    """By step, the only tasks that the latest retry is for, as ``cluster.syntax.index_sets``."""
+    cancelled: Mapping[str, str] = empty_map()
+    """The same for the tasks that were cancelled while the rest goes on."""
+    held_at: float | None = None
+    """While it is held, none of its tasks is started."""
+    stop_after_failures: int | None = None
+    """Once so many of its tasks have failed, those of all steps that run on success are cancelled."""
     dialect: Mapping[str, Any] = empty_map()
     """What the protocol that it came by shows again. The scheduler does not read it."""
 
@@ -217,6 +249,10 @@ class Job(Record):
             return f"team {self.team[:60]!r} is not 1 to 255 letters, digits, hyphens and underscores"
         if self.keep_s < 0 or self.retries < 0:
             return "keepS and retries must not be negative"
+        if self.stop_after_failures is not None and self.stop_after_failures < 1:
+            return "stopAfterFailures must be at least 1"
+        if problem := index_sets.problem(**self.retried) or index_sets.problem(**self.cancelled):
+            return problem[:300]
         for step in self.steps:
             for other in (it for it in step.after if not it.job):
                 if other.step not in counts:
@@ -271,6 +307,8 @@ class StepProgress(Record):
     rerun: str = ""
     """Those that had attempts before they were set back to waiting. They go on at ``rerun_from``."""
     rerun_from: int = 1
+    earlier_failures: int | None = None
+    """Tasks that had failed before the latest retry, and were left out of it. They stop nothing."""
     highest_attempt: int = 0
     outputs: int = 0
     """How many of its attempts have succeeded and left an output."""
@@ -324,6 +362,8 @@ class Attempt(Record):
     """How many of the step's ``attempts`` the task had used up before this one."""
     preemptions: int = 0
     losses: int = 0
+    memory: int | None = None
+    """MiB, if that is more than its step's."""
     avoid: tuple[str, ...] = ()
     """Instances on which the task has failed."""
     ready_at: float = 0.0
@@ -350,4 +390,4 @@ class Attempt(Record):
             return "step, task and instance must be names"
         if not min(self.failures, self.preemptions, self.losses) >= 0 or self.failures > ATTEMPTS_MAX:
             return f"failures, preemptions and losses must not be negative, nor failures over {ATTEMPTS_MAX}"
-        return None
+        return "memory must be at least 1" if self.memory is not None and self.memory < 1 else None

@@ -74,6 +74,7 @@ class JobView:
         succeeded = unpacked(progress.succeeded)
         failed, skipped, cancelled = map(unpacked, (progress.failed, progress.skipped, progress.cancelled))
         if self.observed and self.observed.record.retries != self.job.retries:
-            failed = skipped = cancelled = 0
+            kept = ~unpacked(self.job.retried.get(step.name, "")) if self.job.retried else 0
+            failed, skipped, cancelled = failed & kept, skipped & kept, cancelled & kept
         waiting = below(step.count) & ~(running | succeeded | failed | skipped | cancelled)
         return Tally(waiting, running, succeeded, failed, skipped, cancelled)

@@ -255,7 +255,7 @@ class Backlog:
             return
         ends = view and (
             view.job.retries,
-            view.observed and view.observed.record.retries,
+            view.observed and (view.observed.record.retries, view.observed.record.ended_at),
             [at.record.ended_at for at in view.steps.values()],
         )
         is_news = source not in self._told or self._told[source] != ends

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from itertools import islice
 from math import ceil
 
@@ -30,6 +31,7 @@ from schedulers.job.pending import (
     placed_by_pool,
     placing,
     task_of_run,
+    with_memory,
 )
 from schedulers.job.progress import SETTLING_OPERATIONS, Progress
 from schedulers.job.steps import StepDraft
@@ -69,9 +71,9 @@ class JobDraft(Source):
             (keys.job(view.cluster, view.id), view.desired.revision),
             (keys.job_status(view.cluster, view.id), view.observed.revision if view.observed else 0),
         )
-        self._retries: dict[tuple[str, frozenset[str]], deque[Attempt]] = {}
-        self._unreachable: dict[tuple[str, frozenset[str]], deque[Attempt]] = {}
-        self._templates: dict[str, tuple[Task, TaskDefinition, int]] = {}
+        self._retries: dict[tuple[str, Need], deque[Attempt]] = {}
+        self._unreachable: dict[tuple[str, Need], deque[Attempt]] = {}
+        self._templates: dict[tuple[str, int | None], tuple[Task, TaskDefinition, int]] = {}
         may_start = self.progress.advance()
         self.priorities = self._priorities(inherited)
         for name, step in self.progress.steps.items():
@@ -86,6 +88,7 @@ class JobDraft(Source):
                 self.preemptible[name] = self.priorities[name]
             self.attempts += [attempt.task for attempt in step.running.values()]
         self.has_begun = view.observed is not None
+        self.is_held = view.job.held_at is not None
 
     def _priorities(self, inherited: int) -> dict[str, int]:
         """A step is as urgent as the most urgent one that waits for it."""
@@ -98,48 +101,42 @@ class JobDraft(Source):
         return found
 
     def _requests(self, draft: StepDraft) -> Iterator[PendingRequest]:
-        """Yield a request for each set of instances that its ready tasks avoid; retries go first."""
+        """Yield a request for each need of its ready tasks; retries go first."""
         step, now = draft.step, self._now
         waiting = [it for index, it in sorted(draft.retrying.items()) if draft.ready >> index & 1]
         fresh = (draft.fresh & draft.ready).bit_count() if len(draft.retrying) < RETRYING_MAX else 0
         if not waiting and not fresh:
             return
-        need = self._need(step)
         suspects = avoid.suspected(draft.record.suspects, self._state.instance_count(self._view.cluster), now)
         self.wake(min(suspects.values(), default=self.wake_at))
-        needs: dict[tuple[str, ...], Need] = {}
 
-        def avoiding(own: tuple[str, ...]) -> Need:
-            if own not in needs:
-                needs[own] = self._avoiding(need, step, [(*own, *suspects), own])
-            return needs[own]
+        @cache
+        def need_of(own: tuple[str, ...], memory: int | None) -> Need:
+            return self._avoiding(self._need(step, memory), step, [(*own, *suspects), own])
 
-        counts: dict[frozenset[str], int] = {}
+        counts: Counter[Need] = Counter()
         for attempt in waiting:
             is_patient = now < attempt.ready_at + avoid.AVOIDED_FOR_S
             if is_patient:
                 self.wake(attempt.ready_at + avoid.AVOIDED_FOR_S * (now >= attempt.ready_at))
             if now >= attempt.ready_at:
                 own = attempt.avoid if is_patient else avoid.shunned(draft.record.suspects, step, attempt)
-                avoided = avoiding(own).avoid
-                self._retries.setdefault((step.name, avoided), deque()).append(attempt)
-                counts[avoided] = counts.get(avoided, 0) + 1
+                need = need_of(own, attempt.memory)
+                self._retries.setdefault((step.name, need), deque()).append(attempt)
+                counts[need] += 1
         if fresh:
-            counts[avoiding(()).avoid] = counts.get(avoiding(()).avoid, 0) + fresh
+            counts[need_of((), None)] += fresh
         left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
         since = max(draft.ready_since, draft.record.placed_at or 0.0)
         if not fresh:
             since = max(since, min(attempt.ready_at for attempt in waiting))
-        for avoided, count in counts.items():
+        for need, count in counts.items():
             if (count := min(count, left)) and (not step.gang or count == step.count):
                 left -= count
-                wanted = replace(need, avoid=avoided) if avoided else need
-                yield self._request(
-                    draft, wanted, count, since, may_borrow=step.preemptible and not step.gang
-                )
+                yield self._request(draft, need, count, since, may_borrow=step.preemptible and not step.gang)
 
     def _replacements(self, draft: StepDraft) -> Iterator[PendingRequest]:
-        """Yield a request for each set of instances that its unreachable tasks avoid.
+        """Yield a request for each need of its unreachable tasks.
 
         A gang asks for all its tasks but those that can start again in the room that they give back.
         Leases end at different moments, so tasks whose grace still runs count as unreachable.
@@ -147,12 +144,14 @@ class JobDraft(Source):
         step, unreachable = draft.step, [it for it in draft.unreachable if draft.ready >> it.index & 1]
         unreachable += draft.in_grace if unreachable else ()
         needs = {
-            own: self._avoiding(self._need(step), step, [own]) for own in {it.avoid for it in unreachable}
+            (own, memory): self._avoiding(self._need(step, memory or None), step, [own])
+            for own, memory in sorted({(it.avoid, it.memory or 0) for it in unreachable})
         }
         for attempt in unreachable:
-            self._unreachable.setdefault((step.name, needs[attempt.avoid].avoid), deque()).append(attempt)
-        for need in {needs[own].avoid: needs[own] for own in sorted(needs)}.values():
-            attempts = self._unreachable[step.name, need.avoid]
+            need = needs[attempt.avoid, attempt.memory or 0]
+            self._unreachable.setdefault((step.name, need), deque()).append(attempt)
+        for need in dict.fromkeys(needs.values()):
+            attempts = self._unreachable[step.name, need]
             since = max(draft.record.placed_at or 0.0, min(it.unreachable_at or self._now for it in attempts))
             others = [each for each in draft.running.values() if each not in attempts] if step.gang else []
             tasks = (self._state.task(self._view.cluster, each.task) for each in others)
@@ -197,8 +196,10 @@ class JobDraft(Source):
             replaces=replaces,
         )
 
-    def _need(self, step: Step) -> Need:
-        need = need_of_run(step.run, definition_of(self._state, step.run), self._view.job.team)
+    def _need(self, step: Step, memory: int | None) -> Need:
+        need = need_of_run(
+            with_memory(step.run, memory), definition_of(self._state, step.run), self._view.job.team
+        )
         return replace(need, demands=(*need.demands, JOB_DIRECTORIES)) if step.directories else need
 
     def _avoiding(self, need: Need, step: Step, choices: list[tuple[str, ...]]) -> Need:
@@ -218,7 +219,7 @@ class JobDraft(Source):
 
     def start(self, request: PendingRequest, plan: Plan, lender: str = "") -> None:
         view, now, draft = self._view, self._now, self.progress.steps[request.step]
-        retries = self._retries.get((request.step, request.need.avoid), deque())
+        retries = self._retries.get((request.step, request.need), deque())
         if request.replaces:
             retries = deque(self._give_up(request, len(plan.placements)))
         attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
@@ -248,36 +249,35 @@ class JobDraft(Source):
         self.progress.did["start"] += len(attempts)
 
     def give_up(self, request: PendingRequest) -> None:
-        self._give_up(
-            request, len(self._unreachable[request.step, request.need.avoid]) if request.gang else 1
-        )
+        self._give_up(request, len(self._unreachable[request.step, request.need]) if request.gang else 1)
 
     def _give_up(self, request: PendingRequest, count: int) -> list[Attempt]:
         """Return the attempts that follow."""
         step, unreachable = (
             self.progress.steps[request.step],
-            self._unreachable[request.step, request.need.avoid],
+            self._unreachable[request.step, request.need],
         )
         return [it for _ in range(count) if (it := self.progress.give_up(step, unreachable.popleft()))]
 
-    def _template(self, name: str) -> tuple[Task, TaskDefinition, int]:
+    def _template(self, name: str, memory: int | None = None) -> tuple[Task, TaskDefinition, int]:
         """Return what the tasks of a step have in common, their definition, and the most bytes of one."""
-        if name not in self._templates:
+        if (name, memory) not in self._templates:
             view, step = self._view, self.progress.steps[name].step
             definition = definition_of(self._state, step.run)
             run = step.run if step.run.started_by else replace(step.run, started_by=JOB + view.id)
-            task = task_of_run(run, definition, view.cluster, view.job.team, self._now)
+            task = task_of_run(with_memory(run, memory), definition, view.cluster, view.job.team, self._now)
             variables = 700 + sum(len(name) + len(value) + 30 for name, value in step.variables.items())
+            variables += 4 * max(map(len, step.values), default=0)
             variables += sum(len(f"{name}{it}".encode()) + 30 for name, it in view.job.environment.items())
             size = (
                 len(task.pack()) + variables * len(definition.container_definitions) + 300 * len(step.after)
             )
-            self._templates[name] = task, definition, size + 1_000
+            self._templates[name, memory] = task, definition, size + 1_000
             self.spend(1)
-        return self._templates[name]
+        return self._templates[name, memory]
 
     def _task(self, draft: StepDraft, attempt: Attempt, lender: str) -> Task:
-        step, (task, definition, _) = draft.step, self._template(draft.step.name)
+        step, (task, definition, _) = draft.step, self._template(draft.step.name, attempt.memory)
         index, number = str(attempt.index), str(attempt.number)
         variables = {
             **{
@@ -291,6 +291,8 @@ class JobDraft(Source):
             "SYNOD_TASK_COUNT": str(step.count),
             "SYNOD_ATTEMPT": number,
         }
+        if (value := step.value(attempt.index)) is not None:
+            variables["SYNOD_TASK_VALUE"] = value
         added = tuple(KeyValue(name=name, value=value) for name, value in variables.items())
         overrides = task.overrides or TaskOverride()
         given = {each.name: each for each in overrides.container_overrides}

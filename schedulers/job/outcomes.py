@@ -32,6 +32,7 @@ STOPS = {
 }
 """The stop code, and how the reason begins."""
 FAILURES = (Outcome.FAILED, Outcome.TIMED_OUT)
+OUT_OF_MEMORY = "OutOfMemoryError"
 _ENDED_BY_SIGNAL = (137, 143)
 
 
@@ -92,8 +93,13 @@ def asked(code: StopCode | None, reason: str | None) -> Outcome:
     return next(found, Outcome.LOST)
 
 
-def following(job_id: str, step: Step, group: Sequence[Attempt], now: float) -> list[Attempt]:
-    """Return the next attempt of each of these ended ones: of one task, or of a gang. None if it is over."""
+def following(
+    job_id: str, step: Step, group: Sequence[Attempt], now: float, memory: int = 0
+) -> list[Attempt]:
+    """Return the next attempt of each of these ended ones: of one task, or of a gang. None if it is over.
+
+    ``memory``: what each of them had, in MiB.
+    """
     outcomes, first = {each.outcome for each in group}, group[0]
     failed = [each for each in group if each.outcome in FAILURES]
     if outcomes == {Outcome.SUCCEEDED} or Outcome.CANCELLED in outcomes:
@@ -105,6 +111,8 @@ def following(job_id: str, step: Step, group: Sequence[Attempt], now: float) -> 
         return []
     blamed = [each.instance for each in group if each.outcome in (*FAILURES, Outcome.LOST)]
     delay_s = min(step.retry_delay_s * 2 ** (failures - 1), max(RETRY_DELAY_S_MAX, step.retry_delay_s))
+    was_short = any(each.reason.startswith(OUT_OF_MEMORY) for each in failed)
+    more = min(2 * memory, step.max_memory or 0) if was_short else 0
     return [
         Attempt(
             step=each.step,
@@ -113,6 +121,7 @@ def following(job_id: str, step: Step, group: Sequence[Attempt], now: float) -> 
             task=keys.attempt_task(job_id, each.step, each.index, each.number + 1),
             failures=failures,
             losses=losses,
+            memory=more if more > memory else first.memory,
             preemptions=first.preemptions + (Outcome.PREEMPTED in outcomes),
             avoid=tuple(dict.fromkeys((*first.avoid, *blamed)))[-AVOIDED_MAX:],
             ready_at=now + delay_s if failed else now,

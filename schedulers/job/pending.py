@@ -11,7 +11,7 @@ from cluster import offers
 from cluster.fit.feasible import Need, need_of
 from cluster.fit.strategies import Placed, placed_of, strategy_in
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, task_of
+from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, TaskOverride, task_of
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
@@ -97,7 +97,7 @@ class PendingRequest:
 
     def can_use(self, instance: str, hold: Hold) -> bool:
         """Say whether a hold of its claimant serves it."""
-        return instance not in self.need.avoid and (not self.is_service or hold.is_for(self.need.claim))
+        return instance not in self.need.avoid and (self.is_framework or hold.is_for(self.need.claim))
 
     @property
     def claimant(self) -> str:
@@ -185,6 +185,10 @@ def definition_of(state: ClusterState, run: QueuedRun) -> TaskDefinition:
     if found is None or found.record.registered_by == TAKEN_IN:  # an agent's, in place of a deleted one
         raise Unplaceable(f"task definition {run.task_definition} does not exist")
     return found.record
+
+
+def with_memory(run: QueuedRun, mib: int | None) -> QueuedRun:
+    return replace(run, overrides=replace(run.overrides or TaskOverride(), memory=mib)) if mib else run
 
 
 def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from math import inf
 
@@ -39,6 +39,7 @@ class Progress:
         self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in view.job.ordered_steps()}
         self.did: Counter[str] = Counter()
         self._data: dict[str, JobData] = {}
+        self._failures = sum(step.failures for step in self.steps.values())
         for attempt in (at.record for at in view.open.values()):
             if (step := self.steps.get(attempt.step)) and attempt.index < step.step.count:
                 (step.running if attempt.instance else step.retrying)[attempt.index] = attempt
@@ -54,27 +55,33 @@ class Progress:
         for step in self.steps.values():  # all first: a lost input sets an earlier step back
             if step.running:
                 self._watch(step)
+        self._failures = sum(step.failures for step in self.steps.values())
         for step in self.steps.values():
             if not self._into.room_for(3):
                 return False
             self._decide(step)
         if all(step.has_ended for step in self.steps.values()):
             self._end()
-        return job.cancellation is None
+        return job.cancellation is None and job.held_at is None
 
     def _retry(self) -> None:
         """Set back what has not succeeded, and what ran because of that: its result is about to be stale."""
-        redone: dict[str, int] = {}
+        job, redone = self._view.job, dict[str, int]()
         for name, step in self.steps.items():
             again = step.failed | step.cancelled | (0 if step.step.when is When.FAILURE else step.skipped)
+            if job.retried:
+                again &= unpacked(job.retried.get(name, ""))
             for each in step.step.after:
                 if before := 0 if each.job else redone[each.step]:
                     again |= before if each.each else step.all
             redone[name] = step.all if again and step.step.gang else again
-            if again:
-                step.set_back(redone[name])
-                step.record = replace(step.record, reason="", suspects=())
-        self.status = JobStatus(retries=self._view.job.retries)
+            if redone[name] & step.over:  # in a job that has not ended, what runs is left to finish
+                step.set_back(redone[name] & step.over)
+                reason = step.record.reason if step.failed | step.cancelled else ""
+                step.record = replace(step.record, reason=reason, suspects=())
+            step.record = replace(step.record, earlier_failures=step.failed.bit_count() or None)
+        status = JobStatus() if self.status.state.has_ended else self.status
+        self.status = replace(status, retries=job.retries)
         self.did["retry"] = 1
 
     # -- attempts that run ----------------------------------------------------------------
@@ -92,7 +99,7 @@ class Progress:
             is_broken = any(end and end.outcome is not Outcome.SUCCEEDED for end in ends)
             for (attempt, task), end in zip(group, ends, strict=True):
                 if task is not None and end is None:
-                    self._stop_if_due(step, task, is_broken)
+                    self._stop_if_due(step, attempt, task, is_broken)
                     if task.task.desired_status is DesiredStatus.RUNNING and not is_broken:
                         self._note_reach(step, attempt)
 
@@ -130,11 +137,23 @@ class Progress:
         except (Unplaceable, QueryInvalid):
             return False
 
-    def _stop_if_due(self, step: StepDraft, task: TaskView, is_gang_broken: bool) -> None:
+    def _called_off(self, step: StepDraft) -> tuple[int, str]:
+        """Return the tasks of a step that are to be cancelled while their job goes on, and why."""
+        job = self._view.job
+        if (most := step.step.stop_after_failures) and step.failures >= most:
+            return step.all, f"Stopped after {_failures(most)} of its step"
+        if (most := job.stop_after_failures) and self._failures >= most and step.step.when is When.SUCCESS:
+            return step.all, f"Stopped after {_failures(most)} of its job"
+        return unpacked(job.cancelled.get(step.step.name, "")), "Cancelled on request"
+
+    def _stop_if_due(self, step: StepDraft, attempt: Attempt, task: TaskView, is_gang_broken: bool) -> None:
         cancellation, timeout_s = self._view.job.cancellation, step.step.timeout_s
         started_at = task.status.started_at if task.status else None
+        called_off, why = self._called_off(step)
         if cancellation is not None and cancellation.stops_tasks:
             self._stop(task, Outcome.CANCELLED, cancellation.reason or "Its job was cancelled")
+        elif called_off >> attempt.index & 1:
+            self._stop(task, Outcome.CANCELLED, why)
         elif is_gang_broken:
             self._stop(task, Outcome.ABORTED, ": another of its tasks did not succeed")
         elif timeout_s is not None and started_at is not None:
@@ -149,7 +168,7 @@ class Progress:
             self._into.add(offer)
             self.did["stop"] += 1
 
-    def _settle(self, step: StepDraft, group: Sequence[Attempt], tasks: Iterable[TaskView]) -> None:
+    def _settle(self, step: StepDraft, group: Sequence[Attempt], tasks: Sequence[TaskView]) -> None:
         """Record the outcome of one attempt, or of those of a gang."""
         view, now = self._view, self._now
         self._into.spend(1)
@@ -167,10 +186,11 @@ class Progress:
             self._note(step, attempt)
         indexes = sum(1 << each.index for each in group)
         step.begun |= indexes
-        again = outcomes.following(view.id, step.step, self._but_for_cancellation(group), now)
+        memory = max((task.task.memory for task in tasks), default=0)
+        again = outcomes.following(view.id, step.step, self._but_for_cancellation(group), now, memory)
         if is_success:
             step.succeeded |= indexes
-        elif again and view.job.cancellation is None:
+        elif again and view.job.cancellation is None and not self._called_off(step)[0] & indexes:
             for attempt in again:
                 step.retrying[attempt.index] = attempt
                 self._into.add(self.opening(attempt))
@@ -262,7 +282,7 @@ class Progress:
         elif self._is_connected(attempt.instance):
             self._into.add(self.opening(replace(attempt, unreachable_at=None)))
             self.did["back"] += 1
-        elif outcomes.may_be_lost(attempt):
+        elif outcomes.may_be_lost(attempt) and not self._called_off(step)[0] >> attempt.index & 1:
             step.unreachable.append(attempt)
 
     def give_up(self, step: StepDraft, attempt: Attempt) -> Attempt | None:
@@ -305,11 +325,17 @@ class Progress:
             if skipped := self._dropped(step, step.judge((end for _, end in ends), job.submitted_at)):
                 step.skipped |= skipped
                 step.blame(_why_skipped(step, [it for it, end in ends if skipped & ~end.succeeded]))
+            called_off, why = self._called_off(step)
+            if cancelled := self._dropped(step, called_off):
+                step.cancelled |= cancelled
+                step.blame(why)
             if not_after is not None and self._now < not_after:
                 self._into.wake(not_after)
             elif not_after is not None and step.fresh:
                 step.cancelled |= step.fresh
                 step.blame("there was no room for it in time")
+        if step.skipped:
+            step.excuse(self._dependency(step, each) for each in step.step.after)
         if step.over != before:
             self._into.spend(1)
         if step.has_ended and step.record.ended_at is None:
@@ -327,6 +353,11 @@ class Progress:
         if not dependency.job:
             return self.steps[dependency.step].as_dependency(step, each=dependency.each)
         other = self._state.job(self._view.cluster, dependency.job)
+        if other is not None and not dependency.step:
+            has_succeeded = other.state is JobState.SUCCEEDED
+            return Ended(
+                step.all * other.state.has_ended, step.all * has_succeeded, other.status.ended_at or 0.0
+            )
         found = other.job.step(dependency.step) if other else None
         if other is None or found is None:
             is_unknown = keys.job(self._view.cluster, dependency.job) in self._state.invalid
@@ -340,7 +371,8 @@ class Progress:
 
     def _end(self) -> None:
         cancellation, state, reason = self._view.job.cancellation, JobState.SUCCEEDED, ""
-        for name, step in self.steps.items():
+        # A failure first: it may be why others were cancelled.
+        for name, step in sorted(self.steps.items(), key=lambda item: not item[1].failed):
             is_let_down = step.step.when is When.SUCCESS and any(each.job for each in step.step.after)
             if step.failed or step.cancelled or (step.skipped and is_let_down):
                 state = JobState.FAILED
@@ -358,6 +390,10 @@ class Progress:
             for name, step, progress in changed
             if progress is not step.stored and progress != step.stored
         ]
+
+
+def _failures(count: int) -> str:
+    return "a failure" if count == 1 else f"{count} failures"
 
 
 def _given_up(instance: str) -> str:

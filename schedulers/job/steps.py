@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import reduce
+from operator import or_
 from typing import NamedTuple
 
 from cluster.records.jobs import Attempt, Step, StepProgress, When
@@ -16,6 +18,12 @@ class Ended(NamedTuple):
     over: int
     succeeded: int
     at: float = 0.0
+    unneeded: int = 0
+    """Those for which it has not succeeded only because there was no failure to handle."""
+
+    @property
+    def broken(self) -> int:
+        return self.over & ~self.succeeded & ~self.unneeded
 
 
 class StepDraft:
@@ -35,6 +43,8 @@ class StepDraft:
         """Those of a gang whose machines have been unreachable for less long."""
         self.ready, self.ready_since = 0, 0.0
         """The tasks whose dependencies let them run."""
+        self.unneeded = 0
+        """The tasks that were skipped though nothing before them has failed."""
 
     @property
     def over(self) -> int:
@@ -54,8 +64,22 @@ class StepDraft:
 
     def as_dependency(self, of: StepDraft, *, each: bool) -> Ended:
         at = self.record.ended_at or 0.0
-        whole = Ended(of.all * self.has_ended, of.all * (self.succeeded & self.all == self.all), at)
-        return Ended(whole.over | self.over, whole.succeeded | self.succeeded, at) if each else whole
+        over, succeeded = of.all * self.has_ended, of.all * (self.succeeded & self.all == self.all)
+        if each:
+            return Ended(over | self.over, succeeded | self.succeeded, at, self.unneeded)
+        return Ended(over, succeeded, at, of.all * ((self.succeeded | self.unneeded) & self.all == self.all))
+
+    def excuse(self, dependencies: Iterable[Ended]) -> None:
+        """Work out ``unneeded``."""
+        broken = reduce(or_, (each.broken for each in dependencies), 0)
+        if self.step.sequential and (own := broken | self.failed | self.cancelled):
+            broken |= ~below(lowest(own) + 1)
+        self.unneeded = self.skipped & ~broken
+
+    @property
+    def failures(self) -> int:
+        """Return how many of its tasks have failed since its job was submitted or retried."""
+        return self.failed.bit_count() - (self.record.earlier_failures or 0)
 
     def judge(self, dependencies: Iterable[Ended], submitted_at: float) -> int:
         """Work out ``ready``; return the tasks that never will be.
@@ -63,11 +87,11 @@ class StepDraft:
         Nothing is decided until all dependencies have ended, so that a clean-up after a skipped step does not
         start while tasks before that step still run.
         """
-        over, succeeded, self.ready_since = self.all, self.all, submitted_at
+        over, succeeded, broken, self.ready_since = self.all, self.all, 0, submitted_at
         for each in dependencies:
-            over, succeeded = over & each.over, succeeded & each.succeeded
+            over, succeeded, broken = over & each.over, succeeded & each.succeeded, broken | each.broken
             self.ready_since = max(self.ready_since, each.at)
-        wanted = {When.SUCCESS: succeeded, When.FAILURE: ~succeeded, When.ALWAYS: self.all}[self.step.when]
+        wanted = {When.SUCCESS: succeeded, When.FAILURE: broken, When.ALWAYS: self.all}[self.step.when]
         self.ready, doomed = over & wanted, over & ~wanted
         if self.step.sequential:
             self.ready &= self.succeeded << 1 | 1

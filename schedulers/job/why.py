@@ -190,6 +190,8 @@ def _why_not_ready(step: StepDraft, draft: JobDraft, now: float) -> str:
             return shortened(f"after {', '.join(dict.fromkeys(others))}")
         if step.step.sequential:
             return "its tasks run one after another"
+    if draft.is_held:
+        return "its job is held"
     if later := [it.ready_at for it in step.retrying.values() if it.ready_at > now]:
         return f"retry in {min(later) - now:.0f} s"
     if len(step.retrying) >= RETRYING_MAX:

@@ -10,28 +10,26 @@ import click
 
 from api.commands import repeated
 from journal.text import printable
-from synod.cli import job_text
+from synod.cli import job_changes, job_text
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import until_interrupted
-from synod.cli.failures import DONE, FAILED, INTERRUPTED, UNAVAILABLE, CommandFailed, unwrap
+from synod.cli.environment import environment_options
+from synod.cli.failures import DONE, FAILED, UNAVAILABLE, CommandFailed
+from synod.cli.job_calls import (
+    index_option,
+    job_argument,
+    run_operation,
+    step_argument,
+    those_given,
+    wait_option,
+)
 from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
 
 TROUBLES_SHOWN = 10
-
-job_argument = click.argument("name", metavar="JOB")
-step_argument = click.argument("step", default="", required=False)
-index_option = option(
-    "--index",
-    type=click.IntRange(0),
-    multiple=True,
-    metavar="N",
-    help="Only this task of an array; repeatable.",
-)
-wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
 
 
 @click.group(epilog=examples("synod job run nightly.yaml --wait", "synod job show nightly"))
@@ -42,7 +40,8 @@ def job() -> None:
     """
 
 
-job.add_command(template)
+for command in (template, *job_changes.COMMANDS):
+    job.add_command(command)
 
 
 @job.command(
@@ -50,21 +49,37 @@ job.add_command(template)
     epilog=examples(
         "synod job run nightly.yaml --wait      exit code 0 only if the job succeeded",
         "synod job run train.sh                 a script, with lines such as #SYNOD count=8 cpu=512",
+        "synod job run align.sh sample7 -e DAY=monday --memory 4G",
+        "synod job run report.sh --after $(synod job run align.sh --id)",
     ),
 )
 @workload_options
 @click.argument("file")
+@click.argument("arguments", nargs=-1)
 @wait_option
+@option("--id", "only_id", is_flag=True, help="Print only the job's id.")
+@option("--after", multiple=True, metavar="JOB", help="Start only if this job succeeds; repeatable.")
+@option("--hold", is_flag=True, help="Start nothing until `synod job release`.")
+@environment_options()
+@option("--cpu", help="In place of the only step's cpu: 512, or '2 vCPU'.")
+@option("--memory", help="In place of its memory: 256, or 4G.")
+@option("--count", metavar="N", help="In place of its count.")
 @option("--name", help="The job's name, in place of the file's.")
 @option("--team", help="The team to charge, in place of the file's.")
 @option("--priority", type=click.IntRange(0, 9_999), help="The priority, in place of the file's.")
-def run_job(target: AnyTarget, file: str, wait: bool, cluster_name: str, **changes: Any) -> int:
+def run_job(target: AnyTarget, file: str, wait: bool, only_id: bool, cluster_name: str, **given: Any) -> int:
     """Submit a job from a YAML or JSON file, or a script.
 
     It is submitted whole, or refused with the line and the cause. Ctrl-C leaves it running.
+    A script gets the ARGUMENTS; put -- before one that begins with a hyphen.
     """
-    params = {**submission_params(file, **changes), "wait": wait}
-    return _run(target, "SubmitJob", cluster_name, params, "was submitted")
+    if only_id and target.as_json:
+        raise click.UsageError("--id cannot be combined with --json")
+    sizes = {key: value for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
+    of_file = {key: given.pop(key) for key in ("arguments", "environment", "name")} | {"sizes": sizes}
+    when = those_given(after=given.pop("after"), hold=given.pop("hold"))
+    params = {**submission_params(file, of_file, **given), **when, "wait": wait}
+    return run_operation(target, "SubmitJob", cluster_name, params, "was submitted", only_id=only_id)
 
 
 @job.command("wait", epilog=examples("synod job wait nightly && echo done"))
@@ -75,67 +90,7 @@ def wait_job(target: AnyTarget, name: str, cluster_name: str) -> int:
 
     Exit code 0 only if it succeeded.
     """
-    return _run(target, "WaitJob", cluster_name, {"job": name})
-
-
-@job.command("cancel", epilog=examples("synod job cancel nightly --wait"))
-@workload_options
-@job_argument
-@option("--reason", default="", help="Reason to record with the job.")
-@wait_option
-def cancel_job(target: AnyTarget, name: str, reason: str, wait: bool, cluster_name: str) -> None:
-    """Stop a job's tasks, and start no others."""
-    _run(
-        target, "CancelJob", cluster_name, {"job": name, "reason": reason, "wait": wait}, "is being cancelled"
-    )
-
-
-@job.command("retry", epilog=examples("synod job retry nightly --wait"))
-@workload_options
-@job_argument
-@wait_option
-def retry_job(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
-    """Run again the tasks of a job that did not succeed.
-
-    Steps with `when: always` that come after them run again too.
-    The job is run as it was submitted: its file is not read again.
-    """
-    return _run(target, "RetryJob", cluster_name, {"job": name, "wait": wait}, "is being retried")
-
-
-def _run(target: AnyTarget, operation: str, cluster: str, params: Json, done: str = "") -> int:
-    """Call an operation that changes a job, waits for it, or both."""
-    waits, job_id = params.get("wait", True), params.get("job", "")
-    progress = job_text.Progress(is_quiet=target.as_json)
-
-    def on_part(part: Json) -> None:
-        nonlocal job_id
-        row = part.get("submitted") or part["progress"]
-        job_id = row["job"]
-        if "progress" in part:
-            progress.update(row)
-        elif not target.as_json:
-            has_ended = row["ended_at"] is not None and operation == "CancelJob"
-            click.echo(f"{job_id} {f'''had already ended: {row['state']}''' if has_ended else done}")
-
-    try:
-        with progress:
-            result = call(
-                target, "synod", operation, {"cluster": cluster, **params}, waits=waits, on_part=on_part
-            )
-    except BaseException as error:
-        if not isinstance(unwrap(error), KeyboardInterrupt):
-            raise
-        if not job_id:
-            hint = "The job may have been submitted: see `synod job list`."
-            raise CommandFailed("interrupted", code=INTERRUPTED, hint=hint) from None
-        hint = f"`synod job wait {job_id}` follows it again; `synod job cancel {job_id}` stops it."
-        raise CommandFailed(f"interrupted; job {job_id} goes on", code=INTERRUPTED, hint=hint) from None
-    if target.as_json:
-        emit_json(result)
-    elif waits:
-        job_text.show(result)
-    return FAILED if waits and result["state"] != "SUCCEEDED" else DONE
+    return run_operation(target, "WaitJob", cluster_name, {"job": name})
 
 
 @job.command(

@@ -115,8 +115,9 @@ def _show_failure(failure: Json) -> None:
     details = [] if failure["exit_code"] is None else [f"exit code {failure['exit_code']}"]
     details += [failure["reason"]] if failure["reason"] else []
     where = f" on {failure['instance'][:8]}" if failure["instance"] else ""
+    value = f" ({failure['value'][:100]})" if "value" in failure else ""
     click.echo()
-    _say(": ".join(filter(None, (f"{label(failure)} {failure['state']}{where}", "; ".join(details)))))
+    _say(": ".join(filter(None, (f"{label(failure)}{value} {failure['state']}{where}", "; ".join(details)))))
     for line in failure["lines"]:
         _say(f"  | {line.rstrip().expandtabs()}")
     if failure["log_trouble"] or not failure["lines"]:
@@ -124,7 +125,7 @@ def _show_failure(failure: Json) -> None:
 
 
 def _state(job: Json) -> str:
-    return "CANCELLING" if job["cancelling"] else str(job["state"])
+    return "CANCELLING" if job["cancelling"] else "HELD" if job.get("held") else str(job["state"])
 
 
 def _took(row: Json) -> str:

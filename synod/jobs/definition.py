@@ -78,6 +78,9 @@ def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed:
         volumes = task.get("volumes", lambda value, where: _volumes(value, where, directory), [])
         container |= _given(mountPoints=[mount for _volume, mount in volumes])
         container = _merged(container, raw_container, task.place("container"))
+        has_shell = script is not None or isinstance(task.get("command", _command, []), str)
+        if has_image and has_shell and not is_sandboxed and "pidMode" not in raw:
+            container = _kept(container)
         if not (has_image or container.get("command") or container.get("entryPoint")):
             raise Unfit(f"{task.where}: a task without an image needs a command")
         sized = {*definition, *raw, *container}
@@ -91,6 +94,18 @@ def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed:
     else:
         raise Unfit(f"{task.where}: expected a command, an image or a task_definition")
     return _merged(definition, raw, task.place("definition"))
+
+
+def _kept(container: Json) -> Json:
+    """Return a container in which the programs under its shell get SIGTERM, and time to finish."""
+    linux = {"initProcessEnabled": True, **container.get("linuxParameters", {})}
+    if not linux["initProcessEnabled"]:
+        return container
+    return container | {
+        "entryPoint": [*launch.KEEPER, *container["entryPoint"]],
+        "environment": [*container.get("environment", ()), launch.SIGNAL_ALL],
+        "linuxParameters": linux,
+    }
 
 
 def _of_task(task: Fields) -> Json:
@@ -119,7 +134,7 @@ def _of_container(task: Fields) -> Json:
 
 
 def _launch(task: Fields, directory: str, script: Script | None, *, has_own_root: bool) -> Json:
-    command, entry_point = task.get("command", _command, []), task.get("entry_point", _arguments, [])
+    command, entry_point = task.get("command", _command, []), task.get("entry_point", arguments, [])
     working_directory, prelude = task.get("working_directory", string, ""), ""
     if has_own_root:
         if working_directory and not posixpath.isabs(working_directory):
@@ -148,13 +163,13 @@ def _command(value: Any, where: str) -> str | list[str]:
         raise Unfit(
             f"{where}: expected a string or a list, got a mapping; quote a command that has ': ' in it"
         )
-    command = _arguments(value, where) if isinstance(value, list) else _argument(value, where)
+    command = arguments(value, where) if isinstance(value, list) else _argument(value, where)
     if not (command.strip() if isinstance(command, str) else command and command[0]):
         raise Unfit(f"{where}: it is empty")
     return command
 
 
-def _arguments(value: Any, where: str) -> list[str]:
+def arguments(value: Any, where: str) -> list[str]:
     return [_argument(item, place) for place, item in items(value, where)]
 
 

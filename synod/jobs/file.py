@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from graphlib import CycleError
 from typing import Any
@@ -17,15 +17,32 @@ from api.files.shape import Unfit, as_map, join, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
 from journal.text import printable
-from synod.jobs import step, values
+from synod.jobs import definition, slurm, step, values
+from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
 from synod.jobs.values import Fields
 
-KEYS = ("name", "team", "priority", "keep")
+KEYS = ("name", "team", "priority", "keep", "stop_after_failures")
 CYCLE_SHOWN = 12
 
 
-def read_job(data: bytes, source: str, path: str) -> Submission:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Given:
+    """What the command line adds to a file, or has in its place."""
+
+    arguments: tuple[str, ...] = ()
+    environment: Mapping[str, str] = field(default_factory=dict)
+    sizes: Mapping[str, str] = field(default_factory=dict)
+    """Keys of the only step, each from the option of its name."""
+    name: str | None = None
+
+
+NOTHING = Given()
+
+
+def read_job(
+    data: bytes, source: str, path: str, given: Given = NOTHING, warn: Callable[[str], object] = str
+) -> Submission:
     """Return the job of a file. Raises ``InputInvalid``, which begins with ``source`` and the line.
 
     ``path`` is absolute. Its name is the job's default one, and its directory is where processes start.
@@ -36,21 +53,52 @@ def read_job(data: bytes, source: str, path: str) -> Submission:
     text = text_of(data, source)
     stem = re.sub("[^A-Za-z0-9_-]", "_", posixpath.splitext(file_name)[0])[:NAME_CHARACTERS_MAX] or "job"
     if is_script(text, file_name):
-        script, given, lines = read_script(text, source, file_name)
-        with _placed(source, lines):
-            fields = Fields(given, "", (*KEYS, *step.KEYS), step.ELSEWHERE)
+        script, own, lines = read_script(text, source, file_name)
+        borrowed = slurm.read_directives(script.text, source, warn)
+        with _placed(source, lines | {option: line for _, option, line in borrowed.values()}):
+            fields = Fields(own, "", (*KEYS, *step.KEYS), step.ELSEWHERE)
             fields.refuse(("after", "after_each", "when"), "a script is a job of one step: use a job file")
-            only = step.read_step("main", fields, (), directory, script)
-            return _submission(fields, stem, [replace(only, place=source)])
+            for key, (value, option, _) in borrowed.items():
+                if key not in fields and not (key == "values" and "count" in fields):
+                    fields.set(key, str(value), option)
+            return _of_script(script, fields, given, stem, directory, source)
+    if given.arguments:
+        raise InputInvalid(f"{source}: only a script takes arguments; pass values to a job file with --env")
     lines = lines_of(data, source)
     documents = read(data, source)
     if len(documents) != 1:
         raise InputInvalid(f"{source}: expected one job, got {len(documents)} documents")
     with _placed(source, lines):
-        return _of_document(documents[0], stem, directory, partial(_place, source, lines))
+        return _of_document(documents[0], given, stem, directory, partial(_place, source, lines))
 
 
-def _of_document(document: Any, stem: str, directory: str, place: partial[str]) -> Submission:
+def _of_script(
+    script: Script, fields: Fields, given: Given, stem: str, directory: str, source: str
+) -> Submission:
+    _apply(given, [fields])
+    submission = _submission(fields, given, stem, [])
+    script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
+    if slurm.has_directives(script.text):
+        script = replace(script, prelude=slurm.exports(fields, submission.name, directory))
+    only = step.read_step("main", fields, (), directory, script)
+    return replace(submission, steps=(replace(only, place=source),))
+
+
+def _apply(given: Given, tasks: Sequence[Fields]) -> None:
+    for key, value in given.sizes.items():
+        if len(tasks) > 1:
+            raise Unfit(f"--{key}: it is for a job of one step, and this has {len(tasks)}")
+        tasks[0].set(key, value, f"--{key}")
+    added = definition.variables(dict(given.environment), "--env")
+    for task in tasks if added else ():
+        task.set(
+            "environment",
+            task.get("environment", definition.variables, {}) | added,
+            task.place("environment"),
+        )
+
+
+def _of_document(document: Any, changes: Given, stem: str, directory: str, place: partial[str]) -> Submission:
     if not isinstance(document, dict):
         raise Unfit(f"expected a mapping with tasks, or a script that begins with #!, got {said(document)}")
     fields = Fields(document, "", (*KEYS, "tasks"), step.ELSEWHERE)
@@ -64,18 +112,21 @@ def _of_document(document: Any, stem: str, directory: str, place: partial[str]) 
         if (name := values.name(written, join(where, written))) in tasks:
             raise Unfit(f"{join(where, written)}: it appears twice")
         tasks[name] = Fields(task, join(where, written), step.KEYS, step.ELSEWHERE)
+    _apply(changes, [*tasks.values()])
     steps = [
         replace(step.read_step(name, task, tasks, directory, None), place=place(task.where))
         for name, task in tasks.items()
     ]
-    submission = _submission(fields, stem, steps)
+    submission = _submission(fields, changes, stem, steps)
     _check_graph(submission, tasks, where)
     return submission
 
 
-def _submission(fields: Fields, stem: str, steps: list[SubmittedStep]) -> Submission:
+def _submission(fields: Fields, given: Given, stem: str, steps: list[SubmittedStep]) -> Submission:
+    name = fields.get("name", partial(values.name, most=NAME_CHARACTERS_MAX), stem)
     return Submission(
-        name=fields.get("name", partial(values.name, most=NAME_CHARACTERS_MAX), stem),
+        name=name if given.name is None else given.name,
+        **fields.read(stop_after_failures=step.read_failures),
         team=fields.get("team", values.name, ""),
         priority=fields.get("priority", step.read_priority, 0),
         keep_s=fields.get("keep", values.retention, KEEP_S_DEFAULT),
@@ -113,6 +164,8 @@ def _placed(source: str, lines: Mapping[str, int]) -> Iterator[None]:
 
 def _place(source: str, lines: Mapping[str, int], message: str) -> str:
     """Put file and line before a message that begins with a place. What an alias brought in has its line."""
+    if message.startswith("--") and message.partition(":")[0] not in lines:  # of the command line
+        return message
     ends = [found.start() for found in re.finditer(r"[.:\[]|$", message[:1_000])]
     known = next((message[:end] for end in reversed(ends) if message[:end] in lines), None)
     if known is None:  # such as `volumes.data` of a script, which has only `volumes.data.path`

@@ -10,6 +10,16 @@ import shlex
 from dataclasses import dataclass
 
 SHELL = ("/bin/sh", "-c")
+_OUTLAST = (
+    'trap stopping=1 TERM; stopping=; "$@"; code=$? tries=20; '
+    'while kill -0 -1 2>/dev/null && { [ "$stopping" ] || [ $((tries -= 1)) -ge 0 ]; } && sleep 0.1; '
+    "do :; done; exit $code"
+)
+KEEPER = (*SHELL, _OUTLAST, "sh")
+"""Goes before a shell in a container, which ends with its first process. It does what a supervisor does for
+a process: it outlasts the others, for 2 s or, after SIGTERM, until SIGKILL."""
+SIGNAL_ALL = {"name": "TINI_KILL_PROCESS_GROUP", "value": "1"}
+"""Has the engine's init process pass SIGTERM on to all of the command's process group."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +27,9 @@ class Script:
     name: str
     """Of its file, without a directory."""
     text: str
+    arguments: tuple[str, ...] = ()
+    prelude: str = ""
+    """Shell commands that come before it."""
 
     @property
     def interpreter(self) -> list[str]:
@@ -48,5 +61,6 @@ def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[
 def of_script(script: Script, prelude: str, *, has_own_tmp: bool) -> tuple[list[str], list[str]]:
     """The same for a script. It is an argument, which the shell saves where it is removed with the task."""
     file = ("/tmp/" if has_own_tmp else '"$PWD"/') + shlex.quote(script.name)
-    run = f'exec {shlex.join(script.interpreter)} "$2"'
-    return [*SHELL, f'set -- "$1" {file}; printf %s "$1" >"$2" || exit; {prelude}{run}', "sh"], [script.text]
+    save = f'synod_script={file}; printf %s "$1" >"$synod_script" || exit; shift; '
+    run = f'exec {shlex.join(script.interpreter)} "$synod_script" "$@"'
+    return [*SHELL, save + prelude + script.prelude + run, "sh"], [script.text, *script.arguments]

@@ -22,12 +22,14 @@ _DIRECTIVE = re.compile(r"#SYNOD(?:\s|$)|(?i:#\s*synod\s+(?=[\w.-]+=))")
 _FLAGS = ("gang", "sandbox", "sequential", "preemptible")
 _LISTS = ("retryon", "noretryon", "strategy", "pool")
 """Their items are separated by commas."""
+_NUMBERS = re.compile(r"(?!.*\b0[0-9])[0-9][0-9,:-]*")
+"""With a leading 0 it is a name, or a date."""
 
 
 def is_script(text: str, file_name: str) -> bool:
     if file_name.lower().endswith((".yaml", ".yml", ".json")):
         return False
-    has_directive = any(_DIRECTIVE.match(line) for line in text.split("\n"))
+    has_directive = any(_DIRECTIVE.match(line) or line.startswith("#SBATCH") for line in text.split("\n"))
     return text.lstrip().startswith("#!") or file_name.lower().endswith((".sh", ".bash")) or has_directive
 
 
@@ -60,13 +62,13 @@ def _words(text: str, source: str) -> Iterator[tuple[int, str]]:
         if not is_header:
             raise InputInvalid(f"{source}:{number}: #SYNOD lines must come before the first command")
         try:
-            words = shell_words(_without_comment(line[directive.end() :]))
+            words = shell_words(without_comment(line[directive.end() :]))
         except ValueError as error:
             raise InputInvalid(f"{source}:{number}: {str(error).lower()}") from None
         yield from ((number, word) for word in words)
 
 
-def _without_comment(line: str) -> str:
+def without_comment(line: str) -> str:
     pieces = re.finditer(r"""'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|(?<!\S)(#)""", line)
     return line[: next((piece.start() for piece in pieces if piece[1]), len(line))]
 
@@ -89,5 +91,6 @@ def _add(given: dict[str, Any], word: str) -> str:
         return f"{last}[{len(given[last]) - 1}]"
     if last in given:
         raise Unfit(f"{join(where, last)}: it appears twice")
-    given[last] = value.split(",") if not parents and folded(last) in _LISTS else value
+    is_list = folded(last) in _LISTS or (folded(last) == "values" and not _NUMBERS.fullmatch(value))
+    given[last] = value.split(",") if is_list and not parents else value
     return join(where, last)

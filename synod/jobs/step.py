@@ -14,6 +14,7 @@ from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
 from cluster.records import QueuedRun, Sandbox, TaskOverride
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
+from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
 from synod.jobs import definition, values
 from synod.jobs.launch import Script
@@ -23,6 +24,7 @@ KEYS = (
     *definition.KEYS,
     *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
     *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "grace"),
+    *("values", "stop_after_failures", "max_memory"),
     *("constraints", "strategy", "pool", "tags", "disk"),
 )
 ELSEWHERE = {
@@ -32,7 +34,9 @@ ELSEWHERE = {
         "environment": "env",
         "memory": "mem",
         "disk": "storage ephemeralstorage",
-        "count": "replicas completions array ntasks",
+        "count": "replicas completions ntasks",
+        "values": "array items foreach withitems matrix",
+        "stop_after_failures": "failfast maxfailures",
         "after": "dependson depends dependencies needs requires",
         "attempts": "retries retry maxretries",
         "timeout": "time",
@@ -51,7 +55,8 @@ def read_step(
     name: str, task: Fields, names: Collection[str], directory: str, script: Script | None
 ) -> SubmittedStep:
     """``names``: of all tasks of the job."""
-    count, priority = task.get("count", between(1, COUNT_MAX), 1), task.get("priority", read_priority, 0)
+    count, array = array_of(task)
+    priority = task.get("priority", read_priority, 0)
     overrides = TaskOverride(**task.read(disk=values.mib)) if "disk" in task else None
     step = Step(
         name=name,
@@ -62,6 +67,8 @@ def read_step(
         timeout_s=task.get("timeout", values.timeout, None),
         grace_s=task.get("grace", values.duration, None),
         directories=True,
+        **array,
+        **task.read(stop_after_failures=read_failures, max_memory=values.mib),
         **task.read(when=values.one_of(When), attempts=between(1, ATTEMPTS_MAX), gang=flag, sequential=flag),
         **task.read(parallel=between(0, COUNT_MAX), preemptible=flag),
     )
@@ -70,7 +77,10 @@ def read_step(
     if step.when is not When.SUCCESS and not step.after:
         raise Unfit(f"{task.place('when')}: it needs after, to say which tasks it is about")
     if step.attempts == 1:
-        task.refuse(("retry_on", "no_retry_on", "retry_delay"), "it has no effect unless attempts is above 1")
+        task.refuse(
+            ("retry_on", "no_retry_on", "retry_delay", "max_memory"),
+            "it has no effect unless attempts is above 1",
+        )
     tags = [{"key": key, "value": value} for key, value in task.get("tags", definition.variables, {}).items()]
     run: dict[str, Any] = {
         "placementConstraints": task.get("constraints", _constraints, []),
@@ -91,6 +101,28 @@ def read_step(
 
 
 read_priority = between(0, PRIORITY_MAX)
+read_failures = between(1, values.AMOUNT_MAX)
+
+
+def array_of(task: Fields) -> tuple[int, dict[str, Any]]:
+    """Return how many tasks a step has, and the fields of ``Step`` that give them their values."""
+    if "values" not in task:
+        return task.get("count", between(1, COUNT_MAX), 1), {}
+    task.refuse(("count",), "it cannot be combined with values, which have a task each")
+    count, array = task.get("values", _values, None)
+    if not 1 <= count <= COUNT_MAX:
+        raise Unfit(f"{task.place('values')}: expected 1 to {COUNT_MAX} values, got {count}")
+    return count, array
+
+
+def _values(value: Any, where: str) -> tuple[int, dict[str, Any]]:
+    if isinstance(value, list):
+        return len(value), {"values": tuple(definition.arguments(value, where))}
+    written = string(value, where).strip()
+    try:
+        return numbers.count(written), {"numbers": written}
+    except ValueError as error:
+        raise Unfit(f"{where}: {error}; other values go in a list") from None
 
 
 def named(task: Fields, key: str) -> list[tuple[str, str]]:

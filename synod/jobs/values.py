@@ -52,6 +52,10 @@ class Fields:
     def __contains__(self, name: str) -> bool:
         return name in self._given
 
+    def set(self, name: str, value: Any, place: str) -> None:
+        """Give a key a value from elsewhere, in place of the file's."""
+        self._given[name] = value, place
+
     def get(self, name: str, read: Reader[T], default: Any) -> T:
         value: T = read(*self._given[name]) if name in self._given else default
         return value

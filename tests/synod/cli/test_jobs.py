@@ -184,6 +184,48 @@ def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job,
     assert job("logs in --attempt 1").out == "container\n"
 
 
+SAVES = (
+    """sh -c 'trap "sleep 2.5; echo saved; exit" TERM; echo ready; sleep 600 & wait' 2>&1; echo unreached"""
+)
+TEE = "(sleep 0.3; echo last line) & echo first line"
+DAEMON = "trap '' TERM; sleep 600 & exit 0"
+
+
+def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, own, docker):
+    cluster = own("--pull", "prefer-cached")
+    cluster.start_agent(2, docker_socket=str(docker.socket))
+    cluster.wait_agents(DEADLINE_S)
+
+    def in_both(name, command, **keys):
+        tasks = {"a": {"command": command, **keys}, "b": {"command": command, "image": IMAGE, **keys}}
+        assert job(f"run {name}.json", json.dumps({"tasks": tasks})).code == 0
+
+    in_both("saves", SAVES, stop_timeout="100s")  # longer than a command's rest gets when it just exits
+    in_both("stubborn", """sh -c 'trap "" TERM; echo ready; sleep 600'; :""", stop_timeout="1s")
+    in_both("tee", TEE), in_both("daemon", DAEMON)
+    for name in ("saves", "stubborn"):
+        until(lambda name=name: job(f"logs {name}").out.count("ready") == 2)
+    assert job("cancel saves stubborn --wait").code == job("wait tee").code == job("wait daemon").code == 0
+    saved = job("logs saves").out
+    assert saved.count("saved") == job("logs tee").out.count("last line") == 2 and "unreached" not in saved
+    assert "killed 1 process still running" in job("logs daemon a").out
+
+
+def test_a_hidden_kill_for_memory_fails_an_attempt_and_the_next_gets_more(job, own, docker):
+    cluster = own("--pull", "prefer-cached")
+    cluster.start_agent(2, docker_socket=str(docker.socket))
+    cluster.wait_agents(DEADLINE_S)
+    step = {"command": "dd if=/dev/zero of=/dev/null bs=40M count=1 | cat; sleep 0.5", "attempts": 2}
+    step |= {"memory": 32, "max_memory": "1G", "retry_delay": 0}
+    tasks = {"a": step, "b": step | {"image": IMAGE}}
+    assert job("run pipe.json --wait", json.dumps({"tasks": tasks})).code == 0
+    attempts = job("attempts pipe --json").json["attempts"]
+    ends = [(each["state"], each["exit_code"], each["reason"][:16]) for each in attempts]
+    assert ends == [("FAILED", 0, "OutOfMemoryError"), ("SUCCEEDED", 0, "")] * 2
+    too_low = job("run low.sh", "#SYNOD memory=1G max_memory=1G attempts=2")
+    assert too_low.code == 64 and "expected more than its memory" in too_low.err
+
+
 def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(job):
     done = job(
         "run huge.yaml",
@@ -327,6 +369,37 @@ def test_a_member_is_charged_to_the_team_and_sees_only_its_jobs(job, synod):
     said = synod("quota", "set", "db", "--weight", "9", "--profile", "bob").err
     assert DENIED in said and "--cluster-name" not in said
     assert job("list --json").json["jobs"] == before
+
+
+@pytest.mark.parametrize("key", ["", "--profile ann"])
+def test_a_held_job_is_changed_and_released_and_another_waits_for_it(job, key):
+    script = 'echo "$1 $DAY $SYNOD_TASK_INDEX" >>ran'
+    first = job(f"run align.sh sample7 -e DAY=monday --count 2 --hold --id {key}", script).out.strip()
+    second = job(f"run report.sh --after {first} --id {key}", "sort ran").out.strip()
+    assert job(f"show {first} {key}").out.startswith(f"{first}: HELD")
+    assert job(f"update {first} --priority 3 --task-timeout 1h --parallel 1 {key}").code == 0
+    assert job(f"show {first} --json").json["priority"] == 3 and not Path("ran").exists()
+    assert job(f"release {first} {key}").code == job(f"wait {second}").code == 0
+    assert job(f"logs {second}").out == "main[0]#1 | sample7 monday 0\nmain[0]#1 | sample7 monday 1\n"
+    assert "has already ended" in job(f"hold {first} {key}").err
+    assert "has no job nowhere" in job(f"run report.sh --after nowhere {key}").err
+
+
+def test_several_jobs_are_cancelled_but_none_if_one_is_a_step(job):
+    ids = [job("run idle.sh --hold --id", "true").out.strip() for _ in range(2)]
+    slip = job(f"cancel {ids[0]} main")
+    assert slip.code == 1 and "--step" in slip.err and job(f"show {ids[0]} --json").json["held"]
+    assert job(f"cancel {' '.join(ids)} --wait").code == 0
+    assert [job(f"show {each} --json").json["state"] for each in ids] == ["CANCELLED"] * 2
+
+
+def test_one_task_of_an_array_is_cancelled_and_another_retried(job):
+    script = "#SBATCH --array=5-7\ncase $SLURM_ARRAY_TASK_ID in 5) cat fixed;; 6) sleep 600;; esac"
+    assert job("run sweep.sh", script).code == job("cancel sweep --index 1").code == 0
+    assert "main[0]#1 (5) FAILED" in job("wait sweep").out
+    Path("fixed").touch()
+    [step] = job("retry sweep --step main --index 0 --wait --json").json["steps"]
+    assert step["indexes"] == {"succeeded": "0,2", "cancelled": "1"}
 
 
 def test_refusals_and_the_warning_that_no_scheduler_runs(job, site):

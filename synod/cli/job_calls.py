@@ -1,0 +1,69 @@
+"""What the commands of ``synod job`` share: their arguments, and the call that changes a job or waits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from synod.cli import job_text
+from synod.cli.client import AnyTarget, Json, call
+from synod.cli.failures import DONE, FAILED, INTERRUPTED, CommandFailed, unwrap
+from synod.cli.options import option
+from synod.cli.output import emit_json
+
+job_argument = click.argument("name", metavar="JOB")
+step_argument = click.argument("step", default="", required=False)
+index_option = option(
+    "--index",
+    type=click.IntRange(0),
+    multiple=True,
+    metavar="N",
+    help="Only this task of an array; repeatable.",
+)
+step_option = option("--step", default="", help="Only this step.")
+wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
+
+
+def those_given(**params: Any) -> Json:
+    """An older API refuses a parameter that it does not know, so it gets none that is not used."""
+    return {name: value for name, value in params.items() if value}
+
+
+def run_operation(
+    target: AnyTarget, operation: str, cluster: str, params: Json, done: str = "", *, only_id: bool = False
+) -> int:
+    """Call an operation that changes a job, waits for it, or both."""
+    waits, job_id = params.get("wait", operation == "WaitJob"), params.get("job", "")
+    progress = job_text.Progress(is_quiet=target.as_json)
+
+    def on_part(part: Json) -> None:
+        nonlocal job_id
+        row = part.get("submitted") or part["progress"]
+        job_id = row["job"]
+        if "progress" in part:
+            progress.update(row)
+        elif only_id:
+            click.echo(job_id)
+        elif not target.as_json:
+            has_ended = row["ended_at"] is not None and operation == "CancelJob"
+            click.echo(f"{job_id} {f'''had already ended: {row['state']}''' if has_ended else done}")
+
+    try:
+        with progress:
+            result = call(
+                target, "synod", operation, {"cluster": cluster, **params}, waits=waits, on_part=on_part
+            )
+    except BaseException as error:
+        if not isinstance(unwrap(error), KeyboardInterrupt):
+            raise
+        if not job_id:
+            hint = "The job may have been submitted: see `synod job list`."
+            raise CommandFailed("interrupted", code=INTERRUPTED, hint=hint) from None
+        hint = f"`synod job wait {job_id}` follows it again; `synod job cancel {job_id}` stops it."
+        raise CommandFailed(f"interrupted; job {job_id} goes on", code=INTERRUPTED, hint=hint) from None
+    if target.as_json:
+        emit_json(result)
+    elif waits and not only_id:
+        job_text.show(result)
+    return FAILED if waits and result["state"] != "SUCCEEDED" else DONE

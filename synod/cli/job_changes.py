@@ -1,0 +1,147 @@
+"""The commands that change a job after its submission."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from api.commands import repeated
+from journal.text import printable
+from synod.cli.api_client import workload_options
+from synod.cli.client import AnyTarget, Json, call
+from synod.cli.failures import CommandFailed
+from synod.cli.job_calls import (
+    index_option,
+    job_argument,
+    run_operation,
+    step_option,
+    those_given,
+    wait_option,
+)
+from synod.cli.options import examples, option
+
+
+@click.command(
+    "cancel",
+    epilog=examples("synod job cancel nightly --wait", "synod job cancel nightly --step crunch --index 17"),
+)
+@workload_options
+@click.argument("name", metavar="JOB")
+@click.argument("more", metavar="[JOB]...", nargs=-1)
+@step_option
+@index_option
+@option("--reason", default="", help="Reason to record with the job.")
+@wait_option
+def cancel_job(
+    target: AnyTarget,
+    name: str,
+    more: tuple[str, ...],
+    step: str,
+    index: tuple[int, ...],
+    reason: str,
+    wait: bool,
+    cluster_name: str,
+) -> None:
+    """Stop the tasks of jobs, and start no others.
+
+    With --step or --index the rest of the job goes on.
+    """
+    only = those_given(step=step) | repeated(index=index)
+    done = "goes on without those tasks" if only else "is being cancelled"
+    if more:
+        _require_jobs(target, cluster_name, (name, *more))
+    for each in (name, *more):
+        params = {"job": each, "reason": reason, "wait": wait and not more, **only}
+        run_operation(target, "CancelJob", cluster_name, params, done)
+    for each in (name, *more) if wait and more else ():
+        run_operation(target, "WaitJob", cluster_name, {"job": each})
+
+
+def _require_jobs(target: AnyTarget, cluster: str, names: tuple[str, ...]) -> None:
+    """Other commands take a step after the job: that slip must not cancel the whole job."""
+    known = set[str]()
+
+    def on_page(page: Json) -> None:
+        known.update(row[field] for row in page["jobs"] for field in ("job", "name"))
+
+    call(target, "synod", "ListJobs", {"cluster": cluster}, on_part=on_page)
+    if missing := [name for name in names if name not in known]:
+        said = printable(f"cluster {cluster} has no job {missing[0]}; nothing was cancelled")
+        raise CommandFailed(said, hint="To cancel one step, use --step.")
+
+
+@click.command("hold", epilog=examples("synod job hold nightly"))
+@workload_options
+@job_argument
+def hold_job(target: AnyTarget, name: str, cluster_name: str) -> None:
+    """Start no more of a job's tasks until it is released.
+
+    Those that run go on.
+    """
+    run_operation(target, "UpdateJob", cluster_name, {"job": name, "hold": True}, "is held")
+
+
+@click.command("release", epilog=examples("synod job release nightly"))
+@workload_options
+@job_argument
+def release_job(target: AnyTarget, name: str, cluster_name: str) -> None:
+    """Let a held job go on."""
+    run_operation(target, "UpdateJob", cluster_name, {"job": name, "hold": False}, "is released")
+
+
+@click.command(
+    "update", epilog=examples("synod job update nightly --step crunch --task-timeout 2h --parallel 50")
+)
+@workload_options
+@job_argument
+@step_option
+@option("--priority", type=click.IntRange(0, 9_999), help="Higher goes first.")
+@option("--task-timeout", metavar="DURATION", help="Of each attempt, also of those that run: 90m.")
+@option(
+    "--parallel", type=click.IntRange(0), metavar="N", help="The most tasks that run at once; 0: no limit."
+)
+def update_job(
+    target: AnyTarget, name: str, step: str, task_timeout: str | None, cluster_name: str, **numbers: Any
+) -> None:
+    """Change a job's priority, timeout or parallel.
+
+    Without --step it changes every step. A job that has ended keeps the change for a retry.
+    """
+    from synod import units
+
+    changes = {key: value for key, value in numbers.items() if value is not None}
+    if task_timeout is not None:
+        if not (seconds := units.seconds(task_timeout)):
+            raise click.BadParameter(
+                "expected a duration such as 30s, 10m or 1h30m", param_hint="'--task-timeout'"
+            )
+        changes["timeout_s"] = float(seconds)
+    if not changes:
+        raise click.UsageError("give --priority, --task-timeout or --parallel")
+    run_operation(target, "UpdateJob", cluster_name, {"job": name, "step": step, **changes}, "was changed")
+
+
+@click.command(
+    "retry",
+    epilog=examples("synod job retry nightly --wait", "synod job retry nightly --step crunch --index 17"),
+)
+@workload_options
+@job_argument
+@step_option
+@index_option
+@wait_option
+def retry_job(
+    target: AnyTarget, name: str, step: str, index: tuple[int, ...], wait: bool, cluster_name: str
+) -> int:
+    """Run again the tasks of a job that did not succeed.
+
+    Steps with `when: always` that come after them run again too.
+    The job is run as it was submitted: its file is not read again.
+    With --step or --index the job need not have ended.
+    """
+    params = {"job": name, "wait": wait, **those_given(step=step), **repeated(index=index)}
+    return run_operation(target, "RetryJob", cluster_name, params, "is being retried")
+
+
+COMMANDS = (cancel_job, hold_job, release_job, update_job, retry_job)

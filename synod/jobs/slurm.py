@@ -1,0 +1,181 @@
+"""A script's ``#SBATCH`` lines as keys of a job file, and the variables that it expects of Slurm. PURE."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from api.files.json_text import InputInvalid
+from api.files.shape import Unfit, said
+from cluster.batch.submission import NAME_CHARACTERS_MAX
+from cluster.syntax import numbers
+from synod.jobs import step, values
+from synod.jobs.script import without_comment
+from synod.jobs.values import Fields
+from synod.jobs.words import shell_words
+
+CPU_UNITS_A_CORE = 1_024
+WARNINGS_MAX = 20
+_SHORT = {"-a": "--array", "-t": "--time", "-c": "--cpus-per-task", "-G": "--gpus", "-J": "--job-name"}
+_FOREIGN = re.compile(r"#(?:PBS|BSUB|\$)(?=\s+-)")
+_TIME = re.compile(r"(?:([0-9]{1,9})-)?([0-9]{1,9}(?::[0-9]{1,9}){0,2})")
+_MEMORY = re.compile(r"([0-9]{1,12})(?:([KMGT])B?)?", re.IGNORECASE)
+_GPUS = re.compile(r"(?:([A-Za-z][\w.-]*):)?([0-9]{1,4})")
+
+
+class Option(NamedTuple):
+    value: str
+    line: int
+
+
+def has_directives(text: str) -> bool:
+    return re.search(r"^[ \t]*#SBATCH\s", text, re.MULTILINE) is not None
+
+
+def read_directives(text: str, source: str, warn: Callable[[str], object]) -> dict[str, tuple[Any, str, int]]:
+    """Return, by key, its value, the option that gave it and the line. Raises ``InputInvalid``."""
+    options: dict[str, Option] = {}
+    ignored: list[str] = []
+    for line, name, value in _options(text, source, ignored):
+        is_known = name in _READERS and (name != "--gres" or value.partition(":")[0] == "gpu")
+        if is_known:
+            options[name] = Option(value, line)  # the last one counts, as in Slurm
+        else:
+            ignored.append(f"{line}: #SBATCH {name[:60]} is ignored")
+    keys: dict[str, tuple[Any, str, int]] = {}
+    for name, read in _READERS.items():
+        if (option := options.get(name)) is None:
+            continue
+        try:
+            given = read(option.value)
+        except Unfit as error:
+            raise InputInvalid(f"{source}:{option.line}: {name}: {error}, got {said(option.value)}") from None
+        if note := given.pop("", None):
+            ignored.append(f"{option.line}: #SBATCH {name}: {note}")
+        if name == "--mem-per-cpu" and given and "cpu" in keys:
+            given["memory"] *= keys["cpu"][0] // CPU_UNITS_A_CORE
+        keys |= {key: (value, name, option.line) for key, value in given.items()}
+    for note in ignored[:WARNINGS_MAX]:
+        warn(f"{source}:{note}")
+    return keys
+
+
+def _options(text: str, source: str, ignored: list[str]) -> Iterator[tuple[int, str, str]]:
+    """Yield the line, the long name and the value of each option."""
+    is_header = True
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        is_header = is_header and line[:1] in ("", "#")
+        if is_header and (foreign := _FOREIGN.match(line)):
+            ignored.append(f"{number}: {foreign[0]} lines are ignored: write them as #SYNOD lines")
+        if not re.match(r"#SBATCH\s", line):
+            continue
+        if not is_header:
+            ignored.append(f"{number}: #SBATCH is ignored after the first command, as in Slurm")
+            continue
+        try:
+            words = shell_words(without_comment(line.removeprefix("#SBATCH")))[::-1]
+        except ValueError as error:
+            raise InputInvalid(f"{source}:{number}: {str(error).lower()}") from None
+        while words:
+            word = words.pop()
+            is_short = re.match("-[^-]", word)
+            name, _, value = (word[:2], "", word[2:]) if is_short else word.partition("=")
+            if not value and words and not words[-1].startswith("-"):
+                value = words.pop()
+            yield number, _SHORT.get(name, name), value
+
+
+def _array(value: str) -> dict[str, Any]:
+    written, percent, most = value.partition("%")
+    try:
+        numbers.count(written)
+    except ValueError:
+        raise Unfit("expected numbers and rising ranges such as 1-9:2,20") from None
+    return {"values": written} | ({"parallel": most} if percent else {})
+
+
+def _time(value: str) -> dict[str, Any]:
+    if value.lower() in ("unlimited", "infinite", "-1"):
+        return {}
+    if not (match := _TIME.fullmatch(value)):
+        raise Unfit("expected minutes, minutes:seconds, hours:minutes:seconds or days-hours:minutes")
+    parts = [int(part) for part in match[2].split(":")]
+    units = (3_600, 60, 1) if match[1] or len(parts) == 3 else (60, 1)
+    seconds = int(match[1] or 0) * 86_400 + sum(part * unit for part, unit in zip(parts, units, strict=False))
+    return {"timeout": seconds} if seconds else {}
+
+
+def _memory(value: str) -> dict[str, Any]:
+    if not (match := _MEMORY.fullmatch(value)):
+        raise Unfit("expected a size such as 500M or 4G")
+    kib = int(match[1]) << 10 * "KMGT".index((match[2] or "M").upper())
+    return {"memory": -(-kib // 1_024)} if kib else {"": "0 reserves no machine's whole memory here"}
+
+
+def _cpus(value: str) -> dict[str, Any]:
+    if not re.fullmatch("[0-9]{1,5}", value):
+        raise Unfit("expected a number of cores")
+    return {"cpu": int(value) * CPU_UNITS_A_CORE}
+
+
+def _gpus(value: str) -> dict[str, Any]:
+    if not (match := _GPUS.fullmatch(value)):
+        raise Unfit("expected a number of GPUs")
+    return {"gpus": int(match[2])} | ({"": f"the type {match[1][:60]} is ignored"} if match[1] else {})
+
+
+def _gres(value: str) -> dict[str, Any]:
+    gpus, comma, _ = value.removeprefix("gpu").removeprefix(":").partition(",")
+    given = _gpus(gpus if _GPUS.fullmatch(gpus) else f"{gpus}:1".removeprefix(":"))
+    return given | ({"": "all but the number of GPUs is ignored"} if comma else {})
+
+
+def _name(value: str) -> dict[str, Any]:
+    return {"name": re.sub("[^A-Za-z0-9_-]", "_", value)[:NAME_CHARACTERS_MAX]}
+
+
+_READERS: dict[str, Callable[[str], dict[str, Any]]] = {
+    "--array": _array,
+    "--time": _time,
+    "--cpus-per-task": _cpus,
+    "--mem-per-cpu": _memory,
+    "--mem": _memory,
+    **dict.fromkeys(("--gpus", "--gpus-per-node", "--gpus-per-task"), _gpus),
+    "--gres": _gres,
+    "--job-name": _name,
+}
+"""Each returns keys with their values, and under "" a warning. They are read in this order."""
+
+
+def exports(task: Fields, name: str, directory: str) -> str:
+    """Return shell commands that set Slurm's variables. Raises ``Unfit``."""
+    cores = -(-task.get("cpu", values.cpu, CPU_UNITS_A_CORE) // CPU_UNITS_A_CORE)
+    known = {
+        "JOB_NAME": name,
+        "SUBMIT_DIR": directory,
+        "NTASKS": 1,
+        "CPUS_PER_TASK": cores,
+        "CPUS_ON_NODE": cores,
+    }
+    known |= {"MEM_PER_NODE": memory} if (memory := task.get("memory", values.mib, 0)) else {}
+    count, array = step.array_of(task)
+    late = {"JOB_ID": "$SYNOD_JOB", "RESTART_COUNT": "$((SYNOD_ATTEMPT - 1))"}
+    if array or "count" in task:
+        known["ARRAY_TASK_COUNT"] = count
+        # A scheduler that knows no values must not run every task without one.
+        value = "${SYNOD_TASK_VALUE?}" if array else "$SYNOD_TASK_INDEX"
+        # In Slurm each task of an array has an id of its own, which scripts put into the names of files.
+        late |= {
+            "ARRAY_JOB_ID": "$SYNOD_JOB",
+            "ARRAY_TASK_ID": value,
+            "JOB_ID": "${SYNOD_JOB}_$SYNOD_TASK_INDEX",
+        }
+    if "numbers" in array:
+        parts = numbers.ranges(array["numbers"])
+        least, most = min(part[0] for part in parts), max(part[-1] for part in parts)
+        known |= {"ARRAY_TASK_MIN": least, "ARRAY_TASK_MAX": most, "ARRAY_TASK_STEP": parts[0].step}
+    words = [f"SLURM_{key}={shlex.quote(str(value))}" for key, value in known.items()]
+    words += [f'SLURM_{key}="{value}"' for key, value in late.items()]
+    return f"export {' '.join(words)}; "

@@ -1,0 +1,171 @@
+"""Handlers, limits on failures, more memory, and what people change in a job that they have submitted."""
+
+from dataclasses import replace
+
+import pytest
+
+from cluster import offers
+from cluster.batch.jobs import after_jobs
+from cluster.offers.jobs import cancel_tasks, change_job
+from cluster.records import ContainerStatus, LastStatus
+from cluster.records.jobs import Dependency, Job, When
+from cluster.records.transitions import IllegalTransition
+from tests.schedulers.job.test_progress import failing
+from tests.support.schedulers.jobs import World
+
+
+def ran(world, since=0):
+    return [(each.step, each.index) for each in world.starts()[since:]]
+
+
+def change(world, **fields):
+    world.must(change_job(world.job("j"), replace(world.job("j").job, **fields)))
+
+
+def task_of(world, step, index=0):
+    [task] = (it for it in world.running() if (it.task.job.step, it.task.job.index) == (step, index))
+    return task
+
+
+@pytest.mark.parametrize(
+    ("fails", "steps"),
+    [("", "work"), ("work", "work rollback verify"), ("work rollback", "work rollback page")],
+)
+def test_a_handler_that_was_not_needed_is_no_failure(fails, steps):
+    world = World(1)
+    world.script = failing(*((name, 0) for name in fails.split()))
+    world.submit(
+        "j",
+        world.step("work"),
+        world.step("rollback", after=["work"], when=When.FAILURE),
+        world.step("verify", after=["rollback"]),
+        world.step("page", after=["verify"], when=When.FAILURE),
+    )
+    world.complete("j")
+    assert [step for step, _ in ran(world)] == steps.split()
+
+
+def test_paired_handlers_run_only_for_the_tasks_that_failed():
+    world = World(4)
+    world.script = failing(("work", 1), ("work", 2), ("rollback", 2))
+    world.submit(
+        "j",
+        world.step("work", 3),
+        world.step("rollback", 3, after=[Dependency(step="work", each=True)], when=When.FAILURE),
+        world.step("page", 3, after=[Dependency(step="rollback", each=True)], when=When.FAILURE),
+    )
+    world.complete("j")
+    assert ran(world, 3) == [("rollback", 1), ("rollback", 2), ("page", 2)]
+
+
+def test_each_task_gets_its_value():
+    world = World(9)
+    world.submit("j", world.step("a", 2, values=("x y", "")), world.step("b", 4, numbers="1-5:2,20"))
+    world.run()
+    given = [
+        next(it.value for it in task.task.overrides.container_overrides[0].environment if "VALUE" in it.name)
+        for task in sorted(world.started, key=lambda task: (task.task.job.step, task.task.job.index))
+    ]
+    assert given == ["x y", "", "1", "3", "5", "20"]
+
+
+@pytest.mark.parametrize("of_job", [False, True])
+def test_so_many_failures_stop_the_rest_but_no_handler(of_job):
+    world, limit = World(4), {"stop_after_failures": 2}
+    world.submit(
+        "j",
+        world.step("other"),
+        world.step("a", 100, **{} if of_job else limit, parallel=3),
+        world.step("cleanup", after=["a"], when=When.ALWAYS),
+        **limit if of_job else {},
+    )
+    world.run()
+    world.finish(task_of(world, "a", 0), 1), world.run()
+    assert len(world.running()) == 4
+    world.finish(task_of(world, "a", 1), 1), world.run()
+    assert {it.task.job.step for it in world.running()} == {"cleanup"} | (set() if of_job else {"other"})
+    assert world.outcomes("j", "a") == ["FAILED", "FAILED", "CANCELLED", "CANCELLED"]
+    for task in world.running():
+        world.finish(task)
+    assert world.complete("j") == "FAILED" and world.job("j").status.reason == "a: task 0: exit code 1"
+    world.script = failing()
+    world.must(offers.retry_job(world.job("j"), {"a": 0b100}))  # the two failures stay, and stop nothing
+    assert world.complete("j") == "FAILED" and world.job("j").tallies()["a"].succeeded == 0b100
+    world.must(offers.retry_job(world.job("j")))
+    assert world.complete("j") == "SUCCEEDED"
+
+
+@pytest.mark.parametrize("gang", [False, True])
+def test_a_kill_for_memory_doubles_it_up_to_the_limit(gang):
+    def script(task):
+        link, reason = task.task.job, "OutOfMemoryError: killed"
+        main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=137, reason=reason)
+        return (2, 0) if link.index else (1, 1 if link.attempt == 2 else {"containers": (main,)})
+
+    world = World(1, 1)
+    world.script = script
+    world.submit("j", world.step(count=2, memory=100, max_memory=500, attempts=6, gang=gang))
+    assert world.complete("j") == "FAILED"
+    claimed = [[it.task.memory for it in world.started if it.task.job.index == index] for index in (0, 1)]
+    assert claimed == [[100, 200, 200, 400, 500, 500], claimed[0] if gang else [100]]
+
+
+def test_a_held_job_starts_nothing_and_stops_nothing():
+    world = World(1)
+    world.submit("j", world.step(count=2))
+    world.run()
+    change(world, held_at=world.now), world.run(10)
+    world.finish(task_of(world, "s")), world.run(10)
+    assert world.outcomes("j") == ["SUCCEEDED"] and not world.running()
+    assert world.why("j") == "its job is held"
+    world.script = failing()
+    change(world, held_at=None)
+    assert world.complete("j") == "SUCCEEDED"
+
+
+def test_some_tasks_are_cancelled_and_retried_while_the_rest_runs():
+    world = World(3)
+    world.submit("j", world.step("a", 5), world.step("b", after=["a"]))
+    world.run()
+    world.must(cancel_tasks(world.job("j"), {"a": 0b10010})), world.run()
+    assert sorted(it.task.job.index for it in world.running()) == [0, 2, 3]
+    assert cancel_tasks(world.job("j"), {"a": 0b10}) is None
+    with pytest.raises(IllegalTransition, match="none of these"):
+        offers.retry_job(world.job("j"), {"a": 0b1})
+    started_at, world.script = world.job("j").status.started_at, failing()
+    for indexes in (0b11, 0b10000):  # the second before a scheduler has seen the first
+        world.must(offers.retry_job(world.job("j"), {"a": indexes}))
+    for task in world.running():
+        world.finish(task)
+    assert world.complete("j") == "SUCCEEDED" and world.job("j").status.started_at == started_at
+    assert ran(world, 4) == [("a", 1), ("a", 4), ("b", 0)]
+
+
+def test_a_retry_of_one_task_starts_no_second_copy_of_what_runs_after_it():
+    world = World(3)
+    world.submit("j", world.step("a"), world.step("b", after=["a"], when=When.ALWAYS))
+    world.run(), world.finish(task_of(world, "a"), 1), world.run()
+    world.must(offers.retry_job(world.job("j"), {"a": 1})), world.run()
+    world.finish(task_of(world, "a")), world.run()
+    world.finish(task_of(world, "b"))
+    assert world.complete("j") == "SUCCEEDED" and [step for step, _ in ran(world)] == ["a", "b", "a"]
+
+
+def test_one_task_of_a_gang_is_cancelled_with_the_others():
+    world = World(2)
+    world.submit("j", world.step(count=2, gang=True, attempts=3))
+    world.run(), world.must(cancel_tasks(world.job("j"), {"s": 0b10}))
+    assert world.complete("j") == "FAILED" and world.outcomes("j") == ["CANCELLED"] * 2
+
+
+@pytest.mark.parametrize(("code", "state", "step"), [(0, "SUCCEEDED", "next"), (1, "FAILED", "alarm")])
+def test_a_job_waits_for_all_of_another(code, state, step):
+    world = World(4)
+    world.submit("first", world.step("a"), world.step("undo", after=["a"], when=When.FAILURE, parallel=1))
+    steps = world.step("next"), world.step("alarm", after=["next"], when=When.FAILURE)
+    world.submit("j", *after_jobs(Job(name="j", steps=steps), ["first"]).steps)
+    world.run(10)
+    assert world.why("j").startswith("after job first")
+    world.script = failing()
+    world.finish(task_of(world, "a"), code)
+    assert world.complete("j") == state and [each.step for each in world.starts("j")] == [step]

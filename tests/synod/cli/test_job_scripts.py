@@ -1,0 +1,130 @@
+"""What a script gets from the command line and from its ``#SBATCH`` lines, and arrays over values."""
+
+import random
+import re
+import subprocess
+
+import pytest
+
+from api.files.json_text import InputInvalid
+from synod.jobs.file import Given, read_job
+
+SLURM = """\
+#!/bin/sh
+#SBATCH -J "my sweep" --array=1-9:4,20%2   # four tasks
+#SBATCH --mem-per-cpu 1G -c2
+#SBATCH --time=1-02:03 --gres=gpu:a100:2
+#SBATCH --partition=long --exclusive
+#PBS -l nodes=1
+env | sed -n 's/^SLURM_//p'
+#SBATCH --mem=1T
+"""
+
+
+def read(text, name="a.sh", notes=None, **given):
+    return read_job(text.encode(), name, f"/{name}", Given(**given), ([] if notes is None else notes).append)
+
+
+def output(step, directory, **variables):
+    [main] = step.definition["containerDefinitions"]
+    variables |= {each["name"]: each["value"] for each in main.get("environment", ())}
+    command = main["entryPoint"] + main["command"]
+    return subprocess.check_output(
+        command, cwd=directory, env=variables | {"PATH": "/usr/bin:/bin"}, text=True
+    )
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+def test_slurms_lines_take_effect_or_are_named(line_end, tmp_path):
+    submission = read(SLURM.replace("\n", line_end), notes=(notes := []))
+    [only] = submission.steps
+    assert [only.step.value(index) for index in range(only.step.count)] == ["1", "5", "9", "20"]
+    assert (submission.name, only.step.parallel, only.step.timeout_s) == ("my_sweep", 2, 93_780)
+    assert (only.definition["cpu"], only.definition["memory"]) == ("2048", "2048")
+    assert only.definition["containerDefinitions"][0]["resourceRequirements"][0]["value"] == "2"
+    assert sorted(notes) == [
+        "a.sh:4: #SBATCH --gres: the type a100 is ignored",
+        "a.sh:5: #SBATCH --exclusive is ignored",
+        "a.sh:5: #SBATCH --partition is ignored",
+        "a.sh:6: #PBS lines are ignored: write them as #SYNOD lines",
+        "a.sh:8: #SBATCH is ignored after the first command, as in Slurm",
+    ]
+    told = output(
+        only, tmp_path, SYNOD_JOB="j-1", SYNOD_ATTEMPT="2", SYNOD_TASK_INDEX="1", SYNOD_TASK_VALUE="5"
+    )
+    assert set(told.split()) == {
+        *("JOB_NAME=my_sweep", "JOB_ID=j-1_1", "RESTART_COUNT=1", "SUBMIT_DIR=/", "NTASKS=1"),
+        *("CPUS_PER_TASK=2", "CPUS_ON_NODE=2", "MEM_PER_NODE=2048", "ARRAY_JOB_ID=j-1", "ARRAY_TASK_ID=5"),
+        *("ARRAY_TASK_COUNT=4", "ARRAY_TASK_MIN=1", "ARRAY_TASK_MAX=20", "ARRAY_TASK_STEP=4"),
+    }
+
+
+@pytest.mark.parametrize(
+    ("time", "seconds"),
+    [("5", 300), ("5:7", 307), ("1:2:3", 3_723), ("1-2", 93_600), ("1-2:3:4", 93_784), ("0", None)],
+)
+def test_slurms_times(time, seconds):
+    assert read(f"#SBATCH -t {time}\n", "sweep").steps[0].step.timeout_s == seconds
+
+
+def test_the_command_line_counts_before_synods_lines_and_those_before_slurms(tmp_path):
+    text = "#SBATCH --mem=1G -t 1 -c 4\n#SYNOD memory=2G timeout=5 environment.A=1 environment.B=2\n"
+    text += 'printf "%s|" $A $B $SLURM_MEM_PER_NODE "$@"'
+    arguments, sizes = ("a b", "", "$(x)'", "-e"), {"memory": "3G", "count": "7"}
+    [only] = read(text, arguments=arguments, environment={"B": "3"}, sizes=sizes).steps
+    assert (only.step.timeout_s, only.step.count, only.definition["cpu"]) == (5, 7, "4096")
+    assert output(only, tmp_path) == "1|3|3072|a b||$(x)'|-e|"
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "values"),
+    [
+        ("tasks: {a: {command: x, values: [b c, 007, 1.10, no]}}", "a.yaml", ["b c", "007", "1.10", "no"]),
+        ("tasks: {a: {command: x, values: 3-5}}", "a.yaml", ["3", "4", "5"]),
+        ("#SYNOD values=3-4,9\n", "a.sh", ["3", "4", "9"]),
+        ("#SYNOD values=chr1,chr2\n", "a.sh", ["chr1", "chr2"]),
+        ("#SYNOD values=01,02\n", "a.sh", ["01", "02"]),
+    ],
+)
+def test_an_array_over_values(text, name, values):
+    [step] = read(text, name).job().steps
+    assert [step.value(index) for index in range(step.count)] == values
+
+
+TWO = "tasks: {a: {command: x}, b: {command: y}}"
+
+
+@pytest.mark.parametrize(
+    ("text", "given", "error"),
+    [
+        ("\n#SBATCH --array=3-1\n", {}, "a.sh:2: --array: expected numbers and rising ranges"),
+        ("\n#SBATCH --array=0-100000\n", {}, "a.sh:2: --array: expected 1 to 100000 values, got 100001"),
+        ("\n#SBATCH --array=1-2%x\n", {}, "a.sh:2: --array: expected"),
+        ("\n#SBATCH --mem=lots\n", {}, "a.sh:2: --mem: expected a size such as 500M or 4G, got 'lots'"),
+        ("\n#SBATCH --time=1h\n", {}, "a.sh:2: --time: expected minutes"),
+        ("#SYNOD values=a count=2\n", {}, "a.sh:1: count: it cannot be combined with values"),
+        ("#SYNOD memory=1G max_memory=2G\n", {}, "a.sh:1: max_memory: it has no effect unless attempts"),
+        ("true", {"sizes": {"memory": "4X"}}, "--memory: expected MiB"),
+        (TWO, {"sizes": {"cpu": "1"}}, "--cpu: it is for a job of one step, and this has 2"),
+        (TWO, {"arguments": ("x",)}, "a.yaml: only a script takes arguments"),
+    ],
+)
+def test_a_fault_is_named(text, given, error):
+    with pytest.raises(InputInvalid, match=f"^{re.escape(error)}"):
+        read(text, "a.yaml" if text == TWO else "a.sh", **given)
+
+
+def test_mutated_slurm_lines_give_a_valid_job_or_a_refusal():
+    rng, pieces = random.Random(1), [*"-=:%,'\" \n0²", "9" * 30, "--", "gpu", "-a", "-t", "-G", "--gres"]
+    for _ in range(1_500):
+        text = SLURM
+        for _ in range(rng.randint(1, 3)):
+            at = rng.randrange(10, 170)
+            text = text[:at] + rng.choice(pieces) + text[at + rng.randrange(4) :]
+        try:
+            submission = read(text)
+        except InputInvalid as error:
+            problem = not re.match(r"a\.sh:\d+: ", str(error)) and error
+        else:
+            problem = submission.problem()
+        assert not problem, text
