@@ -278,6 +278,7 @@ class ProcessRuntime(Linked):
     async def _until_ended(self, folder: Path) -> None:
         """Wait until a container may have ended. One whose supervisor was killed gets another."""
         if await _until_unsupervised(folder) or _state(folder).phase is not Phase.RUNNING:
+            _kill_abandoned(folder)
             return
         process = read_json(f"{folder}/process.json")
         is_orphan = (folder / "output").exists() and not _is_locked(folder) and is_alive(process)
@@ -394,6 +395,16 @@ def _health_check(folder: Path) -> HealthCheck | None:
     told = (read_json(f"{folder}/spec.json") or {}).get("healthCheck")
     check = HealthCheck.from_map(told) if told else None
     return check if check is not None and (check.probe or health.command(check)) else None
+
+
+def _kill_abandoned(folder: Path) -> None:
+    """Kill the rest of a process group whose supervisor was killed while it waited for that."""
+    if os.access(f"{folder}/exit.json", os.F_OK) or _is_locked(folder):
+        return
+    process = read_json(f"{folder}/process.json")
+    if process and process["bootId"] == boot_id() and start_time(process["pid"]) is None:
+        with suppress(OSError):
+            os.killpg(process["pid"], signal.SIGKILL)
 
 
 def _state(folder: Path) -> ContainerState:

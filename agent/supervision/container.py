@@ -244,8 +244,7 @@ def _end_group(group: int, output: Pipes, log: Log, folder: str, rest_s: float =
 
     while (members := members_of(group)) and not is_overdue():
         _pump(output, log, None, lambda: start_time(members[0]) is None or is_overdue())
-    if members:
-        _kill_group(group, folder)
+    _kill_group(group, folder)  # even if none was seen: one may have forked, or lost its first thread
     if members and rest_s:
         left = f"{len(members)} process{'es' * (len(members) > 1)}"
         log.write(f"[synod] killed {left} still running {rest_s:g} s after the command exited\n".encode())

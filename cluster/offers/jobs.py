@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import reduce
+from operator import or_
 
 from cluster import keys
 from cluster.offers.common import put_if
@@ -77,6 +79,13 @@ def _only(view: JobView, job: Job, tasks: Tasks) -> Job:
     )
     if not again:
         raise IllegalTransition(f"none of these tasks of job {view.id} has failed or was cancelled")
+    affected: dict[str, int] = {}
+    for step in view.job.ordered_steps():
+        after = ((it, affected[it.step]) for it in step.after if not it.job and affected[it.step])
+        later = reduce(or_, (indexes if it.each else below(step.count) for it, indexes in after), 0)
+        if later & tallies[step.name].running:  # its result would be stale
+            raise IllegalTransition(f"step {step.name} comes after them, and runs: wait for it, or cancel it")
+        affected[step.name] = later | again.get(step.name, 0)
     is_pending = view.observed is not None and view.observed.record.retries != view.job.retries
     cancelled = {name: unpacked(text) & ~again.get(name, 0) for name, text in view.job.cancelled.items()}
     return replace(

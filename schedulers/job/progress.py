@@ -17,7 +17,7 @@ from cluster.records import DesiredStatus, StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import ClusterState, JobView, TaskView
-from cluster.syntax.index_sets import unpacked
+from cluster.syntax.index_sets import below, lowest, unpacked
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
 from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
@@ -71,6 +71,8 @@ class Progress:
             again = step.failed | step.cancelled | (0 if step.step.when is When.FAILURE else step.skipped)
             if job.retried:
                 again &= unpacked(job.retried.get(name, ""))
+            if again and step.step.sequential:
+                again |= step.skipped & ~below(lowest(again))
             for each in step.step.after:
                 if before := 0 if each.job else redone[each.step]:
                     again |= before if each.each else step.all

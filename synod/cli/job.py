@@ -26,7 +26,7 @@ from synod.cli.job_calls import (
 )
 from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
-from synod.cli.options import examples, option
+from synod.cli.options import Size, examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
 
 TROUBLES_SHOWN = 10
@@ -62,7 +62,7 @@ for command in (template, *job_changes.COMMANDS):
 @option("--hold", is_flag=True, help="Start nothing until `synod job release`.")
 @environment_options()
 @option("--cpu", help="In place of the only step's cpu: 512, or '2 vCPU'.")
-@option("--memory", help="In place of its memory: 256, or 4G.")
+@option("--memory", type=Size(1), help="In place of its memory: 256, or 4G.")
 @option("--count", metavar="N", help="In place of its count.")
 @option("--name", help="The job's name, in place of the file's.")
 @option("--team", help="The team to charge, in place of the file's.")
@@ -75,7 +75,7 @@ def run_job(target: AnyTarget, file: str, wait: bool, only_id: bool, cluster_nam
     """
     if only_id and target.as_json:
         raise click.UsageError("--id cannot be combined with --json")
-    sizes = {key: value for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
+    sizes = {key: str(value) for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
     of_file = {key: given.pop(key) for key in ("arguments", "environment", "name")} | {"sizes": sizes}
     when = those_given(after=given.pop("after"), hold=given.pop("hold"))
     params = {**submission_params(file, of_file, **given), **when, "wait": wait}

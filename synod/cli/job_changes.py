@@ -19,7 +19,7 @@ from synod.cli.job_calls import (
     those_given,
     wait_option,
 )
-from synod.cli.options import examples, option
+from synod.cli.options import YEAR_S, Duration, examples, option
 
 
 @click.command(
@@ -97,26 +97,22 @@ def release_job(target: AnyTarget, name: str, cluster_name: str) -> None:
 @job_argument
 @step_option
 @option("--priority", type=click.IntRange(0, 9_999), help="Higher goes first.")
-@option("--task-timeout", metavar="DURATION", help="Of each attempt, also of those that run: 90m.")
+@option(
+    "--task-timeout",
+    "timeout",
+    type=Duration(0, YEAR_S, min_open=True),
+    help="Of each attempt, also of those that run: 90m.",
+)
 @option(
     "--parallel", type=click.IntRange(0), metavar="N", help="The most tasks that run at once; 0: no limit."
 )
-def update_job(
-    target: AnyTarget, name: str, step: str, task_timeout: str | None, cluster_name: str, **numbers: Any
-) -> None:
+def update_job(target: AnyTarget, name: str, step: str, cluster_name: str, **numbers: Any) -> None:
     """Change a job's priority, timeout or parallel.
 
     Without --step it changes every step. A job that has ended keeps the change for a retry.
     """
-    from synod import units
-
+    numbers["timeout_s"] = numbers.pop("timeout")
     changes = {key: value for key, value in numbers.items() if value is not None}
-    if task_timeout is not None:
-        if not (seconds := units.seconds(task_timeout)):
-            raise click.BadParameter(
-                "expected a duration such as 30s, 10m or 1h30m", param_hint="'--task-timeout'"
-            )
-        changes["timeout_s"] = float(seconds)
     if not changes:
         raise click.UsageError("give --priority, --task-timeout or --parallel")
     run_operation(target, "UpdateJob", cluster_name, {"job": name, "step": step, **changes}, "was changed")

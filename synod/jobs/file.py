@@ -76,6 +76,7 @@ def _of_script(
     script: Script, fields: Fields, given: Given, stem: str, directory: str, source: str
 ) -> Submission:
     _apply(given, [fields])
+    slurm.multiply_memory(fields)
     submission = _submission(fields, given, stem, [])
     script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
     if slurm.has_directives(script.text):

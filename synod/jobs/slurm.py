@@ -54,8 +54,6 @@ def read_directives(text: str, source: str, warn: Callable[[str], object]) -> di
             raise InputInvalid(f"{source}:{option.line}: {name}: {error}, got {said(option.value)}") from None
         if note := given.pop("", None):
             ignored.append(f"{option.line}: #SBATCH {name}: {note}")
-        if name == "--mem-per-cpu" and given and "cpu" in keys:
-            given["memory"] *= keys["cpu"][0] // CPU_UNITS_A_CORE
         keys |= {key: (value, name, option.line) for key, value in given.items()}
     for note in ignored[:WARNINGS_MAX]:
         warn(f"{source}:{note}")
@@ -149,9 +147,19 @@ _READERS: dict[str, Callable[[str], dict[str, Any]]] = {
 """Each returns keys with their values, and under "" a warning. They are read in this order."""
 
 
+def multiply_memory(task: Fields) -> None:
+    """Apply ``--mem-per-cpu``, once it is known how many cores a task gets. Raises ``Unfit``."""
+    if task.place("memory") == "--mem-per-cpu":
+        task.set("memory", str(task.get("memory", values.mib, 0) * _cores(task)), "--mem-per-cpu")
+
+
+def _cores(task: Fields) -> int:
+    return -(-task.get("cpu", values.cpu, CPU_UNITS_A_CORE) // CPU_UNITS_A_CORE)
+
+
 def exports(task: Fields, name: str, directory: str) -> str:
     """Return shell commands that set Slurm's variables. Raises ``Unfit``."""
-    cores = -(-task.get("cpu", values.cpu, CPU_UNITS_A_CORE) // CPU_UNITS_A_CORE)
+    cores = _cores(task)
     known = {
         "JOB_NAME": name,
         "SUBMIT_DIR": directory,

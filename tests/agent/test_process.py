@@ -16,6 +16,7 @@ from agent.decide.model import ContainerState, Phase
 from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
+from agent.supervision.state import TERMINATED, read_json
 from agent.supervisor import start_time
 from cluster.records import KeyValue
 from tests.support.agent.processes import DEADLINE_S, Machine, ended, local_task, started, until_logged
@@ -153,7 +154,25 @@ async def test_processes_left_behind_are_killed_when_the_command_ends(machine: M
     runtime = machine.agent()
     await started(runtime, local_task("sh", "-c", "sleep 600 & echo $!; exit 3"))
     assert (await ended(runtime)).exit_code == 3
-    helper = int(machine.log())
+    helper, notice = machine.log().splitlines()
+    assert notice == "[synod] killed 1 process still running 2 s after the command exited"
+    await eventually(lambda: start_time(int(helper)) is None)
+
+
+async def test_what_outlives_its_shell_and_its_supervisor_is_killed(machine: Machine) -> None:
+    runtime, folder = machine.agent(), machine.folder / "tasks/t1/main"
+    script = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait"
+    shell = (await started(runtime, local_task("sh", "-c", script))).pid
+    helper = int(await eventually(lambda: log_files(machine.folder, "t1", "main") and machine.log()))
+    (folder / TERMINATED).touch()
+    await runtime.signal("t1", "main", kill=False)
+    await eventually(lambda: start_time(shell) is None)
+    state = await runtime.inspect("t1", "main")
+    assert state.phase is Phase.RUNNING and start_time(helper)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(runtime.changed, "t1", "main", state)
+        await trio.testing.wait_all_tasks_blocked()
+        os.kill(read_json(folder / "supervisor.json")["pid"], signal.SIGKILL)
     await eventually(lambda: start_time(helper) is None)
 
 

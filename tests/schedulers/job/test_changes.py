@@ -145,10 +145,22 @@ def test_a_retry_of_one_task_starts_no_second_copy_of_what_runs_after_it():
     world = World(3)
     world.submit("j", world.step("a"), world.step("b", after=["a"], when=When.ALWAYS))
     world.run(), world.finish(task_of(world, "a"), 1), world.run()
-    world.must(offers.retry_job(world.job("j"), {"a": 1})), world.run()
+    with pytest.raises(IllegalTransition, match="step b comes after them, and runs"):
+        offers.retry_job(world.job("j"), {"a": 1})
+    change(world, retries=1, retried={"a": "0"}), world.run()  # as if b had started in the same moment
     world.finish(task_of(world, "a")), world.run()
     world.finish(task_of(world, "b"))
     assert world.complete("j") == "SUCCEEDED" and [step for step, _ in ran(world)] == ["a", "b", "a"]
+
+
+def test_a_retry_of_one_sequential_task_goes_on_with_the_later_ones():
+    world = World(1)
+    world.script = failing(("a", 1))
+    world.submit("j", world.step("a", 4, sequential=True), world.step("b", after=["a"]))
+    assert world.complete("j") == "FAILED"
+    world.script = failing()
+    world.must(offers.retry_job(world.job("j"), {"a": 0b10}))
+    assert world.complete("j") == "SUCCEEDED" and ran(world, 2) == [("a", 1), ("a", 2), ("a", 3), ("b", 0)]
 
 
 def test_one_task_of_a_gang_is_cancelled_with_the_others():

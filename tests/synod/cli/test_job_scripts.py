@@ -67,6 +67,13 @@ def test_slurms_times(time, seconds):
     assert read(f"#SBATCH -t {time}\n", "sweep").steps[0].step.timeout_s == seconds
 
 
+def test_memory_for_each_core_follows_the_command_line():
+    assert (
+        read("#SBATCH --mem-per-cpu=1G -c 2\n", sizes={"cpu": "4 vCPU"}).steps[0].definition["memory"]
+        == "4096"
+    )
+
+
 def test_the_command_line_counts_before_synods_lines_and_those_before_slurms(tmp_path):
     text = "#SBATCH --mem=1G -t 1 -c 4\n#SYNOD memory=2G timeout=5 environment.A=1 environment.B=2\n"
     text += 'printf "%s|" $A $B $SLURM_MEM_PER_NODE "$@"'
