@@ -383,6 +383,15 @@ async def test_the_harmless_loss_of_a_search_that_gave_way_neither_blames_nor_hi
     assert list(machine.evicted) == ["hog"]
 
 
+def test_an_open_file_answers_for_all_its_growth_however_old_its_volumes_measurement():
+    gauge, victims = Gauge(BYTES), []
+    gauge.observe(0, CAPACITY, CAPACITY)
+    for now, grown in enumerate(range(0, 8 * MIB, 2 * MIB), 10):
+        gauge.observe(now, LINES.kept - grown, CAPACITY)
+        victims += gauge.victims({"hog": Use(kept=grown, appended=grown, measured_at=0)}, is_freeing=False)
+    assert victims[:1] == ["hog"]
+
+
 def test_an_open_file_that_has_replaced_another_is_no_growth():
     gauge = Gauge(BYTES)
     for now, lost in enumerate((0, 4 * MIB)):

@@ -1,6 +1,7 @@
 """Handlers, limits on failures, more memory, and what people change in a job that they have submitted."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,8 @@ from cluster.offers.jobs import cancel_tasks, change_job
 from cluster.records import ContainerStatus, LastStatus
 from cluster.records.jobs import Dependency, Job, When
 from cluster.records.transitions import IllegalTransition
+from schedulers.job.draft import JobDraft
+from schedulers.losses import Absences
 from tests.schedulers.job.test_progress import failing
 from tests.support.schedulers.jobs import World
 
@@ -110,6 +113,16 @@ def test_a_kill_for_memory_doubles_it_up_to_the_limit(gang):
     assert claimed == [[100, 200, 200, 400, 500, 500], claimed[0] if gang else [100]]
 
 
+def test_room_that_is_held_for_a_larger_retry_is_not_for_its_steps_other_tasks():
+    world = World(1)
+    world.submit("j", world.step(memory=100))
+    [request] = JobDraft(world.state, world.job("j"), world.now, Absences()).requests
+    usable = [
+        request.can_use("m0", Mock(is_for=lambda claim, mib=mib: claim.memory == mib)) for mib in (100, 200)
+    ]
+    assert usable == [True, False]
+
+
 def test_a_held_job_starts_nothing_and_stops_nothing():
     world = World(1)
     world.submit("j", world.step(count=2))
@@ -143,14 +156,15 @@ def test_some_tasks_are_cancelled_and_retried_while_the_rest_runs():
 
 def test_a_retry_of_one_task_starts_no_second_copy_of_what_runs_after_it():
     world = World(3)
-    world.submit("j", world.step("a"), world.step("b", after=["a"], when=When.ALWAYS))
+    world.submit("j", world.step("a"), world.step("b", 2, after=["a"], when=When.ALWAYS))
     world.run(), world.finish(task_of(world, "a"), 1), world.run()
+    world.finish(task_of(world, "b", 1)), world.run()
     with pytest.raises(IllegalTransition, match="step b comes after them, and runs"):
         offers.retry_job(world.job("j"), {"a": 1})
     change(world, retries=1, retried={"a": "0"}), world.run()  # as if b had started in the same moment
     world.finish(task_of(world, "a")), world.run()
-    world.finish(task_of(world, "b"))
-    assert world.complete("j") == "SUCCEEDED" and [step for step, _ in ran(world)] == ["a", "b", "a"]
+    world.finish(task_of(world, "b", 0)), world.finish(task_of(world, "b", 1))
+    assert world.complete("j") == "SUCCEEDED" and ran(world, 3) == [("a", 0), ("b", 1)]
 
 
 def test_a_retry_of_one_sequential_task_goes_on_with_the_later_ones():
