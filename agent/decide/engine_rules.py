@@ -97,13 +97,19 @@ def has_dockers_chains(rules: Rules) -> bool:
     return all("-N DOCKER" in rules.get(table, ()) for table in ("nat", "filter"))
 
 
-def was_flushed(remembered: Rules, present: Rules, default_bridge: str) -> bool:
-    """Say whether a chain of Docker's is gone, or a jump to one. Other bridges' may be gone with them."""
-    return any(
-        _IS_ANCHOR.fullmatch(line) and line not in present.get(table, ())
+def missing_anchors(remembered: Rules, present: Rules, default_bridge: str) -> set[tuple[str, str]]:
+    """Return Docker's chains that are gone, and the jumps to them. Other bridges' may be gone with them."""
+    return {
+        (table, line)
         for table, lines in dockers_rules(remembered, [default_bridge]).items()
         for line in lines
-    )
+        if _IS_ANCHOR.fullmatch(line) and line not in present.get(table, ())
+    }
+
+
+def was_flushed(missing: set[tuple[str, str]], missing_before: set[tuple[str, str]]) -> bool:
+    """Docker moves a jump by deleting and inserting it, so a single one must be missing at two looks."""
+    return len(missing) > 1 or bool(missing & missing_before)
 
 
 def restoring(name: str, remembered: Rules, present: Rules) -> str:

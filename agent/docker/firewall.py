@@ -21,6 +21,7 @@ from agent.decide.engine_rules import (
     drops_input,
     has_dockers_chains,
     mending,
+    missing_anchors,
     peers_in,
     restoring,
     was_flushed,
@@ -61,6 +62,7 @@ class EngineRules:
         self._log = log
         self._remembered = Remembered()
         self._is_lost = False
+        self._missing: set[tuple[str, str]] = set()
         with suppress(OSError, ValueError, TypeError):
             self._remembered = Remembered(**json.loads(self._note.read_text("utf-8")))
 
@@ -97,8 +99,11 @@ class EngineRules:
         """Return whether Docker has the rules that it needs."""
         links, known = [bridge.name for bridge in self.bridges], self._remembered
         present = await trio.to_thread.run_sync(read_rules)
-        is_flushed = known.network == default["Id"] and was_flushed(known.rules, present, self.default_bridge)
-        if is_flushed and known.version == await self._version():
+        missing = missing_anchors(known.rules, present, self.default_bridge)
+        before, self._missing = self._missing, missing
+        if missing and known.network == default["Id"] and known.version == await self._version():
+            if not was_flushed(missing, before):
+                return True
             script = restoring(self._name, dockers_rules(known.rules, links), present)
             await trio.to_thread.run_sync(apply, script)
             self._log.warning("network.repaired", why="Docker's firewall rules were removed")

@@ -12,6 +12,7 @@ from agent.decide.engine_rules import (
     Wanted,
     dockers_rules,
     mending,
+    missing_anchors,
     peers_in,
     ports_of,
     restoring,
@@ -47,9 +48,17 @@ def test_rules_of_containers_of_the_operator_and_of_deleted_networks_are_not_res
 
 def test_a_network_that_is_being_deleted_is_no_flush() -> None:
     remembered = {"filter": [*DOCKERS, *OF_NETWORK]}
-    assert not was_flushed(remembered, {"filter": DOCKERS}, "docker0")
-    assert was_flushed(remembered, {"filter": DOCKERS[:2]}, "docker0"), "iptables -F keeps the chains"
-    assert not was_flushed(remembered, {"filter": DOCKERS[:-1]}, "docker0"), "Docker changes its own chains"
+
+    def missing(present):
+        return missing_anchors(remembered, {"filter": present}, "docker0")
+
+    assert not missing(DOCKERS)
+    assert was_flushed(missing(DOCKERS[:2]), set()), "iptables -F keeps the chains"
+    assert not missing(DOCKERS[:-1]), "Docker changes its own chains"
+    moved = missing([*DOCKERS[:2], *DOCKERS[3:]])
+    assert not was_flushed(moved, set()) and was_flushed(moved, moved), (
+        "Docker deletes a jump, and inserts it"
+    )
     assert not restoring(NAME, remembered, remembered)
 
 
