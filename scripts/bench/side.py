@@ -11,6 +11,7 @@ import os
 import statistics
 import sys
 import tempfile
+from itertools import count
 
 import trio
 
@@ -41,8 +42,11 @@ async def serve(cluster: LocalCluster) -> None:
             else:
                 workers, together = (1 if case == "lone" else int(case)), 1
                 work = loads.Client(journal, workers, together, value, base).round
-            level = loads.Level(case, workers, together)
-            await loads.measure(level, workers, work, float(seconds), {})
+            for doublings in count():  # on a busy machine a short turn may see no answer
+                level = loads.Level(case, workers, together)
+                await loads.measure(level, workers, work, float(seconds) * 2**doublings, {})
+                if level.rate:
+                    break
             rate = 1000 / statistics.median(level.latencies_ms) if case == "lone" else level.rate
             print(rate, flush=True)
     await connection.aclose()
