@@ -25,6 +25,8 @@ ERRORS_MAX = 10
 """Listed for each process."""
 PREFIXES_MAX = 64
 """Reported as followed by older clients; the shortest come first."""
+LEVEL, FIRST_LEVEL = 2, 1
+"""Of this release, and of those that sent none. Raise it for records that earlier programs would misread."""
 
 
 class Heartbeat(NamedTuple):
@@ -38,6 +40,8 @@ class Heartbeat(NamedTuple):
     """False: remove it from the list. Programs with many copies are listed only while they have a problem."""
     errors: tuple[str, ...] = ()
     """The failing keys of its controllers, each with its error."""
+    level: int = 0
+    """0 in a list: the node is too old to know it."""
 
 
 class Heartbeats:
@@ -55,7 +59,8 @@ class Heartbeats:
         heard.pop(name, None)
         if heartbeat.is_listed:
             errors = tuple(map(_shortened, heartbeat.errors[:ERRORS_MAX]))
-            heard[name] = Heartbeat(heartbeat.program, name, _shortened(heartbeat.problem), True, errors), now
+            problem, level = _shortened(heartbeat.problem), heartbeat.level or FIRST_LEVEL
+            heard[name] = Heartbeat(heartbeat.program, name, problem, True, errors, level), now
         if len(heard) > PROCESSES_MAX:
             del heard[next(iter(heard))]  # the one that has been silent longest
 

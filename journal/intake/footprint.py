@@ -35,8 +35,10 @@ from journal.offers import (
 from journal.space import Space
 from journal.space.looked import Looked
 from journal.space.record import PAYLOAD, VERSION
-from journal.space.work import OPERATION, Steps
+from journal.space.work import Steps
 
+ROW_WORK: Final = 6
+"""To read a record of a range takes as long as to check so many plain offers."""
 BYTES_PER_WORK: Final = 2_048
 """So many bytes of a footprint count as one plain offer (``journal.space.work``): 8 MiB fill an entry."""
 RECORD_BYTES: Final = 128
@@ -187,7 +189,7 @@ def _count_range(space: Space, start: bytes, end: bytes, footprint: Footprint, l
                 footprint.result_bytes += len(key)
                 footprint.replaced_bytes += len(record[PAYLOAD]) + RECORD_BYTES
         looked += len(rows)
-        yield len(rows) // OPERATION + (footprint.bytes - before) // BYTES_PER_WORK
+        yield len(rows) * ROW_WORK + (footprint.bytes - before) // BYTES_PER_WORK
 
 
 def stand_in(offer: Sequence[Any], limit: str) -> tuple[Any, ...]:

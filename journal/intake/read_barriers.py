@@ -4,7 +4,7 @@ A linearizable read waits twice: for a read-index round that the core confirms, 
 that it names is folded here. Reads that come while a round is on its way share the next one: it must
 begin after they came, and one for each would cost every node two messages a read. A lone read waits
 for nobody. A read of "at least revision R" waits for the fold only. Bounded by ``reads_inflight_max``;
-none waits longer than its deadline.
+none waits longer than its deadline, except for a long fold that is under way here.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ class _Waiting:
     reply: ReadReply
     deadline: float
     at_least: Revision
+    may_skip: Callable[[Slot], bool] | None
     slot: Slot | None = None
     """What must be folded first; None: the core has not said it yet."""
 
@@ -49,12 +50,23 @@ class ReadBarriers:
         self._rounds = 0
         self.waiting = 0
 
-    def add(self, reply: ReadReply, now: float, *, at_least: Revision, linearizable: bool) -> None:
-        """Take in a read. Raises ``Overloaded``."""
+    def add(
+        self,
+        reply: ReadReply,
+        now: float,
+        *,
+        at_least: Revision,
+        linearizable: bool,
+        may_skip: Callable[[Slot], bool] | None = None,
+    ) -> None:
+        """Take in a read. Raises ``Overloaded``.
+
+        ``may_skip``: says whether the unfolded slots up to one leave the read's answer as it is.
+        """
         if self.waiting >= self._reads_max:
             raise Overloaded("reads_inflight_max", self._reads_max, RETRY_AFTER_MS)
         self.waiting += 1
-        read = _Waiting(reply, now + self._timeout_s, at_least)
+        read = _Waiting(reply, now + self._timeout_s, at_least, may_skip)
         if linearizable:
             self._new.append(read)
         else:
@@ -86,13 +98,20 @@ class ReadBarriers:
         if self._confirmed:
             later: list[_Waiting] = []
             for read in self._confirmed:
-                is_ready = read.slot is not None and read.slot <= applied and read.at_least <= revision
-                (self.ready if is_ready else later).append(read)
+                assert read.slot is not None
+                is_folded = read.slot <= applied or (read.may_skip is not None and read.may_skip(read.slot))
+                (self.ready if is_folded and read.at_least <= revision else later).append(read)
             self._confirmed = later
         if self.ready:
             for _ in range(min(len(self.ready), self._answers_max)):
                 self.waiting -= 1
                 self.ready.popleft().reply(revision)
+
+    def prolong(self, now: float, revision: Revision) -> None:
+        """Restart the wait of the reads that lack nothing but the fold of a slot that is known."""
+        for read in self._confirmed:
+            if read.at_least <= revision:
+                read.deadline = now + self._timeout_s
 
     def expire(self, now: float, revision: Revision) -> None:
         """Answer some of what waited too long with the reason."""

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from journal.entries import KIND_COMPACTION, KIND_OFFERS, kind_of
+from journal.entries import KIND_COMPACTION, KIND_OFFERS, kind_of, unpack_offers
 from journal.errors import EntryUnreadable, ProtocolViolation
 from journal.intake.admission import Admission
 from journal.intake.entry_check import Checked
@@ -20,6 +20,7 @@ from journal.node.commands import Commands
 from journal.node.config import Environment
 from journal.node.tails import TailHub
 from journal.node.writer import Writer
+from journal.offers import LEASE_REVOKE
 from journal.paxos.messages import AcceptedValue
 from journal.space import Folded, Space
 from journal.space.work import OPERATION, Steps
@@ -30,6 +31,8 @@ WOKEN: Final = 8
 STEPS_PART: Final = 4
 """A slot that is folded in steps gets this part of a turn's share: it fills one turn after the other, and
 between them everybody else must get along, on a busy machine, too."""
+LONG_S: Final = 0.1
+"""From then on keep-alives pass the slot, and reads wait for it beyond their timeout."""
 
 UNREADABLE = (ProtocolViolation, ValueError, TypeError, LookupError, OverflowError)
 """What a fold may raise over an entry that never was checked (``checked``)."""
@@ -64,6 +67,8 @@ class Folding:
         """Of the first that waits, if it is half folded."""
         self._spent_s = 0.0
         """On the steps before."""
+        self._revoked: dict[Slot, set[int] | None] = {}
+        """By waiting slot that a keep-alive has passed: the leases that it may end."""
 
     def __len__(self) -> int:
         """Slots that wait to be folded."""
@@ -78,6 +83,21 @@ class Folding:
     def bytes(self) -> int:
         """Of entries that are not folded yet, or whose fold is not in storage."""
         return self._backlog.bytes
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the slot that is half folded has taken ``LONG_S`` already."""
+        return self.is_halfway and self._spent_s >= LONG_S
+
+    def outlives(self, lease: int, slot: Slot) -> bool:
+        """Say whether a long fold is under way, and ``lease`` is sure to be there once ``slot`` is folded."""
+        if not self.is_long or slot > self._waiting[-1].slot or lease not in self._space.leases:
+            return False
+        known = self._revoked
+        self._revoked = {
+            it.slot: known[it.slot] if it.slot in known else _revoked_by(it.value) for it in self._waiting
+        }
+        return all(revoked is not None and lease not in revoked for revoked in self._revoked.values())
 
     def chosen(self, entries: Sequence[AcceptedValue]) -> None:
         """Take entries in, in slot order."""
@@ -152,3 +172,13 @@ class Folding:
                 if accepted != count:
                     counters.verdicts(folded.verdicts)
         return offers
+
+
+def _revoked_by(entry: bytes) -> set[int] | None:
+    """Return the leases that an entry may end; None if it cannot be read."""
+    try:
+        batches = unpack_offers(entry)[1] if kind_of(entry) == KIND_OFFERS else ()
+        mutations = (mutation for batch in batches for offer in batch[3] for mutation in offer[6])
+        return {mutation[1] for mutation in mutations if mutation[0] == LEASE_REVOKE}
+    except UNREADABLE:
+        return None

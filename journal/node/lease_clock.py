@@ -5,12 +5,13 @@ is here, at the leader, so that keeping a lease alive costs no journal write. Th
 rules keep that clock from ending a lease too early (too late is harmless):
 
 * a new leader gives every lease a full term, because it knows no older clock;
-* a keep-alive counts from the moment it arrived, and is answered only after a quorum
-  has confirmed the leadership since (a read-index round, no disk), so a deposed
+* a keep-alive counts from its answer, which is given only after a quorum has
+  confirmed the leadership since it arrived (a read-index round, no disk), so a deposed
   leader cannot promise a term that its successor does not grant;
 * time in which this process did not run (paused, or its loop stuck) is not counted:
   the keep-alives of that time sit unread in the sockets. A slow disk stops neither
-  this clock nor the keep-alives, as no write stands in their way.
+  this clock nor the keep-alives, as no write stands in their way. Nor does a long fold,
+  unless it may end the lease; and no lease expires while a keep-alive of it waits.
 
 Expiry is itself an offer, ``LeaseRevoke``; until it is folded the lease lives.
 
@@ -22,7 +23,7 @@ portions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from itertools import chain, islice
 from typing import Protocol
 
@@ -121,7 +122,9 @@ class LeaseClock:
                 self._over[lease] = None
         return looks
 
-    def take(self, leases: Mapping[int, LeaseTerm], *, leases_max: int, keys_max: int) -> list[int]:
+    def take(
+        self, leases: Mapping[int, LeaseTerm], *, leases_max: int, keys_max: int, spared: Container[int] = ()
+    ) -> list[int]:
         """Return what is to end now: at most so many leases with so many keys together, but one whatever it
         has. Each is *expiring* then, until ``settled``, and cannot be renewed."""
         taken: list[int] = []
@@ -129,7 +132,7 @@ class LeaseClock:
         while self._over and len(taken) < leases_max:
             lease = next(iter(self._over))
             term = leases.get(lease)
-            if term is not None:
+            if term is not None and lease not in spared:
                 keys += len(term.keys)
                 if taken and keys > keys_max:
                     break

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 from journal.errors import JournalError, LeaseNotFound, Overloaded, Unavailable
@@ -32,6 +33,8 @@ class LeaseKeeper:
         self._space = space
         self._standing = standing
         self._admission = admission
+        self._renewing = Counter[int]()
+        """Keep-alives that wait, by lease."""
         self._limits = env.config.limits
         self._clock = env.clock
         self._counters = env.counters
@@ -61,9 +64,10 @@ class LeaseKeeper:
         node still led after it was called."""
         if not self._standing.leads:
             raise self._standing.leader_error()
-        since = self._clock.now()
 
         def confirmed(result: Revision | JournalError) -> None:
+            if renew:
+                self._note_waiting(lease, -1)
             if isinstance(result, JournalError):
                 reply(result)
                 return
@@ -77,10 +81,19 @@ class LeaseKeeper:
             elif self._leases.is_expiring(lease):
                 reply(Unavailable(f"lease {lease} is expiring"))
             else:
-                self._leases.renew(lease, term, since)
+                self._leases.renew(lease, term, self._clock.now())
                 reply(term.ttl_ms)
 
+        if renew and (known := self._space.leases.get(lease)):  # even if the barrier is overloaded
+            self._leases.renew(lease, known, self._clock.now())
         read_barrier(confirmed)
+        if renew:
+            self._note_waiting(lease, 1)
+
+    def _note_waiting(self, lease: int, more: int) -> None:
+        self._renewing[lease] += more
+        if not self._renewing[lease]:
+            del self._renewing[lease]
 
     def _end_some(self) -> None:
         """Offer the end of some leases, unless the last ones are still on their way.
@@ -96,6 +109,7 @@ class LeaseKeeper:
             self._space.leases,
             leases_max=min(limits.lease_ends_max, limits.batch_offers_max),
             keys_max=limits.lease_end_keys_max,
+            spared=self._renewing,
         )
         if not leases:
             return

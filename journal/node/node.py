@@ -58,7 +58,7 @@ from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
 from journal.storage.usage import Disk
-from journal.types import Ballot, NodeId, Revision
+from journal.types import Ballot, NodeId, Revision, Slot
 from journal.witness import Witness, check_mark
 
 
@@ -225,7 +225,8 @@ class Node(Turns):
             case Kind.SUBMIT | Kind.SUBMIT_COMPARED:
                 self.submit(argument, reply, caller, compare=kind is Kind.SUBMIT_COMPARED)
             case Kind.KEEP_ALIVE | Kind.LEASE_LEFT:
-                self._leases.keep_alive(argument, self.read_barrier, reply, renew=kind is Kind.KEEP_ALIVE)
+                barrier = partial(self.read_barrier, may_skip=partial(self._folding.outlives, argument))
+                self._leases.keep_alive(argument, barrier, reply, renew=kind is Kind.KEEP_ALIVE)
             case Kind.COMPACT:
                 self.compact(argument[0], reply, force=argument[1])
             case Kind.TRANSFER:
@@ -328,12 +329,13 @@ class Node(Turns):
         *,
         at_least: Revision | None = None,
         linearizable: bool = True,
+        may_skip: Callable[[Slot], bool] | None = None,
     ) -> None:
         """Call ``reply`` with this node's revision once ``space`` may be read.
 
         ``linearizable``: it shows every offer that was answered before this call.
         ``at_least``: it stands at that revision or later. Both need not be given; then the
-        reply comes at once. Raises ``Overloaded``.
+        reply comes at once. ``may_skip``: see ``ReadBarriers.add``. Raises ``Overloaded``.
         """
         self.check_readable()
         self.check_following()
@@ -343,7 +345,8 @@ class Node(Turns):
         if not linearizable and self.space.revision >= at_least:
             reply(self.space.revision)
             return
-        self._reads.add(reply, self._clock.now(), at_least=at_least, linearizable=linearizable)
+        now = self._clock.now()
+        self._reads.add(reply, now, at_least=at_least, linearizable=linearizable, may_skip=may_skip)
         self._driver.wake()  # a read needs turns, and no ticks
 
     def check_readable(self) -> None:

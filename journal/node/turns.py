@@ -239,6 +239,8 @@ class Turns:
             self._members.leave_disk(self._writer.under_way_s)
         if self._room.plan(now).hands_over:
             self._members.leave_full_disk(now)
+        if self._folding.is_long:
+            self._reads.prolong(now, self.space.revision)
         self._reads.expire(now, self.space.revision)
         self._members.tick(now)
         self._snapshots.tick(now)

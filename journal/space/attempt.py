@@ -118,7 +118,7 @@ class Attempt:
                 leases.grant(lease, ttl_ms, revision, writes)
         for count, (key, record) in enumerate(self._staged.items(), 1):
             if count % TOGETHER == 0:
-                yield TOGETHER // OPERATION
+                yield TOGETHER
             old = versions.current(key)
             if record[MODIFIED] != revision:
                 continue  # it came and went within the offer
@@ -185,7 +185,7 @@ class Attempt:
         for count, key in enumerate(keys, 1):
             self._bury(key)
             if count % TOGETHER == 0:
-                yield TOGETHER // OPERATION
+                yield TOGETHER
         self.computed.append([index, keys])
 
     # -- leases ---------------------------------------------------------------------

@@ -18,7 +18,7 @@ from journal.space import plain
 from journal.space.looked import Looked, between
 from journal.space.recent import RecentKeys
 from journal.space.record import MODIFIED, VERSION, Stored
-from journal.space.work import OPERATION, ROWS_TOGETHER, Steps
+from journal.space.work import ROWS_TOGETHER, Steps
 
 EARLY_WORK_MAX: Final = 1_024
 """So much the early check of one offer looks for changes in its ranges (``journal.space.work``)."""
@@ -139,7 +139,7 @@ class Conditions:
             if self._modified(candidate) > at:
                 key = candidate
                 break
-        yield len(changed) // OPERATION
+        yield len(changed)
         older = yield from self._recent.changed_after(at, start, end, self._modified)
         if older is not None and (key is None or older < key):
             key = older
@@ -165,7 +165,7 @@ class Conditions:
                     counted.append(key)
                     if count + len(counted) >= FOLD_SCAN_RECORDS_MAX:
                         return None
-            yield len(rows) // OPERATION
+            yield len(rows)
         return None
 
     def check_expect(self, expect: Sequence[Sequence[Any]]) -> Rejected | None:

@@ -15,7 +15,7 @@ from journal.space.ground import Ground
 from journal.space.looked import Looked, between
 from journal.space.mutations import Refused
 from journal.space.record import MODIFIED, VERSION, Stored
-from journal.space.work import OPERATION, ROWS_TOGETHER, Steps
+from journal.space.work import ROWS_TOGETHER, Steps
 
 
 class Reached:
@@ -110,7 +110,7 @@ class Reached:
                     more_live.append(key)
                 elif record[MODIFIED] > space.compacted:
                     more_dead.append(key)
-            yield len(rows) // OPERATION
+            yield len(rows)
         for keys, more in ((self._live, more_live), (self._dead, more_dead)):
             at = bisect_left(keys, start)
             keys[at:at] = more

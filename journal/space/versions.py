@@ -51,7 +51,7 @@ from journal.space.record import (
     value_of,
 )
 from journal.space.unstored import Unsettled, Unstored
-from journal.space.work import OPERATION, ROWS_TOGETHER, Steps
+from journal.space.work import ROWS_TOGETHER, Steps
 from journal.storage import Reader, Write
 from journal.storage.checksum import crc32
 from journal.storage.records import CHECKSUM, CURRENT, HISTORY, NUMBER, SWEPT, family_end, seal, unseal
@@ -311,7 +311,7 @@ class Versions:
                 stored = [item for item in islice(items, ROWS_TOGETHER) if item[0] not in unstored]
                 writes += _records(stored)
                 replaced += [key for key, _record in stored if key in waiting]
-                yield ROWS_TOGETHER // OPERATION
+                yield ROWS_TOGETHER
         slot = Unsettled(changes.slot, changes.revision, entry_bytes, list(unstored), bool(page.keys))
         settled = self.unstored.folded(slot, unstored, replaced)
         if settled:
@@ -342,7 +342,7 @@ class Versions:
             key, end, record = superseded[index]
             index += 1
             if index % ROWS_TOGETHER == 0:
-                yield ROWS_TOGETHER // OPERATION
+                yield ROWS_TOGETHER
             size = len(record[PAYLOAD])
             if record[MODIFIED] <= before:
                 cached_bytes += size

@@ -59,10 +59,12 @@ def manifest_bytes_max(capacity: int) -> int:
 def ballast_bytes(capacity: int, folder_bytes: int) -> int:
     """Return how much to set aside for opening the folder, and merging its tables, on a disk that is full.
 
-    At rest there are fewer than four tables of level 0, and 10 MiB of level 1.
+    At rest there are fewer than four tables of level 0, and 10 MiB of level 1. Those do not shrink with the
+    disk, so a very small one gives a larger part.
     """
     steps = 2 + 2 * folder_bytes // BALLAST_STEP_BYTES
-    return min(steps * BALLAST_STEP_BYTES, 5 * write_buffer_bytes_max(capacity) + 20 * MIB, capacity // 8)
+    part = max(capacity // 8, min(capacity // 7, 14 * MIB))
+    return min(steps * BALLAST_STEP_BYTES, 5 * write_buffer_bytes_max(capacity) + 20 * MIB, part)
 
 
 def next_ballast_bytes(size: int, *, wanted: int, free: int, reserve: int) -> int:

@@ -27,7 +27,7 @@ PORT = 7400
 """Each node listens on this port of its own address."""
 COMMANDS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "iptables": "iptables"}
 SUBNET = "10.77.0"
-COMMAND_TIMEOUT_S = 10.0
+COMMAND_TIMEOUT_S = 60.0
 PROBE = "mount -t tmpfs none /run && ip link add name probe type bridge && iptables -w -A INPUT -j ACCEPT"
 
 

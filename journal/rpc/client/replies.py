@@ -45,7 +45,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         history_bytes=reply.history_bytes,
         time_ms=reply.time_ms,
         processes=tuple(
-            Heartbeat(each.program, each.name, each.problem, errors=tuple(each.errors))
+            Heartbeat(each.program, each.name, each.problem, errors=tuple(each.errors), level=each.level)
             for each in reply.processes
         ),
         followed_by_older_clients=tuple(reply.followed_by_older_clients),

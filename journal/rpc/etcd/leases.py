@@ -8,7 +8,7 @@ from functools import partial
 from random import SystemRandom
 from typing import Final
 
-from journal.errors import JournalError, LeaseNotFound
+from journal.errors import JournalError, LeaseNotFound, Unavailable
 from journal.limits import LEASE_ID_BITS, LEASE_TTL_MS_MAX
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, Reason, prefix_range
 from journal.rpc import methods
@@ -26,6 +26,8 @@ from journal.space.work import Steps
 
 TTL_S_MIN: Final = 2
 TTL_S_REFUSED_ABOVE: Final = 9_000_000_000
+UNKNOWN_LEASE_S: Final = 4.0
+"""How long a keep-alive waits for its node to know the lease. Without a leader it fails sooner."""
 
 _RANDOM: Final = SystemRandom()
 
@@ -105,7 +107,13 @@ class Leases:
         node, response = self._backend.node, pb.LeaseKeepAliveResponse(ID=lease)
         native = journal_pb2.LeaseKeepAliveRequest(lease=max(lease, 0))
         self._edge.check_allowed(caller, methods.LEASE_KEEP_ALIVE, native)
-        if await self._granted_at(lease):
+        try:
+            # Where this node is behind by a long fold, the client must go to another before its lease ends.
+            async with asyncio.timeout(UNKNOWN_LEASE_S):
+                granted_at = await self._granted_at(lease)
+        except TimeoutError:
+            raise Unavailable(f"this node is too far behind to know lease {lease}") from None
+        if granted_at:
             response.TTL = await self._seconds(
                 partial(node.keep_alive, caller=caller, forward=True), lease, otherwise=0
             )

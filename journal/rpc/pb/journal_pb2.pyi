@@ -625,18 +625,20 @@ class StatusRequest(_message.Message):
     def __init__(self, heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("program", "name", "problem", "is_listed", "errors")
+    __slots__ = ("program", "name", "problem", "is_listed", "errors", "level")
     PROGRAM_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     IS_LISTED_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     program: str
     name: str
     problem: str
     is_listed: bool
     errors: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, program: _Optional[str] = ..., name: _Optional[str] = ..., problem: _Optional[str] = ..., is_listed: _Optional[bool] = ..., errors: _Optional[_Iterable[str]] = ...) -> None: ...
+    level: int
+    def __init__(self, program: _Optional[str] = ..., name: _Optional[str] = ..., problem: _Optional[str] = ..., is_listed: _Optional[bool] = ..., errors: _Optional[_Iterable[str]] = ..., level: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
     __slots__ = ("node", "cluster", "endpoint", "role", "leader", "leader_endpoint", "ballot", "revision", "applied", "chosen", "lag", "chain", "compacted", "disk_bytes", "offers_inflight", "tails", "leases", "uptime_s", "members", "health", "pid", "peers", "disk_free_bytes", "direct_port", "history", "http_port", "identity_ends_s", "tls", "plain_callers", "retention", "history_bytes", "time_ms", "processes", "followed_by_older_clients", "restored_from")

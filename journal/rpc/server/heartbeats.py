@@ -16,7 +16,9 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
     if request.HasField("heartbeat"):
         sent = request.heartbeat
         if _may_report_as(caller, sent.program):
-            heartbeat = Heartbeat(sent.program, sent.name, sent.problem, sent.is_listed, tuple(sent.errors))
+            heartbeat = Heartbeat(
+                sent.program, sent.name, sent.problem, sent.is_listed, tuple(sent.errors), sent.level
+            )
             heartbeats.hear(heartbeat, time.monotonic())
         return
     reply.processes.extend(pb.Heartbeat(**each._asdict()) for each in heartbeats.alive(time.monotonic()))

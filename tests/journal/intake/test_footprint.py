@@ -156,6 +156,15 @@ def test_a_long_range_is_measured_over_several_turns():
     assert leader.turns > 5
 
 
+def test_a_turn_reads_few_records_of_a_range_so_that_keep_alives_pass():
+    leader = Leader(Limits())
+    for thousand in range(5):
+        leader.decide(Offer(tuple(Put(b"k/%d/%03d" % (thousand, number), b"") for number in range(1_000))))
+    leader.turns = 0
+    assert leader.decide(Offer((DeleteRange(b"k/", b"k0"),))) == [6]
+    assert leader.turns > 6
+
+
 def test_an_offer_that_was_decided_is_not_measured_again():
     leader, deletion = Leader(Limits(entry_work_max=40)), Offer((DeleteRange(b"k/", b"k0"),))
     leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))

@@ -11,11 +11,20 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from journal.node.full_disks import LAST_PART
 from journal.node.reclaim import Reclaimer
 from journal.node.room import Survey
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
-from journal.storage.sizing import MIB, merge_bytes, next_ballast_bytes, step_bytes, top_bytes_max
+from journal.storage.sizing import (
+    MIB,
+    ballast_bytes,
+    merge_bytes,
+    next_ballast_bytes,
+    step_bytes,
+    table_bytes,
+    top_bytes_max,
+)
 from journal.storage.usage import split
 from tests.support.waiting import until
 
@@ -125,3 +134,10 @@ def test_a_write_waits_while_a_merge_has_let_the_top_levels_grow(storage, monkey
     monkeypatch.setattr(storage, "_merge", merge_beside_a_write)
     assert storage.reclaim(b"a", b"b", is_empty=False)
     assert was_written == [False] * 3 and storage.get(b"z") == b""
+
+
+@pytest.mark.parametrize("mib", [96, 100, 112, 128, 256, 1_024, 100_000])
+def test_a_node_that_has_spent_all_that_it_may_can_still_merge_its_top_levels(mib: int) -> None:
+    capacity = mib * MIB
+    left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * LAST_PART
+    assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)

@@ -164,6 +164,13 @@ def test_a_stale_node_answers_only_from_a_current_view(node, monkeypatch):
 
 
 @on_a_node
+def test_a_node_that_is_far_behind_sends_a_keep_alive_elsewhere(node, monkeypatch):
+    monkeypatch.setattr(backend.Backend, "current", lambda _self: asyncio.Event().wait())
+    monkeypatch.setattr("journal.rpc.etcd.leases.UNKNOWN_LEASE_S", 0.01)
+    assert node.etcd.outcome(pb.LeaseKeepAliveRequest(ID=7))[0] == "UNAVAILABLE"
+
+
+@on_a_node
 def test_a_plain_put_is_one_offer_and_no_read(node, monkeypatch):
     monkeypatch.setattr(view.View, "get", None)
     assert [node.etcd.put(b"a") for _ in range(2)] == [1, 2]
