@@ -148,6 +148,8 @@ class Gauge:
     """To the ballast. A machine that is ready again may be filled again at once, so that comes first."""
     refused: deque[Workload] = field(default_factory=lambda: deque(maxlen=REFUSED_MAX))
     """Those of which a task was stopped for files that stay. None of them starts while room is low."""
+    writers_stopped_at: float = -inf
+    """When tasks were last stopped that explain a loss with files that stay."""
     _at: float | None = None
     _had_deficit: bool = False
     _spares_until: float = float("-inf")
@@ -196,7 +198,7 @@ class Gauge:
     def note_stopped(self, workloads: Iterable[Workload], left: int) -> None:
         """Take in that writers of files that stay were stopped, and what they have left."""
         self.refused.extend({*workloads}.difference(self.refused))
-        self._spares_up_to = left
+        self._spares_up_to, self.writers_stopped_at = left, self._at or 0.0
         self._start_over()
 
     def _start_over(self) -> None:
@@ -436,7 +438,8 @@ def refused_services(gauges: Iterable[Gauge]) -> tuple[str, ...]:
 def claim_bytes(local: LocalTask, inside: list[LocalTask]) -> int:
     """Return a task's limit; 0: none. An executor also has those of the live tasks ``inside`` it."""
     own, *others = (each.definition.disk_mib(each.task.overrides) for each in (local, *inside))
-    return (own + sum(others)) * MIB if all(others) else 0
+    files = (own and local.task.job and local.task.job.files_bytes) or 0
+    return (own + sum(others)) * MIB + files if all(others) else 0
 
 
 def over_limit(used: int, claim: int) -> str:

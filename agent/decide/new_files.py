@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from agent.decide.disk import BRISK_S, Gauge, Workload, explaining, printable
+from agent.decide.disk import BRISK_S, Gauge, Lines, Workload, explaining, printable
 
 
 class NewFiles(NamedTuple):
@@ -84,6 +84,11 @@ class Suspects:
             return again[-1:]
         # The journal cannot wait for them to be tried one by one, and the ballast must not go to the culprit.
         return sorted(nearby) if self.has_ballast else again
+
+
+def is_urgent(lines: Lines, before: int, free: int) -> bool:
+    """Say whether the journal has stopped, by a loss of half the room that it needs, or more."""
+    return free < lines.needed <= 2 * (before - free)
 
 
 def under_pressure(gauge: Gauge, path: str, largest: str, *, is_certain: bool) -> str:

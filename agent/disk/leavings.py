@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
+import stat
 import time
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
@@ -24,9 +26,12 @@ K = TypeVar("K")
 SEARCH_S = 3.0
 LOOK_S = 0.5
 """How often a walk looks whether it has found enough."""
+SKIM_S = 2.0
+"""The walk waits meanwhile."""
 FILES_A_TURN = 64
 NAMED_MAX = 100
-_PATH = re.compile(r"""'(/[^']+)'|"(/[^"]+)"|(?<![\w./])(/[^\s'";|&<>()]+)""")
+_PATH = re.compile(r"""'(/[^']+)'|"(/[^"]+)"|(?<![\w./~}])(/[^\s'";|&<>()]+)""")
+_ENTERED = re.compile(rf"\bcd (?:{_PATH.pattern})")
 
 
 class Writer(NamedTuple):
@@ -106,6 +111,19 @@ def places_of(local: LocalTask) -> set[str]:
     return {*filter(None, paths)}
 
 
+def names_temporary(paths: Collection[str], crew: Iterable[Writer]) -> bool:
+    """Say whether one is a temporary directory, or a file right in it, such as ``/tmp/part$i``. Blocks.
+
+    A file that is mounted, or a missing directory that a command tries to enter, gives no access to the rest.
+    """
+    files = {path for path in paths if not os.path.isdir(path)}  # noqa: PTH112
+    for writer in crew:
+        commands = " ".join(word for container in writer.local.containers for word in container.argv)
+        files -= {*writer.volumes, *map("".join, _ENTERED.findall(commands))}
+    directories = {*paths, *map(os.path.dirname, files)}
+    return bool(created.real_paths(directories) & created.real_paths(created.TEMPORARY))
+
+
 def by_path(writers: Iterable[Writer]) -> dict[str, list[Writer]]:
     writing = defaultdict[str, list[Writer]](list)
     for writer in writers:
@@ -150,13 +168,14 @@ def find(
     enough: Amounts | None = None,
     is_outdated: Callable[[], bool] = bool,
     changed_after: float = 0.0,
+    is_urgent: bool = False,
 ) -> dict[K, Left]:
     """Add up the files that are younger than each task, but not those that somebody still writes. Blocks.
 
     A full disk makes many tasks fail together, so one walk serves all. ``paths``: where any work writes.
     Each is walked by itself, as a *top*, and so not as a part of one above it. ``enough``: with so
     much found, the rest is not searched; nor is it once the search ``is_outdated``. Only files that were
-    ``changed_after`` count.
+    ``changed_after`` count. ``is_urgent``: in a top that takes long, new files will do if they are enough.
     """
     temporary = created.real_paths(created.TEMPORARY)
     real = {path: created.real_paths([path]) - {"/", *temporary} for path in paths}
@@ -177,6 +196,7 @@ def find(
         seconds,
         enough or Amounts(),
         is_outdated,
+        is_urgent,
     )
     below = defaultdict[str, list[str]](list)
     for top in walk.young:
@@ -209,6 +229,7 @@ class _Walk:
         seconds: float,
         enough: Amounts,
         is_outdated: Callable[[], bool],
+        is_urgent: bool,
     ) -> None:
         """The tops take turns: a directory of millions does not hide the others."""
         self._passed = created.being_written(self._devices) if tops else set()
@@ -224,6 +245,10 @@ class _Walk:
                     for top, *_ in walks:
                         self.young.pop(top, None)
                     break
+                until = min(began + seconds, time.monotonic() + SKIM_S)
+                if is_urgent and self._skim([top for top, *_ in walks], skipped, enough - grown, until):
+                    break
+                is_urgent = False
             top, files, total = walks.popleft()
             batch = [*islice(files, FILES_A_TURN)]
             for path, facts in batch:
@@ -239,6 +264,23 @@ class _Walk:
                 self._grown[top] = total - before[top]
         if self._earlier is not None:
             self._earlier.totals = totals | {top: before[top] for top, *_ in walks if top in before}
+
+    def _skim(self, tops: Collection[str], skipped: Collection[str], lacking: Amounts, until: float) -> bool:
+        """Look only at directories that have changed. If that finds what is lacking, it stands for a walk.
+
+        Where a whole walk could tell growth from turnover, it counts only files that are merely allocated:
+        a database's have data, and nothing else fills a disk faster than it is walked.
+        """
+        known = self._earlier.totals if self._earlier else {}
+        skim = _Walk(self._starts, self._devices, None, self._changed_after)
+        skim._passed.update(self._passed)
+        for top in tops:
+            for path, facts in _in_changed_directories(top, skipped, self._starts[0], until):
+                if facts.st_ctime > self._changed_after and (top not in known or _has_no_data(path, facts)):
+                    skim._add(top, path, facts)
+        if is_enough := sum((skim.left_in(top, Search(0, ())).amounts for top in tops), Amounts()) >= lacking:
+            self.young.update(skim.young)
+        return is_enough
 
     def _add(self, top: str, path: str, facts: os.stat_result) -> None:
         file, size, gained = created.file_id(facts), facts.st_blocks * BLOCK_BYTES, 0
@@ -264,6 +306,40 @@ class _Walk:
         if top in self._grown:  # files that have replaced others take no room
             left.amounts &= self._grown[top]
         return left
+
+
+def _in_changed_directories(
+    top: str, skipped: Collection[str], since: float, until: float
+) -> Iterator[tuple[str, os.stat_result]]:
+    """A new file changes its directory. One with two links has no subdirectory, and need not be listed."""
+    directories, device = [top], 0
+    while directories and time.monotonic() < until:
+        with suppress(OSError):
+            facts = os.lstat(directory := directories.pop())
+            device, has_changed = device or facts.st_dev, facts.st_ctime > since
+            if facts.st_dev != device or not (has_changed or facts.st_nlink != 2):
+                continue
+            with os.scandir(directory) as listing:
+                for entry in (entry for entry in listing if entry.path not in skipped):
+                    if entry.is_dir(follow_symlinks=False):
+                        directories.append(entry.path)
+                    if has_changed:
+                        with suppress(OSError):
+                            yield entry.path, entry.stat(follow_symlinks=False)
+
+
+def _has_no_data(path: str, facts: os.stat_result) -> bool:
+    if not stat.S_ISREG(facts.st_mode):
+        return False
+    try:
+        handle = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            os.lseek(handle, 0, os.SEEK_DATA)
+        finally:
+            os.close(handle)
+    except OSError as error:
+        return error.errno == errno.ENXIO
+    return False
 
 
 def _files_at(

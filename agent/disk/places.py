@@ -30,6 +30,7 @@ def places_of(local: LocalTask, task_folder: Path) -> dict[str, Kind]:
         *_disposable(local, task_folder),
         job / job_directories.OUTPUT,
         job / job_directories.CHECKPOINT,
+        job / job_directories.FILES,
     )
     pinned = (volume_directory(task_folder.parent.parent, name) for name in written_volumes(local))
     return {

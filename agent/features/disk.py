@@ -164,7 +164,10 @@ class Disk(Feature):
             self._searches.tend()
             if self._evicted - self._final and any(gauge.is_short for gauge in gauges):
                 due_at, is_done = 0.0, False  # also after a search: the next round sees whether they are dead
-            await self._ballast.tend(is_settled=is_done and not self._searches.is_under_way)
+            await self._ballast.tend(
+                is_settled=is_done and not self._searches.is_under_way,
+                is_killing=not all(map(self._has_ended, self._evicted)),
+            )
             await trio.sleep(min(gauge.pause_s for gauge in gauges))
 
     def _look(self) -> None:

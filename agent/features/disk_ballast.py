@@ -28,8 +28,11 @@ class DiskBallast:
         self._resized_at = -inf
         self._starved_at: dict[Resource, float] = {}
 
-    async def tend(self, *, is_settled: bool) -> None:
-        """``is_settled``: whoever is known to take room is dead, and its files are gone if they go."""
+    async def tend(self, *, is_settled: bool, is_killing: bool) -> None:
+        """``is_settled``: whoever is known to take room is dead, and its files are gone if they go.
+
+        To be sure of that takes minutes beside large volumes. The death of who explains the loss will do.
+        """
         now = trio.current_time()
         if is_time := now >= self._resized_at + RESIZE_S:
             self._resized_at = now
@@ -42,9 +45,10 @@ class DiskBallast:
                 elif is_time:
                     await trio.to_thread.run_sync(ballast.take, self._folder, gauge, abandon_on_cancel=True)
                 continue
-            starved_s = now - self._starved_at.setdefault(gauge.resource, now)
+            starved_at = self._starved_at.setdefault(gauge.resource, now)
+            is_explained = gauge.writers_stopped_at > starved_at and not is_killing
             held = await trio.to_thread.run_sync(ballast.held, self._folder, gauge, abandon_on_cancel=True)
-            if is_due(gauge, starved_s, held=held, is_settled=is_settled):
+            if is_due(gauge, now - starved_at, held=held, is_settled=is_settled or is_explained):
                 del self._starved_at[gauge.resource]
                 await self._give(watch)
 

@@ -151,11 +151,12 @@ class DiskSearches:
             volumes = {path for each in crew for path in each.volumes} & paths
             if user is None and (local := crew[0].local).task.service:  # it may only read what it names
                 paths &= {*volumes, *(container.working_directory for container in local.containers)}
+            has_temporary = user is None and leavings.names_temporary(paths, crew)
             own = volumes if user is None else paths
             searches[at, workload, OWN] = Search(
                 born_after, own, partial(is_shared, workload, user), user=user
             )
-            searches[at, workload, NEARBY] = Search(born_after, paths, user=user)
+            searches[at, workload, NEARBY] = Search(born_after, paths, has_temporary=has_temporary, user=user)
         folder = self._context.folder.path
         left_out = [str(folder), str(folder.parent), *self._not_tasks]  # nodes have their folders beside it
         left = leavings.find(
@@ -168,6 +169,10 @@ class DiskSearches:
             enough=enough,
             is_outdated=partial(self._is_outdated, start),
             changed_after=since.at,
+            is_urgent=any(
+                new_files.is_urgent(gauge.lines, before, free)
+                for (*_, gauge), before, free in zip(self._watches, since.free, start.free, strict=True)
+            ),
         )
         recent, begun_earlier = ({key[1:]: left[key] for key in left if key[0] == at} for at in times)
         # All of a file that was begun earlier counts, however little of it is new: so it is the last resort.

@@ -34,8 +34,10 @@ HOST = "127.0.0.1"
 _FREE_PORTS = range(15_000, 30_000)
 _SPAN = 700
 """A local cluster's processes serve their metrics at most so far above its first node's port."""
-_given: deque[int] = deque(maxlen=6)
+_given: deque[int] = deque(maxlen=500)
 """The first ports of the latest answers of ``free_ports``: their processes may not listen yet."""
+_APART = 6
+"""So many of those may be clusters that are starting, and keep their whole span."""
 
 
 class LocalClusterError(Exception):
@@ -295,15 +297,17 @@ def require_port(port: int, program: str, option: str) -> None:
 def free_ports(count: int) -> list[int]:
     """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above.
 
-    They are far from those of the latest calls."""
+    They are far from those of the latest calls, and if possible begin where no earlier call's did."""
     import random  # not for commands that start nothing
 
     rng = random.SystemRandom()
-    for _ in range(200):
+    for avoided in (*[_given] * 100, *[()] * 200):  # where ports are few, one is given again
         first = rng.choice(_FREE_PORTS[:-count])
         ports = list(range(first, first + count))
         above = (0, HTTP_PORT_ABOVE, DIRECT_PORT_ABOVE)
-        is_apart = all(abs(first - other) > _SPAN for other in _given)
+        is_apart = first not in avoided and all(
+            abs(first - other) > _SPAN for other in list(_given)[-_APART:]
+        )
         if is_apart and all(port_is_free(port + more) for port in ports for more in above):
             _given.append(first)
             return ports

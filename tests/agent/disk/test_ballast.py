@@ -5,6 +5,7 @@ import shutil
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -14,6 +15,8 @@ from agent.decide.disk import BYTES, INODES, MIB, Gauge, lines_of
 from agent.decide.reserve import ReserveFor
 from agent.disk.ballast import room
 from agent.features.disk import Disk
+from agent.features.disk_ballast import DiskBallast
+from agent.features.disk_fillers import Watch
 from agent.features.disk_searches import SEARCH_S
 from journal.storage.ballast import Ballast
 from journal.sync import connect
@@ -155,5 +158,26 @@ async def test_a_worker_holds_nothing_even_if_it_was_a_server(machine):
     async with machine.running(ReserveFor.WORKER):
         (machine.folder / "ballast").mkdir()
         await Disk.open(machine.disk.context)
-        await machine.disk._ballast.tend(is_settled=True)
+        await machine.disk._ballast.tend(is_settled=True, is_killing=False)
     assert not (machine.folder / "ballast").exists()
+
+
+@pytest.mark.parametrize(
+    ("is_stopped_since", "is_killing", "is_given"),
+    [(True, False, True), (True, True, False), (False, False, False)],
+)
+async def test_a_ration_waits_for_the_culprits_death_and_not_for_large_volumes(
+    tmp_path, monkeypatch, autojump_clock, is_stopped_since, is_killing, is_given
+):
+    monkeypatch.setattr("agent.disk.ballast.held", lambda *_: 1)
+    monkeypatch.setattr("agent.disk.ballast.give", give := Mock(return_value=0))
+    (gauge := Gauge(BYTES)).observe(trio.current_time(), 0, 100 * GIB)
+    gauge.note_stopped([("", "earlier", "")], GIB)
+    giver = DiskBallast(Mock(), [Watch(str(tmp_path), 1, gauge)], Mock())
+    await giver.tend(is_settled=False, is_killing=False)
+    await trio.sleep(ballast.PATIENCE_S)
+    gauge.observe(trio.current_time(), 0, 100 * GIB)
+    if is_stopped_since:
+        gauge.note_stopped([("", "hog", "")], GIB)
+    await giver.tend(is_settled=False, is_killing=is_killing)
+    assert give.called == is_given

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -9,6 +10,7 @@ import trio
 
 from agent.decide.disk import BYTES, INODES, MIB, Gauge, Use
 from agent.decide.new_files import Loss, NewFiles, Suspects
+from agent.decide.reserve import ReserveFor
 from agent.disk import leavings
 from agent.process import accounts
 from cluster.records import HostVolume, MountPoint, Volume
@@ -408,3 +410,69 @@ async def test_a_task_that_takes_a_ration_before_it_is_seen_is_found(machine, tm
         put(tmp_path / "data/big", 2)
         await lose(machine, 0)
     assert list(machine.evicted) == ["hog"]
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+async def test_who_names_or_mounts_a_temporary_directory_answers_for_it(machine, tmp_path, is_mounted):
+    temporary, machine.free = tmp_path / "tmp", LINES.needed
+    (temporary / "project").mkdir(parents=True)
+    naming = working_in(tmp_path / "elsewhere", "hog", f"fallocate -l 2M {temporary}/part$i")
+    async with machine.running(ReserveFor.SERVER):
+        machine.start(mounting(temporary, "hog") if is_mounted else naming)
+        machine.start(working_in(temporary / "project", "idle"))
+        await fill(machine, temporary, [2])
+    assert list(machine.evicted) == ["hog"]
+
+
+@pytest.mark.parametrize(("lost_mib", "stopped"), [(LINES.needed // MIB // 2, ["hog"]), (2, [])])
+async def test_when_much_goes_at_once_a_large_volume_is_not_walked_to_its_end(
+    machine, tmp_path, monkeypatch, lost_mib, stopped
+):
+    monkeypatch.setattr(leavings, "_files_at", lambda top, *_: itertools.repeat((top, tmp_path.stat())))
+    monkeypatch.setattr(leavings, "LOOK_S", 0)
+    monkeypatch.setattr(leavings, "SKIM_S", DEADLINE_S)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S if stopped else 1)
+    put(tmp_path / "data/unchanged/leaf/old", 0)
+    put(tmp_path / "db/old", 0)
+    machine.free = LINES.needed
+    async with machine.running():
+        machine.start(mounting(tmp_path / "db", "database"))
+        machine.start(mounting(tmp_path / "data", "hog"))
+        put(tmp_path / "db/small", 1)
+        await fill(machine, tmp_path / "data/unchanged/leaf", [lost_mib])
+    assert list(machine.evicted) == stopped
+
+
+@pytest.mark.parametrize("has_data", [False, True])
+def test_a_hurried_search_does_not_take_a_databases_turnover_for_growth(tmp_path, monkeypatch, has_data):
+    monkeypatch.setattr(leavings, "LOOK_S", 0)
+    monkeypatch.setattr(leavings, "SKIM_S", DEADLINE_S)
+    top, device = str(tmp_path), tmp_path.stat().st_dev
+    began = start_time(tmp_path)
+    with (tmp_path / "new").open("wb") as file:
+        file.write(bytes(2 * MIB)) if has_data else os.posix_fallocate(file.fileno(), 0, 2 * MIB)
+    earlier = leavings.Earlier(totals={top: Counter({(device, BYTES): 4 * MIB})})
+    enough, searches = Counter({(device, BYTES): MIB}), {"db": leavings.Search(began, [top])}
+    left = leavings.find(
+        searches, [top], (), [device], seconds=DEADLINE_S, earlier=earlier, enough=enough, is_urgent=True
+    )
+    assert bool(left["db"].amounts[device, BYTES]) is not has_data
+
+
+@pytest.mark.parametrize(
+    ("command", "answers"),
+    [
+        ("touch {}/part", True),
+        ("cd {}/gone || true", False),
+        ("touch ~{}/f ${{HOME}}{}/f", False),
+        ("", False),
+    ],
+)
+def test_only_a_file_that_a_command_names_makes_it_answer_for_the_temporary_directory(
+    tmp_path, monkeypatch, command, answers
+):
+    monkeypatch.setattr("agent.disk.created.TEMPORARY", (str(tmp_path),))
+    local = working_in("/nowhere/else", "t", command.format(tmp_path, tmp_path))
+    volumes = {f"{tmp_path}/mounted.sock"}
+    writer = leavings.Writer(local, volumes, leavings.places_of(local) | volumes, None, False, 0.0, 0.0)
+    assert leavings.names_temporary(writer.paths, [writer]) is answers
