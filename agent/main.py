@@ -31,6 +31,7 @@ from agent.features.logs import Logs
 from agent.features.network import Network, SecurityGroups
 from agent.features.reserve import Reserve
 from agent.features.routes import Routes
+from agent.features.store import Store
 from agent.features.upkeep import Upkeep
 from agent.features.usage import Usage
 from agent.features.volumes import Volumes
@@ -66,6 +67,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Volumes,  # before JobDirectories: a task that cannot have its volumes fetches no inputs
     MesosSandboxes,
     Usage,
+    Store,
     JobDirectories,
     BuiltImages,
     Disk,

@@ -25,6 +25,7 @@ from api import (
 )
 from api.auth.policy.builtin import Builtin
 from api.commands.route import Commands
+from api.console.bundles import Uploads
 from api.console.by_key import Inside
 from api.console.images import Images
 from api.console.routes import console_routes
@@ -63,5 +64,5 @@ def event_hub(api: Api) -> Hub:
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
     commands = Commands(feed, stream, background)
-    by_key = [*Inside().routes, Images().route]
+    by_key = [*Inside().routes, Images().route, Uploads().route]
     return [stream.route, commands.route, *by_key, *console_routes(api.journal, feed, background)]

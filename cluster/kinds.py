@@ -176,14 +176,25 @@ class Kind(StrEnum):
         "an attempt that runs, or a retry that waits", named_by="task", scheduler="put")
     JOB_DATA = "job data", Declaration(
         "cluster/<cluster>/job/<job>/data/<instance>", "records.jobs.JobData",
-        "a pool's machine has the only copy of an output or a checkpoint", scheduler="put")
+        "a pool's machine has an output or a checkpoint", scheduler="put")
     ATTEMPT = "attempt", _on_demand(
         "attempt/<cluster>/<job>/<step>/<index>/<number>", "records.jobs.Attempt",
         "the outcome of an attempt; written once", scheduler="create", agent_reads="attempt/**")
     JOB_TEMPLATE = "job template", Declaration(
         "cluster/<cluster>/template/<job template>", "records.jobs.Job", "a job that event rules submit")
+    BUNDLE = "bundle", Declaration(
+        "cluster/<cluster>/bundle/<team>/<bundle>", "records.bundles.Bundle",
+        "which agents have the files of jobs; named by hashes", named_by="digest",
+        agent_reads="cluster/*/bundle/**")
+    CHECKPOINT = "checkpoint", Declaration(
+        "cluster/<cluster>/checkpoint/<instance>/<task>", "records.bundles.Bundle",
+        "the same for the checkpoint of a running task", agent="put", agent_reads="cluster/*/checkpoint/**")
     SHARE = "share", Declaration(
-        "cluster/<cluster>/share/<team>", "records.shares.Share", "a team's weight, guarantee and maximum")
+        "cluster/<cluster>/share/<team>", "records.shares.Share", "a team's weight, guarantee and maximum",
+        agent_reads="cluster/*/share/*")
+    USAGE = "usage", Declaration(
+        "cluster/<cluster>/usage/<month>/<team>", "records.usage.Usage",
+        "what the deleted jobs of a team took; named by a hash", scheduler="put change")
     QUOTA = "quota", Declaration(
         "cluster/<cluster>/quota/<team>", "records.shares.Quota",
         "what a team may still claim; only adjusted", scheduler="put change", agent="change")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 import httpx
@@ -20,6 +20,7 @@ from journal.security.access import Access
 
 TIMEOUT_S = 10.0
 ASKED_AT_ONCE = 16
+_WHOLE = Wanted()
 
 TeamNames = Callable[[], Collection[str] | Awaitable[Collection[str]]]
 """Returns all teams, which decide whose machines are trusted with moved logs. Raises ``LogsAway``."""
@@ -55,6 +56,7 @@ class LogReader(trio.abc.AsyncResource):
         self._teams = teams
         self._silent: dict[tuple[str, str], str] | None = None
         """Why receivers have not answered in this round, by cluster and id. None: there are no rounds."""
+        self._ahead: dict[tuple[str, str], Lines] = {}
 
     def begin_round(self) -> None:
         """Until the next round, ask a silent receiver of moved logs only once: that can take a timeout."""
@@ -65,6 +67,8 @@ class LogReader(trio.abc.AsyncResource):
 
     async def read(self, state: ClusterState, view: TaskView, container: str, wanted: Wanted) -> Lines:
         """Return lines of a task's container. Raises ``LogsAway``."""
+        if wanted == _WHOLE and (page := self._ahead.pop((view.id, container), None)):
+            return page
         instance = state.instance(view.cluster, view.instance)
         if instance is None or was_released(instance):
             return await self._find_moved(state, view, container, wanted)
@@ -80,6 +84,29 @@ class LogReader(trio.abc.AsyncResource):
         if response.status_code == httpx.codes.NOT_FOUND:
             raise LogsRemoved(f"{where} has no logs of task {view.id} any more")
         return _lines_in(response, where, address)
+
+    async def read_ahead(
+        self, state: ClusterState, cluster: str, tasks: Mapping[str, Sequence[str]], containers: Sequence[str]
+    ) -> None:
+        """Get the small logs of ended tasks, by instance, in one request each. ``read`` then has them."""
+        limit, self._ahead = trio.CapacityLimiter(ASKED_AT_ONCE), {}
+
+        async def ask(instance: InstanceView, container: str) -> None:
+            query = {"tasks": ",".join(tasks[instance.id]), "container": container}
+            with suppress(
+                AgentAway, ValueError, TypeError, KeyError, AttributeError
+            ):  # ``read`` will say why
+                async with limit:
+                    logs = (await self._agents.get(instance, PATH, query)).json()["logs"]
+                pages = {task: Lines.from_map(page) for task, page in logs.items()}
+                self._ahead |= {
+                    (task, container): pages[task] for task in tasks[instance.id] if task in pages
+                }
+
+        async with trio.open_nursery() as nursery:
+            for instance in filter(None, (state.instance(cluster, name) for name in tasks)):
+                for container in containers if instance.connected and instance.record.logs else ():
+                    nursery.start_soon(ask, instance, container)
 
     async def read_moved(
         self, cluster: str, task: str, container: str, wanted: Wanted, home: InstanceView

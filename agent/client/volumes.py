@@ -10,10 +10,10 @@ from typing import Any
 
 import trio
 
-from agent.client.reach import AgentAway, connect
-from agent.client.sessions import upgraded
+from agent.client.bulk import Remote
+from agent.client.reach import AgentAway
 from agent.sessions.command import CannotRun
-from agent.sessions.frames import FROM_AGENT, Frame, Kind
+from agent.sessions.frames import Frame, Kind
 from agent.volumes.archive import Checksum, piped
 from agent.volumes.channel import Channel
 from agent.volumes.serve import PATH, Operation, VolumeRequest
@@ -106,21 +106,18 @@ class VolumeClient:
         revision: int,
         labels: Mapping[str, str] | None = None,
     ) -> AsyncIterator[Channel]:
-        address, peer = instance.record.logs, f"the agent of instance {instance.id}"
         request = VolumeRequest(
             operation=operation, instance=instance.id, name=name, revision=revision, labels=labels or {}
         )
-        stream = await connect(self._access, address, instance.id)
         try:
-            yield Channel(
-                stream, FROM_AGENT, await upgraded(stream, request.pack(), peer, PATH, {"host": address})
-            )
+            async with Remote.at(self._access, instance.id, instance.record.logs, PATH).channel(
+                request
+            ) as channel:
+                yield channel
         except (VolumeError, CannotRun) as error:
             raise AgentFailed(
                 f"cannot {operation} volume {name} on instance {instance.id}: {error}"
             ) from None
-        finally:
-            await trio.aclose_forcefully(stream)
 
 
 async def read_output(channel: Channel, send: Send | None) -> None:

@@ -17,6 +17,7 @@ class Saved(Record):
     """What became of a task's directories."""
 
     output_bytes: int = 0
+    output_copy: str = ""
     checkpoint_bytes: int = 0
     failure: str = ""
     """Why the task has not succeeded, whatever its exit code: ``Name: message``."""
@@ -44,6 +45,7 @@ def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus
     status = replace(
         status,
         output_bytes=saved.output_bytes or None,
+        output_copy=saved.output_copy,
         checkpoint_bytes=saved.checkpoint_bytes or None,
         lost_inputs=saved.lost_inputs if status.stop_code is StopCode.TASK_FAILED_TO_START else {},
     )

@@ -67,6 +67,8 @@ class ContainerState:
     pull_started_at: float | None = None
     pull_stopped_at: float | None = None
     """Seconds since the epoch."""
+    used: tuple[float, int] | None = field(default=None, compare=False)
+    """Of a process that has ended: its CPU seconds, and the most bytes that it or one descendant had."""
 
     @property
     def pid(self) -> int:

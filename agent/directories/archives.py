@@ -16,14 +16,11 @@ from pathlib import Path
 from typing import IO
 
 from agent.host.trees import remove
+from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
 from journal.files import sync_path
 
-ENTRIES_MAX = 100_000
-"""Files, directories and links of one directory."""
-PATH_BYTES_MAX = 1024
-"""Of an entry. Unpacking goes by path, and all paths of a directory are kept in memory."""
 MIB = 1 << 20
 CHECKSUM_BYTES = 4
 
@@ -65,7 +62,7 @@ class _Rules:
             raise Invalid(f"has a path of more than {PATH_BYTES_MAX} bytes: {shown}")
         if member is None or member.sparse is not None or member.type not in _ALLOWED:
             raise Invalid(f"has a special file, {shown}: only files, directories and links are kept")
-        if member.issym() and not _stays_inside(member.linkname, depth=name.count("/") - 1):
+        if member.issym() and not stays_inside(member.linkname, depth=name.count("/") - 1):
             raise Invalid(f"has a link that may lead outside: {shown} -> {member.linkname[:200]!r}")
         if member.islnk() and self._kinds.get(member.linkname) != tarfile.REGTYPE:
             raise Invalid(f"has a hard link to something other than its files: {shown}")
@@ -78,13 +75,6 @@ class _Rules:
 
 
 _ALLOWED = (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE)
-
-
-def _stays_inside(target: str, depth: int) -> bool:
-    """Only a leading ``..`` is certain: after a name, which may be another link, it can be anywhere."""
-    parts = [part for part in target.split("/") if part not in ("", ".")]
-    ups = parts.count("..")
-    return not target.startswith("/") and ups <= depth and ".." not in parts[ups:]
 
 
 def pack(directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], None]) -> int:

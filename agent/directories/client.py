@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-import trio
-
-from agent.client.reach import AgentAway, connect
-from agent.client.sessions import upgraded
+from agent.client.bulk import Remote
+from agent.client.reach import AgentAway
 from agent.directories.model import ArchiveRequest, Source
 from agent.directories.serve import PATH
 from agent.sessions.command import CannotRun
@@ -33,16 +31,12 @@ async def download(
     reader: str = "",
 ) -> list[Source]:
     """Pass on one of ``model.batches``; return those that the agent does not have. Raises ``AgentAway``."""
-    peer, request = f"the agent of instance {instance}", ArchiveRequest.of(cluster, sources, reader)
-    stream = await connect(access, address, instance)
+    remote = Remote.at(access, instance, address, PATH)
     try:
-        first = await upgraded(stream, request.pack(), peer, PATH, {"host": address})
-        channel = Channel(stream, frozenset({Kind.OUTPUT, Kind.EXIT}), first)
-        return [source for source in sources if not await _receive(channel, source, take)]
+        async with remote.channel(ArchiveRequest.of(cluster, sources, reader)) as channel:
+            return [source for source in sources if not await _receive(channel, source, take)]
     except (VolumeError, CannotRun) as error:
-        raise AgentAway(f"{peer}: {error}") from None
-    finally:
-        await trio.aclose_forcefully(stream)
+        raise AgentAway(f"{remote.peer}: {error}") from None
 
 
 async def _receive(channel: Channel, source: Source, take: Take) -> bool:
@@ -54,6 +48,8 @@ async def _receive(channel: Channel, source: Source, take: Take) -> bool:
         if len(piece) >= PIECE_BYTES and offset + len(piece) < source.size:
             await take(source, offset, bytes(piece))
             offset, piece = offset + len(piece), bytearray()
+    if frame.kind is not Kind.EXIT:
+        raise VolumeError(f"protocol error: unexpected frame of kind {frame.kind}")
     is_whole = frame.number == 0 and offset + len(piece) == source.size
     if is_whole:
         await take(source, offset, bytes(piece))

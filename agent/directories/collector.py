@@ -89,6 +89,11 @@ class Collector:
             self._log.warning("job.data_not_collected", reason=str(error))
         return store.used + size <= store.limit(size)
 
+    async def team_of(self, job: str) -> str:
+        """Raises ``JournalError``."""
+        async with self._turn:
+            return (await self._teams_of([*{job, *self._teams}]))[job]
+
     async def _teams_of(self, jobs: Sequence[str]) -> dict[str, str]:
         unknown = [job for job in jobs if job not in self._teams]
         records = await self._read([keys.job(self._cluster, job) for job in unknown], READ_JOBS_MAX)

@@ -24,26 +24,32 @@ from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, m
 from agent.decide.disk import BYTES, claim_bytes
 from agent.decide.model import LocalTask
 from agent.directories.archives import MIB, Invalid, TooLarge, pack
+from agent.directories.copies import CopySender
 from agent.directories.fetcher import Fetcher, Lost
+from agent.directories.files import FileProvider
 from agent.directories.model import Archive, Content, Source
 from agent.directories.room import NEARLY_FULL, NoRoom, check_room, room_in
+from agent.directories.running import RunningCheckpoints
 from agent.directories.shared import SharedStore
 from agent.directories.sources import JobGone, Sources
 from agent.directories.store import Full, LocalStore
 from agent.host.job_directories import (
     BOOT,
     CHECKPOINT,
+    FILES,
     INPUTS,
     OUTPUT,
     VARIABLES,
     create_home,
+    has_files,
     home_of,
     is_of_this_boot,
 )
 from agent.host.trees import remove
+from agent.store.manifest import StoreError
 from agent.supervisor import write_json
 from cluster.codec import RecordInvalid
-from cluster.records import TaskStatus
+from cluster.records import StopCode, TaskStatus
 from cluster.records.tasks import JobTask
 from cluster.syntax import index_sets
 from journal.files import sync_path
@@ -85,6 +91,9 @@ class DirectoryKeeper:
     """Hears of a task for which ``finish`` has a status now."""
     nursery: trio.Nursery
     log: FilteringBoundLogger
+    files: FileProvider | None = None
+    running: RunningCheckpoints | None = None
+    copies: CopySender | None = None
     _fetches: dict[str, _Fetch] = field(default_factory=dict)
     _saved: dict[str, Saved | None] = field(default_factory=dict)
     _making_room: trio.Lock = field(default_factory=trio.Lock)
@@ -101,12 +110,17 @@ class DirectoryKeeper:
         try:
             with fetch.scope:
                 home = await self.fetcher.in_thread(partial(self._open, local))
+                if self.files is not None and (note := await self.files.provide(local, home)):
+                    self.log.warning("files.missing", task=local.id, job=task.job, reason=note)
+                    self.tell(local, note)
                 if problem := await self._provide_inputs(local.id, task, home):
                     return FAILED + problem
                 if task.attempt > 1 and not (home / CHECKPOINT).exists():
                     await self._provide_checkpoint(local, task, home)
                 return ""
             return STOPPED
+        except StoreError as error:
+            return f"{FAILED}cannot fetch the job's files: {_text(error)}"
         except (OSError, NoRoom, JobGone, RecordInvalid) as error:
             return f"{FAILED}cannot provide the task's directories: {_text(error)}"
         finally:
@@ -129,6 +143,7 @@ class DirectoryKeeper:
             if _has_entries(f"{home}/{OUTPUT}"):
                 raise OSError("the machine was restarted while the task ran")
             remove(home / INPUTS)
+            remove(home / FILES)
             (home / BOOT).unlink()
             create_home(home.parent)
         return home
@@ -189,11 +204,25 @@ class DirectoryKeeper:
         return f"the output of {step}[{index_sets.shown(by_step[step])}] is lost: {why}"
 
     async def _provide_checkpoint(self, local: LocalTask, task: JobTask, home: Path) -> None:
-        source = await self.sources.checkpoint(task)
-        if source and (lost := await self.fetcher.checkpoint(source, local.id, home / CHECKPOINT)):
-            line = f"starting without the checkpoint of attempt {source.archive.number}: {lost[source]}"
-            self.log.warning("checkpoint.lost", task=local.id, job=task.job, reason=lost[source])
-            self.tell(local, line)
+        source, notes = await self.sources.checkpoint(task), list[str]()
+
+        async def from_running(after: int) -> int:
+            running = self.running
+            return await running.restore(local, home / CHECKPOINT, after, notes.append) if running else 0
+
+        last = source.archive.number if source else 0
+        has_newer = await from_running(last)
+        if (
+            source
+            and not has_newer
+            and (lost := await self.fetcher.checkpoint(source, local.id, home / CHECKPOINT))
+        ):
+            notes.append(f"starting without the checkpoint of attempt {last}: {lost[source]}")
+            if earlier := await from_running(0):
+                notes.append(f"it has the one that attempt {earlier} saved while it ran")
+        if notes:
+            self.log.warning("checkpoint.lost", task=local.id, job=task.job, reason=notes[0])
+            self.tell(local, "; ".join(dict.fromkeys(notes)))
 
     # -- after the end --------------------------------------------------------------------
 
@@ -202,7 +231,7 @@ class DirectoryKeeper:
         if local.id not in self._saved:
             home = home_of(self.task_folder(local.id))
             is_idle = not local.needs_data and not any(_has_entries(f"{home}/{it}") for it in Content)
-            if is_idle and not os.path.lexists(f"{home}/{SAVED}"):
+            if is_idle and not has_files(local, home) and not os.path.lexists(f"{home}/{SAVED}"):
                 self._saved[local.id] = _before_saving(local, status, home)
             else:
                 self._saved[local.id] = None
@@ -229,11 +258,21 @@ class DirectoryKeeper:
                     await self._in_thread(partial(_write, home, saved))
             except OSError:
                 is_recorded = False  # the next agent may have to save them again
+        if self.copies is not None and (result := self._uncopied_result(local, status, saved)):
+            saved = replace(saved, output_copy=await self.copies.send(result, saved.output_bytes, local.id))
         if local.id in self._saved:
             self._saved[local.id] = saved
         self.finished(local.id)
         if is_recorded:
             await self._in_thread(partial(_clear, home))
+
+    def _uncopied_result(self, local: LocalTask, status: TaskStatus, saved: Saved) -> Archive | None:
+        """The copy is not written down: an agent that restarts before its report sends it again."""
+        task, has_exited = local.task.job, status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED
+        if task is None or not (task.is_result and has_exited and saved.output_bytes):
+            return None
+        archive = Archive(task.job, task.step, task.index, task.attempt, Content.OUTPUT)
+        return archive if self.store.find(archive, saved.output_bytes) else None  # or it is shared
 
     async def _save(self, local: LocalTask, content: Content, home: Path, saved: Saved) -> Saved:
         task = local.task.job

@@ -40,6 +40,8 @@ class Source(NamedTuple):
     archive: Archive
     instance: str
     size: int
+    copy: str = ""
+    """Another instance that was sent it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +56,7 @@ class ArchiveRequest(Record):
     numbers: tuple[int, ...]
     sizes: tuple[int, ...]
     reader: str = ""
-    """The task for which an agent asks."""
+    """The task for which an agent asks, or whose output it sends."""
 
     @classmethod
     def of(cls, cluster: str, sources: Sequence[Source], reader: str = "") -> ArchiveRequest:
@@ -102,7 +104,8 @@ def checkpoints(job: str, attempts: Iterable[Attempt]) -> list[Source]:
 
 def _source(job: str, attempt: Attempt, content: Content) -> Source:
     archive = Archive(job, attempt.step, attempt.index, attempt.number, content)
-    return Source(archive, attempt.instance, content.size_in(attempt))
+    copy = attempt.output_copy if content is Content.OUTPUT else ""
+    return Source(archive, attempt.instance, content.size_in(attempt), copy)
 
 
 def without_failed(sources: Iterable[Source], progress: StepProgress) -> list[Source]:
@@ -128,6 +131,11 @@ def is_needed(request: ArchiveRequest, reader: Attempt, step: Step) -> bool:
     if request.content is Content.CHECKPOINT:
         return request.step == step.name and is_own_index
     return any(it.step == request.step and not it.job and (is_own_index or not it.each) for it in step.after)
+
+
+def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:
+    own = Archive(request.job, attempt.step, attempt.index, attempt.number, Content.OUTPUT)
+    return [archive for archive, _size in request.archives()] == [own]
 
 
 def place_of(archive: Archive, count: int) -> str:

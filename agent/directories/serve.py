@@ -7,6 +7,7 @@ caller tries again: the archive may still be there.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -33,7 +34,8 @@ class ArchiveServer:
 
     journal: Journal
     cluster: str
-    store: Store
+    stores: Sequence[Store]
+    """On this machine."""
     shared: Store | None
     audit: Audit
     secure: bool
@@ -75,7 +77,8 @@ class ArchiveServer:
 
     async def _piece(self, archive: Archive, size: int, offset: int) -> bytes:
         """Return the next bytes of an archive; none if it is gone, or this machine's disk fails."""
-        with suppress(OSError):
-            if piece := await self.store.piece(archive, size, offset):
-                return piece
+        for store in self.stores:
+            with suppress(OSError):
+                if piece := await store.piece(archive, size, offset):
+                    return piece
         return await self.shared.piece(archive, size, offset) if self.shared else b""

@@ -56,7 +56,7 @@ class Sources:
         if stored is None:
             raise JobGone(f"job {task.job} no longer exists")
         job = self._jobs.get((task.job, stored.mod)) or Job.unpack(stored.value)
-        _remember(self._jobs, (task.job, stored.mod), job)
+        remember(self._jobs, (task.job, stored.mod), job)
         own, places = job.step(task.step), {}
         for name, progress in zip(names, progresses, strict=True):
             step = job.step(name)
@@ -81,7 +81,7 @@ class Sources:
                 read = _Read(
                     revision, await step_outputs(self._journal, self._cluster, job, step, range(count))
                 )
-            _remember(self._steps, (job, step), read)
+            remember(self._steps, (job, step), read)
             return read.sources
 
 
@@ -98,7 +98,7 @@ def _own(task: JobTask) -> range:
     return range(task.index, task.index + 1)
 
 
-def _remember(recent: dict[K, V], key: K, value: V) -> None:
+def remember(recent: dict[K, V], key: K, value: V) -> None:
     recent.pop(key, None)
     recent[key] = value
     if len(recent) > REMEMBERED_MAX:

@@ -132,6 +132,10 @@ class LocalStore(Store):
         growth = growth_max(*self._disk(leaving), self.used - self._used_while_roomy)
         return min(self.bytes_max, self.used + growth)
 
+    def shortage(self, size: int) -> int:
+        """Return by how much its disk is short of room for ``size`` more bytes."""
+        return size - spare_bytes(*self._disk(0))
+
     def collected(self) -> None:
         """What has expired is no credit for a later shortage: others may take its room."""
         self._used_while_roomy = min(self._used_while_roomy, self.used + self._awaited)

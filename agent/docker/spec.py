@@ -16,6 +16,7 @@ from agent.docker.network import joining, of_pause
 from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import own_address, variables_of
 from cluster.containers.runtimes import ATTACH_LABEL
+from cluster.network.names import named_after_task
 from cluster.records import (
     ContainerDefinition,
     HealthCheck,
@@ -120,6 +121,7 @@ def create_config(
     (``8000-8010/tcp``) the first of the host's ports.
     """
     check_fit(container)
+    container = named_after_task(container, local.id, local.task, local.definition)
     own = {**(environment or {}), "SYNOD_TASK": local.id, "SYNOD_CONTAINER": container.name}
     own.update(own_address(own, local.id, container.name))
     variables = {**own, **variables_of(local, container.name, image_variables)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -11,14 +12,18 @@ import trio
 
 from agent.control.loop import Agent
 from agent.decide.model import LocalTask
+from agent.directories import copies
 from agent.directories.collector import COLLECT_S, Collector
 from agent.directories.fetcher import Fetcher
+from agent.directories.files import FileProvider
 from agent.directories.keeper import DirectoryKeeper
+from agent.directories.running import RunningCheckpoints
 from agent.directories.serve import PATH, ArchiveServer
 from agent.directories.shared import SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import LocalStore
 from agent.features import Context, Feature
+from agent.features.store import Store
 from agent.host.folder import AgentFolder, FolderError, container_folder
 from agent.host.job_directories import NOTICE, home_of
 from agent.host.trees import remove
@@ -32,12 +37,13 @@ from cluster.records import DesiredStatus, TaskStatus
 from cluster.records.logs import group_of
 from journal.errors import JournalError
 
-ARCHIVES, SCRATCH = "jobs", "fetched"
+ARCHIVES, COPIES, SCRATCH = "jobs", "job-copies", "fetched"
 """In the agent's directory."""
+COLLECT_WAIT_S = 2.0
 
 
 class JobDirectories(Feature):
-    def __init__(self, context: Context, local: LocalStore) -> None:
+    def __init__(self, context: Context, local: LocalStore, of_others: LocalStore) -> None:
         super().__init__(context)
         options, folder, agent, journal = context.options, context.folder, context.agent, context.journal
         cluster, log, is_secure = options.cluster, context.log, context.access is not None
@@ -54,7 +60,23 @@ class JobDirectories(Feature):
             wait_s=options.job_data_wait_s,
             bytes_max=options.kept_job_bytes_max,
         )
-        self._collectors = [Collector(journal, cluster, store, log) for store in (local, shared) if store]
+        self._collectors = [Collector(journal, cluster, it, log) for it in (local, of_others, shared) if it]
+        self._bundles = bundles = context.feature(Store).keeper
+        self._copies = copies.CopyServer(
+            keeper=bundles, store=of_others, collector=self._collectors[1], audit=context.audit, log=log
+        )
+        self._files = FileProvider(bundles, folder.path, lambda: options.confine, options.job_data_wait_s)
+        self._running = RunningCheckpoints(
+            keeper=bundles,
+            task_folder=folder.task_folder,
+            has_stopped=lambda task: task not in agent.local or agent.has_stopped(task),
+            bytes_max=options.job_directory_bytes_max,
+            wait_s=options.job_data_wait_s,
+            wall=agent.wall,
+            log=log,
+        )
+        for task in agent.local.values():
+            self._running.watch(task)
         self._keeper = DirectoryKeeper(
             task_folder=folder.task_folder,
             sources=Sources(journal, cluster),
@@ -64,38 +86,58 @@ class JobDirectories(Feature):
             bytes_max=options.job_directory_bytes_max,
             links_inputs=options.runtime is RuntimeKind.DOCKER or options.confine,
             is_stopping=partial(_is_stopping, agent),
-            make_room=self._collectors[0].make_room,
+            make_room=self._make_room,
             tell=partial(_tell, folder.path),
             finished=agent.look_at,
             nursery=context.nursery,
             log=log,
+            files=self._files,
+            running=self._running,
+            copies=copies.CopySender(keeper=bundles, store=local, log=log),
         )
-        self._server = ArchiveServer(journal, cluster, local, shared, context.audit, secure=is_secure)
+        self._server = ArchiveServer(
+            journal, cluster, (local, of_others), shared, context.audit, secure=is_secure
+        )
 
     @classmethod
     async def open(cls, context: Context) -> Self:
         bytes_max = context.options.kept_job_bytes_max
-        return cls(context, await trio.to_thread.run_sync(_open_store, context.folder.path, bytes_max))
+        return cls(context, *await trio.to_thread.run_sync(_open_stores, context.folder.path, bytes_max))
 
     async def run(self) -> None:
         failed = partial(self.context.log.warning, "job.data_not_collected")
         for collector in self._collectors:
             collect = partial(_collect, self.context.agent, collector)
             self.context.nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
+        self.context.nursery.start_soon(self._running.run)
         await repeat(self._keeper.fetcher.trim, COLLECT_S, OSError, failed)
 
     async def drop_fetched(self) -> None:
-        """Delete the copies of inputs that no task is waiting for."""
+        """Delete the copies of inputs and files that no task is waiting for, then of others' results."""
         await self._keeper.fetcher.trim(self._keeper.fetcher.bytes_max)
+        with trio.move_on_after(COLLECT_WAIT_S), suppress(JournalError):
+            await self._bundles.collect(is_urgent=True)
+        await self._copies.give_way()
+
+    async def _make_room(self, size: int, team: str) -> bool:
+        with suppress(OSError):
+            await self._copies.give_way(size)
+        return await self._collectors[0].make_room(size, team)
 
     def is_fetching_for(self, task: str) -> bool:
         return self._keeper.is_fetching_for(task)
 
     def routes(self) -> Mapping[str, Route]:
-        return {PATH: Route(self._server.respond, roles=None)}
+        return {
+            PATH: Route(self._server.respond, roles=None),
+            copies.PATH: Route(self._copies.respond, roles=None),
+        }
+
+    def before_write(self, local: LocalTask) -> None:
+        self._running.watch(local)
 
     def needs_preparing(self, local: LocalTask) -> bool:
-        return local.needs_data
+        return local.needs_data or self._files.is_needed(local)
 
     async def prepare(self, local: LocalTask) -> str:
         return await self._keeper.provide(local)
@@ -108,11 +150,11 @@ class JobDirectories(Feature):
         await self._keeper.leave(local)
 
 
-def _open_store(folder: Path, bytes_max: int) -> LocalStore:
+def _open_stores(folder: Path, bytes_max: int) -> tuple[LocalStore, LocalStore]:
     try:
         remove(folder / SCRATCH)
         (folder / SCRATCH).mkdir(0o700, exist_ok=True)
-        return LocalStore(folder / ARCHIVES, bytes_max)
+        return LocalStore(folder / ARCHIVES, bytes_max), LocalStore(folder / COPIES, bytes_max)
     except OSError as error:
         raise FolderError(f"agent directory {folder} cannot be used: {error.strerror}") from error
 

@@ -15,23 +15,34 @@ from agent.logs.handover import Handover
 from agent.logs.intake import Intake
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Lines, Wanted
+from agent.logs.of_jobs import OF_JOBS_PART, JobLogs, Origin
+from agent.logs.parcels import parcel_of
 from agent.logs.preface import with_preface
 from agent.logs.retention import Limits
 from agent.logs.rules import read_rules
 from agent.logs.serve import PATHS, answering
+from agent.repeat import repeat
 from agent.serve.listener import Route
-from cluster.records.logs import GroupRules
+from cluster import keys
+from cluster.records.logs import GroupRules, group_of
+from journal.errors import JournalError
+
+KEEP_TRIES = 5
+JOBS_S, JOBS_A_READ = 600.0, 500
+"""How often it looks which jobs are gone."""
 
 
 class Logs(Feature):
     def __init__(self, context: Context, keeper: LogKeeper) -> None:
         super().__init__(context)
         self._keeper = keeper
+        self._of_jobs = JobLogs(context.folder.path, context.options.kept_logs_bytes_max // OF_JOBS_PART)
         handover = Handover(
             keeper=keeper,
             read=self._read,
+            of_jobs=self._of_jobs,
             read_rules=partial(read_rules, context.journal),
-            others=answering(self._read, self.knows, keeper.kept),
+            others=answering(self._read, keeper.kept),
             instance=context.agent.instance,
             is_secure=context.access is not None,
             keeps_logs=context.options.kept_logs_bytes_max > 0,
@@ -60,13 +71,45 @@ class Logs(Feature):
         return cls(context, keeper)
 
     async def run(self) -> None:
+        failed = partial(self.context.log.warning, "logs.not_pruned")
+        self.context.nursery.start_soon(repeat, self._forget_jobs, JOBS_S, (JournalError, OSError), failed)
         await self._intake.run(self.context.journal, self.context.log)
+
+    async def _forget_jobs(self) -> None:
+        """A job that has run has a status, which is much smaller than the job."""
+        await self.context.agent.presence.has_connected.wait()  # until then another journal may answer
+        jobs, gone = await trio.to_thread.run_sync(self._of_jobs.jobs), list[str]()
+        for start in range(0, len(jobs), JOBS_A_READ):
+            page = jobs[start : start + JOBS_A_READ]
+            wanted = [keys.job_status(self.context.agent.cluster, job) for job in page]
+            records = (await self.context.journal.get_many(wanted)).records
+            gone += (job for job, record in zip(page, records, strict=True) if record is None)
+        await trio.to_thread.run_sync(self._of_jobs.drop, gone)
 
     def routes(self) -> Mapping[str, Route]:
         return dict.fromkeys(PATHS, Route(self._intake.respond))
 
     async def before_removal(self, local: LocalTask) -> None:
+        if local.task.job is not None and self.context.options.kept_logs_bytes_max:
+            for tries in range(1, KEEP_TRIES + 1):  # each read collects more of a large log of Docker's
+                try:
+                    await self._keep(local, local.task.job.job)
+                    break
+                except OSError as error:
+                    if tries == KEEP_TRIES:  # the task's own files may be what fills the disk
+                        self.context.log.warning("logs.not_kept", task=local.id, reason=str(error))
         await self._keeper.leave(local)
+
+    async def _keep(self, local: LocalTask, job: str) -> None:
+        agent = self.context.agent
+        states = [agent.machine.containers.get((local.id, each.name)) for each in local.containers]
+        has_failed = any(state is None or state.exit_code != 0 or state.reason for state in states)
+        for container, state in zip(local.containers, states, strict=True):
+            if state and state.started_at and not group_of(container):  # a group has its own retention
+                parcel = await parcel_of(partial(self._keeper.read, local.id, container.name))
+                ended_ms = round(1000 * (state.stopped_at or state.started_at))
+                origin = Origin(local.id, container.name, job, local.task.team, has_failed, ended_ms)
+                await trio.to_thread.run_sync(self._of_jobs.put, origin, parcel)
 
     def knows(self, task: str, name: str) -> bool:
         """Say whether a container is, or was, of a task here."""
@@ -74,7 +117,9 @@ class Logs(Feature):
             return self._keeper.has(task, name)
         return any(container.name == name for container in local.definition.container_definitions)
 
-    async def _read(self, task: str, container: str, wanted: Wanted) -> Lines:
+    async def _read(self, task: str, container: str, wanted: Wanted) -> Lines | None:
+        if not self.knows(task, container):
+            return await trio.to_thread.run_sync(self._of_jobs.read, task, container, wanted)
         return await self._keeper.read(self.context.agent.host_of(task), container, wanted)
 
 

@@ -10,6 +10,7 @@
 ``trash/``                              large directories of removed tasks, until they are deleted
 ``ballast/``                            room set aside for the journal (``agent.decide.ballast``)
 ``jobs/``, ``fetched/``                 jobs' outputs and checkpoints (``agent.directories``)
+``job-copies/``                        the results of other machines
 ``fetcher/``                            what fetches a container's files (``agent.mesos.kit``)
 ``usage.history``                       a day of tasks' usage (``cluster.measure.frames``)
 ``logs/<task>.<container>/``            a log stream (``agent.logs.store``)

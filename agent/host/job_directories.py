@@ -1,4 +1,4 @@
-"""Where a task of a job has its three directories. ``agent.directories`` fills and saves them.
+"""Where a task of a job has its directories. ``agent.directories`` fills and saves them.
 
 They are below ``tasks/<task>/.job/``. That directory decides who gets to them; they themselves are open to
 any user, because only an image knows which user its container runs as.
@@ -14,8 +14,8 @@ from pathlib import Path
 from agent.decide.model import LocalTask
 from agent.supervisor import boot_id
 
-CHECKPOINT, OUTPUT, INPUTS = "checkpoint", "output", "inputs"
-VARIABLES = {CHECKPOINT: "SYNOD_CHECKPOINT", OUTPUT: "SYNOD_OUTPUT", INPUTS: "SYNOD_INPUTS"}
+CHECKPOINT, OUTPUT, INPUTS, FILES = "checkpoint", "output", "inputs", "files"
+VARIABLES = {name: f"SYNOD_{name.upper()}" for name in (CHECKPOINT, OUTPUT, INPUTS, FILES)}
 IN_CONTAINER = "/synod"
 BOOT = "boot"
 """A link that names the boot of the machine in which the directories were created."""
@@ -35,7 +35,7 @@ def home_of(task_folder: Path) -> Path:
 
 
 def create_home(task_folder: Path) -> Path:
-    """Create the directory above the three, unless it exists. Raises ``OSError``."""
+    """Create the directory above them, unless it exists. Raises ``OSError``."""
     home = home_of(task_folder)
     with suppress(FileExistsError):
         home.mkdir(0o700)
@@ -60,12 +60,17 @@ def create(local: LocalTask, task_folder: Path) -> dict[str, str]:
     if not local.has_directories:
         return {}
     home = create_home(task_folder)
-    paths = {name: f"{home}/{name}" for name in VARIABLES}
+    paths = {name: f"{home}/{name}" for name in (CHECKPOINT, OUTPUT, INPUTS)}
     for name, path in paths.items():
         with suppress(FileExistsError):
             os.mkdir(path)  # noqa: PTH102
             os.chmod(path, 0o555 if name == INPUTS else 0o777)  # noqa: PTH101
-    return paths
+    return paths | ({FILES: f"{home}/{FILES}"} if has_files(local, home) else {})
+
+
+def has_files(local: LocalTask, home: Path) -> bool:
+    """Say whether a task has got a copy of its job's files."""
+    return bool(local.task.job and local.task.job.files) and os.access(f"{home}/{FILES}", os.F_OK)
 
 
 def for_process(

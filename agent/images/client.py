@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from functools import partial
 
 import trio
 
-from agent.client.reach import AgentAway, connect
-from agent.client.sessions import upgraded
+from agent.client.bulk import Remote
+from agent.client.reach import AgentAway
 from agent.client.volumes import read_output, upload
 from agent.images.archive import ImageError
 from agent.images.serve import PATH, ImageRequest, Operation
 from agent.sessions.command import CannotRun
-from agent.sessions.frames import FROM_AGENT, Kind
+from agent.sessions.frames import Kind
 from agent.volumes.channel import Channel
 from agent.volumes.store import Receive, Send, VolumeError
 from journal.security.access import Access
@@ -25,17 +23,8 @@ SILENT_S_MAX = 600.0
 """An engine packs a whole image before it sends any of it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Keeper:
-    """An agent that keeps images. Methods raise ``ImageError``.
-
-    ``connect`` opens a connection to it, or to an API that stands in for it. ``target`` returns the path and
-    the headers of a request with a given body.
-    """
-
-    instance: str
-    connect: Callable[[], Awaitable[trio.abc.Stream]]
-    target: Callable[[bytes], tuple[str, Mapping[str, str]]]
+class Keeper(Remote):
+    """An agent that keeps images. Methods raise ``ImageError``."""
 
     async def has(self, image: str, *, renew: bool = False) -> bool:
         """``renew``: it is to count as the latest of its service there."""
@@ -65,22 +54,17 @@ class Keeper:
     async def _open(
         self, operation: Operation, image: str, limit_s: float
     ) -> AsyncIterator[tuple[Channel, trio.CancelScope]]:
-        request = ImageRequest(operation=operation, instance=self.instance, image=image).pack()
-        peer = f"the agent of instance {self.instance}"
+        request = ImageRequest(operation=operation, instance=self.instance, image=image)
         try:
-            stream = await self.connect()
-            try:
+            async with self.channel(request) as channel:
                 with trio.fail_after(limit_s) as timeout:
-                    received = await upgraded(stream, request, peer, *self.target(request))
-                    yield Channel(stream, FROM_AGENT, received), timeout
-            finally:
-                await trio.aclose_forcefully(stream)
+                    yield channel, timeout
         except AgentAway as error:
             raise ImageError(str(error)) from None
         except (VolumeError, CannotRun, trio.TooSlowError) as error:
-            raise ImageError(f"{peer}: {str(error) or 'it does not answer'}") from None
+            raise ImageError(f"{self.peer}: {str(error) or 'it does not answer'}") from None
 
 
 def at_agent(access: Access | None, instance: str, address: str) -> Keeper:
     """Return an agent that is asked at its own port. ``access``: as whom."""
-    return Keeper(instance, partial(connect, access, address, instance), lambda _: (PATH, {"host": address}))
+    return Keeper.at(access, instance, address, PATH)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
@@ -10,18 +9,15 @@ from weakref import WeakValueDictionary
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.client.instances import registered
 from agent.docker.api import DockerError
 from agent.docker.failures import Failed
 from agent.images.archive import ImageError
 from agent.images.client import Keeper, at_agent
 from agent.images.store import ImageStore
-from cluster import keys
-from cluster.codec import RecordInvalid
 from cluster.containers.images import keepers
-from cluster.records import ContainerInstance
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.offers import prefix_range
 from journal.security.access import Access
 
 ASKED_AT_ONCE = 16
@@ -64,11 +60,7 @@ class Fetcher:
         )
 
     async def _others(self, image: str) -> list[Keeper]:
-        prefix = keys.within(self.cluster, keys.Kind.INSTANCE)
-        instances = {}
-        for key, record in (await self.journal.scan(*prefix_range(prefix))).items:
-            with suppress(RecordInvalid):
-                instances[key.removeprefix(prefix).decode()] = ContainerInstance.unpack(record.value)
+        instances = await registered(self.journal, self.cluster)
         instances.pop(self.instance, None)
         return [at_agent(self.access, *each) for each in keepers(image, instances.items())]
 

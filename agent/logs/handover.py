@@ -23,6 +23,7 @@ import trio
 from agent.logs.archive import Kept
 from agent.logs.keeper import LogKeeper, ReadRules
 from agent.logs.lines import Lines, Wanted
+from agent.logs.of_jobs import JobLogs
 from agent.logs.parcels import Parcel, parcel_of
 from agent.logs.pushed import FIELD_MAX
 from agent.logs.serve import MOVED_PATH, PARCELS_PATH, STREAMS_PATH, Read
@@ -33,6 +34,8 @@ from journal.http import Reply, Request, Respond, json_reply, text
 from journal.security.identity import Role
 
 NAME_CHARACTERS_MAX = 2048
+JOB_LOGS_MAX = 3_000
+"""Of removed tasks. To move more would keep a machine that is paid for."""
 
 
 class _NotHere(Exception):
@@ -45,6 +48,7 @@ class Handover:
 
     keeper: LogKeeper
     read: Read
+    of_jobs: JobLogs
     read_rules: ReadRules
     others: Respond
     instance: str
@@ -84,7 +88,7 @@ class Handover:
     async def _read(self, query: Mapping[str, str], wanted: Wanted) -> Lines:
         task, container = (check_name(query.get(name, ""), name) for name in ("task", "container"))
         if not query.get("cluster"):
-            return await self.read(task, container, wanted)
+            return await self.read(task, container, wanted) or Lines((), wanted.after)
         page = await self.keeper.read_moved(query["cluster"], task, container, wanted)
         if page is None:
             raise _NotHere
@@ -92,7 +96,9 @@ class Handover:
 
     async def _give(self, query: Mapping[str, str]) -> Reply:
         if "task" not in query:
-            return json_reply({"streams": [kept.to_map() for kept in self.keeper.everything()]})
+            logs = self.keeper.everything()
+            logs += await trio.to_thread.run_sync(self.of_jobs.worthiest, JOB_LOGS_MAX)
+            return json_reply({"streams": [kept.to_map() for kept in logs]})
         parcel = await parcel_of(partial(self._read, query))
         return Reply(msgpack.packb(parcel), HTTPStatus.OK, "application/msgpack")
 

@@ -1,20 +1,21 @@
 """Serves what an agent's containers wrote to whoever reads the cluster's logs. It tells, and changes nothing.
 
-``GET /v1/logs?task=…&container=…`` with the parameters of ``agent.logs.lines.Wanted``; ``GET
-/v1/streams?group=…&prefix=…``: which log streams are stored. It listens where the
-journal reaches this machine, unless told otherwise: on loopback where the journal is there.
+``GET /v1/logs?task=…&container=…`` takes the parameters of ``agent.logs.lines.Wanted``; with ``tasks=…,…`` it
+returns those of their logs that are small, whole. ``GET /v1/streams?group=…&prefix=…`` lists the stored
+streams. It listens where the journal reaches this machine, unless told otherwise.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.logs.lines import Lines, Wanted
+from agent.logs.lines import BYTES_MAX, Lines, Wanted
 from cluster.keys import NameInvalid, check_name
 from cluster.peers import listen_for_peers
 from journal.http import Reply, Request, Respond, json_reply, text
@@ -27,9 +28,10 @@ PARCELS_PATH, MOVED_PATH = "/v1/parcels", "/v1/moved"
 """See ``agent.logs.handover``."""
 PATHS = (PATH, STREAMS_PATH, PUSHED_PATH, COUNTS_PATH, PARCELS_PATH, MOVED_PATH)
 OFF = "off"
+SMALL_LOGS_MAX, SMALL_LINES_MAX, SMALL_S_MAX = 100, 500, 3.0
 
-Read = Callable[[str, str, Wanted], Awaitable[Lines]]
-"""Reads the lines of (task, container). Raises ``OSError`` where they cannot be read at present."""
+Read = Callable[[str, str, Wanted], Awaitable[Lines | None]]
+"""Reads the lines of (task, container); None if that is not here. Raises ``OSError``."""
 KeptStreams = Callable[[str, str], Sequence[Mapping[str, Any]]]
 """Returns the stored streams: of a group ("": of all), with names that begin so."""
 
@@ -38,8 +40,20 @@ async def not_found(_request: Request) -> Reply:
     return text(f"not found: there are {PATH} and {STREAMS_PATH}", HTTPStatus.NOT_FOUND)
 
 
-def answering(read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStreams) -> Respond:
-    """Return what answers requests. ``knows`` says whether a (task, container) is here."""
+def answering(read_lines: Read, kept: KeptStreams) -> Respond:
+    """Return what answers requests."""
+
+    async def small_logs(tasks: Sequence[str], container: str) -> Reply:
+        logs, size = {}, 0
+        with trio.move_on_after(SMALL_S_MAX):
+            for task in tasks:
+                with suppress(OSError):
+                    page = await read_lines(task, container, Wanted(limit=SMALL_LINES_MAX))
+                    if page is not None and not page.more:
+                        logs[task], size = page.to_map(), size + sum(len(line.data) for line in page.lines)
+                if size > BYTES_MAX:
+                    break
+        return json_reply({"logs": logs})
 
     async def respond(request: Request) -> Reply:
         if request.path not in (PATH, STREAMS_PATH):
@@ -50,17 +64,20 @@ def answering(read_lines: Read, knows: Callable[[str, str], bool], kept: KeptStr
         if request.path == STREAMS_PATH:
             return json_reply({"streams": kept(query.get("group", ""), query.get("prefix", ""))})
         try:
-            task = check_name(query.get("task", ""), "task")
             container = check_name(query.get("container", ""), "container")
+            if "tasks" in query:
+                tasks = query["tasks"].split(",")[:SMALL_LOGS_MAX]
+                return await small_logs([check_name(task, "task") for task in tasks], container)
+            task = check_name(query.get("task", ""), "task")
             wanted = Wanted.from_query(query)
         except (NameInvalid, ValueError) as error:
             return text(str(error), HTTPStatus.BAD_REQUEST)
-        if not knows(task, container):
-            return text(f"task {task} has no container {container} here", HTTPStatus.NOT_FOUND)
         try:
             found = await read_lines(task, container, wanted)
         except OSError as error:
             return text(f"the log cannot be read: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
+        if found is None:
+            return text(f"task {task} has no container {container} here", HTTPStatus.NOT_FOUND)
         return json_reply(found.to_map())
 
     return respond

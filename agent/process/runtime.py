@@ -445,6 +445,7 @@ def _ended(folder: Path) -> ContainerState | None:
         runtime_id=str(process["pid"]) if process else None,
         started_at=end.get("startedAt"),
         stopped_at=end.get("stoppedAt"),
+        used=tuple(end["used"]) if end.get("used") else None,
     )
 
 

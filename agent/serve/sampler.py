@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -94,10 +94,15 @@ class Sampler:
             for kind, total in totals.items()
         ]
 
-    def _watch(self) -> None:
+    async def count_jobs(self) -> dict[Key, Counted]:
+        """Read the containers of jobs' tasks. Not beside ``sample``: use a sampler of its own."""
+        self._watch(lambda task: task in self.agent.local and self.agent.local[task].task.job is not None)
+        return await self._count()
+
+    def _watch(self, is_wanted: Callable[[str], bool] = bool) -> None:
         watched = {}
         for (task, container), state in self.agent.machine.containers.items():
-            if state.phase is Phase.RUNNING and state.runtime_id:
+            if state.phase is Phase.RUNNING and state.runtime_id and is_wanted(task):
                 key = task, container, state.runtime_id, state.started_at
                 watched[key] = self._watched.get(key) or self._new(task, container, state)
         self._watched = watched

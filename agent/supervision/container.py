@@ -125,7 +125,18 @@ def start(
             return
         answer()
         code = _watch(child, output, log, folder)
-        _finish(shared.redo, folder, spec, process, code, output, log)
+        _finish(shared.redo, folder, spec, {**process, **_used(child, spec)}, code, output, log)
+
+
+def _used(child: Child, spec: dict[str, Any]) -> dict[str, Any]:
+    """A process's peak includes the supervisor's, from before its exec. A group's includes the file cache."""
+    assert child.used is not None
+    peak = child.used.ru_maxrss * 1024
+    if events := spec.get("memoryEvents"):
+        name = "memory.peak" if events.endswith(".events") else "memory.max_usage_in_bytes"
+        with suppress(OSError, ValueError):
+            peak = min(peak, int(read_bytes(f"{os.path.dirname(events)}/{name}")))
+    return {"used": (child.used.ru_utime + child.used.ru_stime, peak)}
 
 
 def adopt(shared: Shared, folder: str, answer: Callable[[], None]) -> None:
@@ -314,7 +325,7 @@ def _finish(
     log: Log,
 ) -> None:
     """Kill what is left of a container, copy its last output, and record its end."""
-    end: dict[str, Any] = {"exitCode": code, "startedAt": process["startedAt"]}
+    end: dict[str, Any] = {"exitCode": code, "startedAt": process["startedAt"], "used": process.get("used")}
     if code is None:
         end["reason"] = SUPERVISOR_KILLED
     elif (reason := after_oom_kill(code)) and killed_for_memory(spec):

@@ -15,7 +15,6 @@ import re
 import resource
 import signal
 import subprocess
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
@@ -55,11 +54,20 @@ class Child:
     """A process at its gate, and after it."""
 
     pid: int
-    reap: Callable[[], int]
-    """Waits for it; returns its exit code, or the negative of a signal."""
     gate: int
     failed: int = -1
     """A pipe on which a forked child says why it cannot execute."""
+    process: subprocess.Popen[bytes] | None = None
+    used: resource.struct_rusage | None = None
+    """Once it is reaped: with the descendants that were waited for."""
+
+    def reap(self) -> int:
+        """Wait for it; return its exit code, or the negative of a signal."""
+        _, status, self.used = os.wait4(self.pid, 0)
+        code = os.waitstatus_to_exitcode(status)
+        if self.process is not None:  # or it would wait again, for whichever process has that pid then
+            self.process.returncode = code
+        return code
 
     def release(self) -> None:
         """Let it execute. Raises ``Refused``."""
@@ -147,7 +155,7 @@ def _spawn(spec: dict[str, Any], waits: int, gate: int, output: Output) -> Child
         )
     except (OSError, ValueError):
         return None  # the other way says what is wrong
-    return Child(process.pid, process.wait, gate)
+    return Child(process.pid, gate, process=process)
 
 
 @cache
@@ -199,7 +207,7 @@ def _fork(spec: dict[str, Any], waits: int, gate: int, output: Output, network: 
         raise
     finally:
         os.close(fails)
-    return Child(pid, lambda: os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), gate, failed)
+    return Child(pid, gate, failed)
 
 
 def _run_child(

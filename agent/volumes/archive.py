@@ -44,7 +44,7 @@ async def pack(directory: Path, send: Send) -> None:
     """Send a directory. Links are not followed; sockets are left out."""
 
     def run() -> None:
-        writer = _Writer(send)
+        writer = Writer(send)
         write_tar(directory.resolve(), cast(IO[bytes], writer), lambda _name, _member: None)
         writer.flush()
 
@@ -98,7 +98,7 @@ def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
 
 async def unpack(parent: Path, receive: Receive) -> None:
     """Unpack a stream into ``parent/data``, with owners and modes, and nothing outside of it."""
-    await _in_thread(lambda: extract(parent, cast(IO[bytes], _Reader(receive)), lambda _member: None))
+    await _in_thread(lambda: extract(parent, cast(IO[bytes], Reader(receive)), lambda _member: None))
 
 
 def extract(parent: Path, file: IO[bytes], check: Callable[[tarfile.TarInfo], None]) -> None:
@@ -191,7 +191,7 @@ def _confined(
 
 
 def _reading(receive: Receive) -> tarfile.TarFile:
-    return tarfile.open(fileobj=cast(IO[bytes], _Reader(receive)), mode="r|", bufsize=TAR_BUFFER_BYTES)
+    return tarfile.open(fileobj=cast(IO[bytes], Reader(receive)), mode="r|", bufsize=TAR_BUFFER_BYTES)
 
 
 async def _in_thread(run: Callable[[], T]) -> T:
@@ -203,7 +203,9 @@ async def _in_thread(run: Callable[[], T]) -> T:
         raise VolumeError(str(error)) from None
 
 
-class _Writer:
+class Writer:
+    """A file for a thread, over a stream."""
+
     def __init__(self, send: Send) -> None:
         self._send = send
         self._buffer = bytearray()
@@ -219,7 +221,9 @@ class _Writer:
         trio.from_thread.run(self._send, piece)
 
 
-class _Reader:
+class Reader:
+    """The same the other way."""
+
     def __init__(self, receive: Receive) -> None:
         self._receive = receive
         self._buffer = bytearray()

@@ -6,7 +6,7 @@
 ``submit``       from SubmitJob to a ``Job`` of one step; ``choice``: in which environment
 ``as_target``    the same for an event rule
 ``jobs``         describing, listing and ending them; ``statuses`` and ``present``: the way back
-``rights``       what each operation needs
+``rights``       what each operation needs; ``team_names``: a team's definitions under any name
 ===============  ==========================================================================
 """
 
@@ -17,6 +17,8 @@ from api.aws.parameters import handlers_in
 from api.batch import definitions, environments, jobs, policies, queues, rights, submit, tags
 from api.batch.arns import BatchArns
 from api.batch.sweep import Sweep
+from api.batch.team_names import with_stored_names
+from api.bundles.upkeep import BundleUpkeep
 from api.core.calls import Background, Service
 
 SERVICE = Service(
@@ -26,10 +28,11 @@ SERVICE = Service(
     arns=BatchArns,
     permissions=rights.PERMISSIONS,
     rights=rights.RIGHTS,
+    rewrite=with_stored_names,
     errors={
         errors.INVALID: "ClientException",
         errors.UNSUPPORTED: "ClientException",
         errors.SERVER: "ServerException",
     },
-    background=lambda api: Background([Sweep(api.settings)]),
+    background=lambda api: Background([Sweep(api.settings), BundleUpkeep(api.settings.sweep_interval_s)]),
 )

@@ -8,6 +8,7 @@ from typing import Any
 
 from api.aws.errors import invalid, shortened
 from api.batch.checks import Json, record_of, refuse
+from cluster.containers.runtimes import CONTAINER_FIRST, RUNTIME_LABEL
 from cluster.records import ContainerDefinition, ContainerOverride, TaskDefinition
 from cluster.records.logs import AWSLOGS
 
@@ -74,7 +75,7 @@ def task_definition(name: str, properties: Json, log_group: str, **fields: Any) 
     if (gib := (properties.get("ephemeralStorage") or {}).get("sizeInGiB") or 0) < 0:
         raise invalid(f"containerProperties.ephemeralStorage: expected a size in GiB, got {gib}.")
     params = as_ecs(name, properties, log_group)
-    params["containerDefinitions"][0] |= resources
+    params["containerDefinitions"][0] |= {**resources, "dockerLabels": {RUNTIME_LABEL: CONTAINER_FIRST}}
     return record_of(TaskDefinition, params | fields)
 
 

@@ -10,9 +10,10 @@ from api.aws import tags
 from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
 from api.batch import containers, find
-from api.batch.arns import DEFINITION, check_new_name, numbered
+from api.batch.arns import DEFINITION, numbered
 from api.batch.calls import NAMED_MAX, Call
 from api.batch.checks import Json, record_of, refuse, unsupported
+from api.batch.team_names import SHORT_NAME, shown_name
 from api.core.calls import commits
 from api.ecs.log_groups import check_log_options
 from api.ecs.run_task import ALWAYS_EXEC
@@ -55,7 +56,10 @@ _REFUSED = {
 
 def log_group_for(call: Call, name: str) -> str:
     """Permissions are on whole log groups, so a team's jobs write to one of the team's own by default."""
-    return containers.LOG_GROUP if call.api.teams.owner(name) in ("", "*") else f"/ecs/{name}"
+    team = call.api.teams.owner(name)
+    if team in ("", "*"):
+        return containers.LOG_GROUP
+    return f"/ecs/{team if call.get(SHORT_NAME) else name}"  # engines have a name for each task
 
 
 @acts_on(
@@ -73,7 +77,7 @@ def log_group_for(call: Call, name: str) -> str:
     refused=f"{' '.join(_REFUSED)} containerProperties.instanceType",
 )
 async def register_job_definition(call: Call) -> Json:
-    name = check_new_name("jobDefinitionName", call.get("jobDefinitionName"))
+    name = call.get("jobDefinitionName")
     if call.get("type") != "container":
         raise unsupported(f"type {call.get('type')}", ONE_CONTAINER)
     refuse(call.params, _REFUSED)
@@ -98,6 +102,7 @@ async def register_job_definition(call: Call) -> Json:
         platform_capabilities=tuple(call.get("platformCapabilities", ())),
         settings=record_of(JobSettings, settings),
         tags=tags.merge({}, call.get("tags", {})),
+        short_name=call.get(SHORT_NAME, ""),
     )
 
     def decide(state: ClusterState) -> tuple[Offer, int]:
@@ -110,7 +115,7 @@ async def register_job_definition(call: Call) -> Json:
 
     revision = await call.change(decide)
     arn = call.arns.definition(name, revision)
-    return {"jobDefinitionName": name, "jobDefinitionArn": arn, "revision": revision}
+    return {"jobDefinitionName": shown_name(call, name), "jobDefinitionArn": arn, "revision": revision}
 
 
 @acts_on("jobDefinition")
@@ -157,7 +162,7 @@ def _status(record: JobDefinition) -> str:
 
 def _shown(call: Call, record: JobDefinition) -> dict[str, Any]:
     return {
-        "jobDefinitionName": record.name,
+        "jobDefinitionName": shown_name(call, record.name),
         "jobDefinitionArn": call.arns.definition(record.name, record.revision),
         "revision": record.revision,
         "status": _status(record),

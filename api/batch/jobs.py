@@ -16,6 +16,7 @@ from api.batch.checks import Json, refuse, unsupported
 from api.batch.find import BatchJob
 from api.batch.rights import may_see, visible_job
 from api.batch.statuses import Status, Statuses, status_of, statuses_of
+from api.batch.team_names import shown_name
 from api.core.calls import commits
 from cluster.batch.jobs import ended_attempts
 from cluster.offers import jobs as job_offers
@@ -89,7 +90,7 @@ async def list_jobs(call: Call) -> Json:
 def _of_queue(call: Call) -> tuple[list[BatchJob], Json]:
     name, _ = find.require_queue(call.state, call.get("jobQueue"))
     filters, status = call.limited("filters", 1, least=0), call.get("jobStatus")
-    tests = [_filter(each.get("name") or "", each.get("values") or ()) for each in filters]
+    tests = [_filter(call, each.get("name") or "", each.get("values") or ()) for each in filters]
     if not filters or (status and filters[0]["name"] == SHARE_FILTER):  # as on AWS, other filters override it
         wanted = status or Status.RUNNING
         tests.append(lambda job: status_of(job, statuses_of(call.state, job.view)) == wanted)
@@ -103,15 +104,15 @@ def _of_queue(call: Call) -> tuple[list[BatchJob], Json]:
     )
 
 
-def _filter(name: str, values: Iterable[str]) -> Callable[[BatchJob], bool]:
+def _filter(call: Call, name: str, values: Iterable[str]) -> Callable[[BatchJob], bool]:
     """Return the test of one of ListJobs' filters: a job must fit one of its values."""
-    tests = [_test(name, value) for value in values]
+    tests = [_test(call, name, value) for value in values]
     if not tests:
         raise invalid("filters: values cannot be empty.")
     return lambda job: any(test(job) for test in tests)
 
 
-def _test(name: str, value: str) -> Callable[[BatchJob], bool]:
+def _test(call: Call, name: str, value: str) -> Callable[[BatchJob], bool]:
     def fits(pattern: str, text: str) -> bool:
         return text.startswith(pattern[:-1]) if pattern.endswith("*") else text == pattern
 
@@ -124,7 +125,11 @@ def _test(name: str, value: str) -> Callable[[BatchJob], bool]:
         case "JOB_DEFINITION":
             pattern, revision = numbered(DEFINITION, value)
             return lambda job: (
-                fits(pattern, job.submission.definition) and revision in (None, job.submission.revision)
+                (
+                    fits(pattern, stored := job.submission.definition)
+                    or fits(pattern, shown_name(call, stored))
+                )
+                and revision in (None, job.submission.revision)
             )
         case "SHARE_IDENTIFIER":
             return lambda job: job.submission.share_identifier == value

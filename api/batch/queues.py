@@ -11,11 +11,11 @@ from api.aws.parameters import acts_on
 from api.batch import find
 from api.batch.arns import ENVIRONMENT, POLICY, QUEUE, check_new_name, name_of
 from api.batch.calls import Call, among, check_room
-from api.batch.checks import Json, refuse, unsupported
+from api.batch.checks import Json, record_of, refuse, unsupported
 from api.core.calls import commits
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if
-from cluster.records.batch import JobQueue, QueueEnvironment
+from cluster.records.batch import JobQueue, QueueEnvironment, TimeLimit
 from cluster.state import ClusterState
 from journal.offers import Offer
 from journal.types import Revision
@@ -23,10 +23,12 @@ from journal.types import Revision
 QUEUES_MAX = 1_000
 QUEUE_ENVIRONMENTS_MAX = 3
 
-_CHANGEABLE = "state priority schedulingPolicyArn computeEnvironmentOrder(order computeEnvironment)"
+TIME_LIMITS_MAX = 10
+
+_CHANGEABLE = """state priority schedulingPolicyArn computeEnvironmentOrder(order computeEnvironment)
+    jobStateTimeLimitActions(reason state maxTimeSeconds action)"""
 _REFUSED = {
     "serviceEnvironmentOrder": "there are no service environments",
-    "jobStateTimeLimitActions": "jobs wait until they are cancelled, and statusReason says why they wait",
 }
 
 
@@ -68,6 +70,9 @@ def _put(call: Call, state: ClusterState, name: str, queue: JobQueue, revision: 
     queue = replace(queue, priority=call.get("priority", queue.priority))
     if call.get("state"):
         queue = replace(queue, enabled=call.get("state") == "ENABLED")
+    if "jobStateTimeLimitActions" in call.params:
+        limits = call.limited("jobStateTimeLimitActions", TIME_LIMITS_MAX, least=0)
+        queue = replace(queue, time_limits=tuple(record_of(TimeLimit, each) for each in limits) or None)
     if call.get("schedulingPolicyArn"):
         policy, at = find.require_policy(state, call.get("schedulingPolicyArn"))
         queue = replace(queue, scheduling_policy=policy)
@@ -148,6 +153,6 @@ def _queue(call: Call, name: str, queue: JobQueue) -> dict[str, Any]:
             {"order": it.order, "computeEnvironment": call.arns.of(ENVIRONMENT, it.runs_in)}
             for it in queue.choices
         ],
-        "jobStateTimeLimitActions": [],
+        "jobStateTimeLimitActions": [each.to_map() for each in queue.time_limits or ()],
         "tags": queue.tags,
     }

@@ -194,7 +194,11 @@ def _job(
         attempts=retries.attempts,
         retry_rules=retry_rules(retries),
         timeout_s=settings.timeout.attempt_duration_seconds if settings.timeout else None,
-        variables=_variables(job_id, queue_name, queue.runs_in, size),
+        max_wait_s=min((it.max_time_seconds for it in queue.time_limits or ()), default=None),
+        waits_if_it_fits=True if queue.time_limits else None,
+        variables=_variables(
+            job_id, queue_name, queue.runs_in, size, FARGATE in definition.platform_capabilities
+        ),
     )
     return Job(
         name=call.get("jobName"),
@@ -287,8 +291,11 @@ def retry_rules(strategy: RetryStrategy) -> tuple[RetryRule, ...]:
     return RetryRule(retry=False, outcome=Outcome.TIMED_OUT), *rules
 
 
-def _variables(job_id: str, queue: str, environment: str, size: int | None) -> dict[str, str]:
+def _variables(
+    job_id: str, queue: str, environment: str, size: int | None, is_fargate: bool
+) -> dict[str, str]:
     variables = {
+        "AWS_EXECUTION_ENV": "AWS_ECS_FARGATE" if is_fargate else "AWS_ECS_EC2",
         "AWS_BATCH_JOB_ID": job_id if size is None else f"{job_id}:{{index}}",
         "AWS_BATCH_JOB_ATTEMPT": "{attempt}",
         "AWS_BATCH_JQ_NAME": queue,

@@ -38,10 +38,10 @@ async def apply_apps(
         except RecursionError:
             raise Misused("the JSON is nested too deeply") from None
     await session.feed()
-    call = await session.context()
+    call, ignored = await session.context(), list[str]()
 
     def ask(catalog: Catalog) -> Change:
-        change = Change(force=True, team=team, is_additive=True)
+        change = Change(force=True, team=team, is_additive=True, warn=ignored.append)
         for path, value in values.items():
             body = Fields(value, path)
             if body.given.keys() & {"apps", "groups"}:
@@ -58,6 +58,8 @@ async def apply_apps(
             where = "" if detail["path"] == "/" else f"{detail['path']}: "
             raise Misused(where + detail["errors"][0], "Nothing was changed.") from None
         raise
+    for warning in ignored:
+        session.note(f"synod: warning: {warning}")
     described = []
     for id, dependencies in change.groups.items():
         known = catalog.groups.get(id)

@@ -21,6 +21,7 @@ from cluster.update import change
 from journal.offers import Offer
 
 REASON_CHARACTERS_MAX = 255
+_SOME = ("--step and --index",)
 
 
 async def cancel_job(
@@ -41,9 +42,14 @@ async def cancel_job(
     tasks = _chosen(view, step, index, *more_index)
     if tasks and reason:
         raise Misused("--reason is recorded only for a whole job")
+    await session.require_new_schedulers(_SOME if tasks else ())
 
     def decide(_state: ClusterState, view: JobView) -> Offer | None:
-        return job_offers.cancel_tasks(view, tasks) if tasks else job_offers.cancel_job(view, why)
+        if not tasks:
+            return job_offers.cancel_job(view, why)
+        if (offer := job_offers.cancel_tasks(view, tasks)) is None and not view.state.has_ended:
+            session.note("synod: those tasks had already ended")
+        return offer
 
     return await _change(session, view, decide, wait=wait)
 
@@ -62,6 +68,7 @@ async def retry_job(
     view = await visible_job(session, cluster, job, TOUCH)
     await _require_running(session, view)
     tasks = _chosen(view, step, index, *more_index)
+    await session.require_new_schedulers(_SOME if tasks else ())
 
     def decide(state: ClusterState, view: JobView) -> Offer:
         offer = job_offers.retry_job(view, tasks)
@@ -89,6 +96,7 @@ async def update_job(
         await _require_running(session, view)
     if timeout_s is not None and not 0 < timeout_s <= DURATION_S_MAX:
         raise Misused(f"--task-timeout: expected more than 0 and at most {DURATION_S_MAX // 86_400} days")
+    await session.require_new_schedulers(["a hold"] * bool(hold))
     names = {each.name for each, _ in selected(view, step, None)}
 
     def changed(state: ClusterState, old: Step) -> Step:

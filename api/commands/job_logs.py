@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
@@ -15,13 +16,14 @@ from agent.client.logs import LogReader, LogsAway, LogsRemoved, ReceiverAway
 from agent.client.merge import Stream, merged
 from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
+from agent.logs.serve import SMALL_LOGS_MAX
 from api.commands import repeated
 from api.commands.job_lookup import current, require_reading, selected, to_read, visible_job
 from api.commands.session import Json, Session, validating
 from cluster.batch import jobs
 from cluster.feed import Feed
 from cluster.records import LastStatus, Task, TaskStatus
-from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Step
+from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step
 from cluster.state import At, ClusterState, JobView, TaskView
 from cluster.syntax import index_sets
 from journal.errors import Unavailable
@@ -78,10 +80,12 @@ async def get_job_logs(
             is_last = not follow or _has_ended(current(feed.state, cluster, view.id), cursors)
             await sender.send_open()
             for cursor in cursors:
-                async with aclosing(cursor.new_attempts(session, feed, cluster, view.id)) as found:
-                    async for each in found:
-                        if {attempt, *more_attempt} & {None, each.number} and not position.is_done(each):
-                            await sender.begin(cursor.step, each, lines)
+                async with aclosing(cursor.new_attempts(session, feed, cluster, view.id)) as pages:
+                    async for page in pages:
+                        asked = [each for each in page if {attempt, *more_attempt} & {None, each.number}]
+                        await sender.begin(
+                            cursor.step, [it for it in asked if not position.is_done(it)], lines
+                        )
                         if position.newly_done >= DONE_BETWEEN_RESUMES:
                             await send_resume()
             if is_last and not sender.has_open:
@@ -143,7 +147,7 @@ class _Cursor:
 
     async def new_attempts(
         self, session: Session, feed: Feed, cluster: str, job_id: str
-    ) -> AsyncGenerator[Attempt, None]:
+    ) -> AsyncGenerator[list[Attempt], None]:
         """After the first time, it reads the records only of tasks that have changed."""
         view = current(feed.state, cluster, job_id)
         ended = _ended(view, self.step) & self.wanted
@@ -156,10 +160,10 @@ class _Cursor:
             pages = jobs.attempt_pages(session.journal, feed, cluster, job_id, self.step.name, indexes)
             async with aclosing(pages):
                 async for page in pages:
-                    for attempt in page:
-                        if attempt.number > self.latest.get(attempt.index, 0):
-                            self.latest[attempt.index] = attempt.number
-                            yield attempt
+                    new = [it for it in page if it.number > self.latest.get(it.index, 0)]
+                    self.latest |= {it.index: it.number for it in new}
+                    for start in range(0, len(new), SMALL_LOGS_MAX):
+                        yield new[start : start + SMALL_LOGS_MAX]
 
 
 def _ended(view: JobView, step: Step) -> int:
@@ -251,7 +255,18 @@ class _Sender:
     def has_open(self) -> bool:
         return bool(self._open)
 
-    async def begin(self, step: Step, attempt: Attempt, last: int | None) -> None:
+    async def begin(self, step: Step, attempts: Sequence[Attempt], last: int | None) -> None:
+        state, ended = self._feed.state, defaultdict[str, list[str]](list)
+        for attempt in attempts:
+            if attempt.outcome not in (None, Outcome.LOST) and attempt.instance not in self._silent:
+                ended[attempt.instance].append(attempt.task)
+        if ended and last is None and len(attempts) > 1:
+            containers = names_of(state, _forgotten(self._cluster, step, attempts[0]), None)
+            await self._reader.read_ahead(state, self._cluster, ended, containers)
+        for attempt in attempts:
+            await self._begin(step, attempt, last)
+
+    async def _begin(self, step: Step, attempt: Attempt, last: int | None) -> None:
         try:
             streams = await _streams(self._feed.state, self._deletions, self._cluster, step, attempt, last)
         except LogsAway as error:

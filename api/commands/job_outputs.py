@@ -80,10 +80,10 @@ class _Transfer:
     _sent: set[Source] = field(default_factory=set)
 
     async def send(self, batch: Sequence[Source]) -> None:
-        owner = self.state.instance(self.cluster, batch[0].instance)
-        if owner is not None and owner.status is InstanceStatus.INACTIVE:
-            owner = None
-        for instance in filter(None, (owner, *self._stand_ins(batch[0].instance))):
+        owner = self._registered(batch[0].instance)
+        copies = map(self._registered, dict.fromkeys(each.copy for each in batch if each.copy))
+        holders = filter(None, (owner, *copies, *self._stand_ins(batch[0].instance)))
+        for instance in sorted(holders, key=lambda it: not it.connected):
             pending = [each for each in batch if each not in self._sent]
             if pending and instance.id not in self.away:
                 access, address = self.session.agent_access(), instance.record.logs
@@ -92,10 +92,14 @@ class _Transfer:
                 except AgentAway as error:
                     self.away[instance.id] = str(error)
         gone = f"instance {batch[0].instance} {'no longer has it' if owner else 'was deregistered'}"
-        unreachable = self.away.get(batch[0].instance)
         for source in (each for each in batch if each not in self._sent):
+            unreachable = self.away.get(source.instance) or self.away.get(source.copy)
             place = place_of(source.archive, self.count)
             await self.session.send({"place": place, "trouble": unreachable or gone, "lost": not unreachable})
+
+    def _registered(self, instance: str) -> InstanceView | None:
+        view = self.state.instance(self.cluster, instance)
+        return None if view is None or view.status is InstanceStatus.INACTIVE else view
 
     def _stand_ins(self, owner: str) -> list[InstanceView]:
         others = (it for it in self.state.instances(self.cluster) if it.id != owner and it.connected)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import re
+import shlex
 import time
 from contextlib import aclosing
 from dataclasses import replace
@@ -12,6 +14,7 @@ from typing import Annotated
 import trio
 
 from api.auth.policy.charging import check_backlog
+from api.auth.policy.needs import Need
 from api.commands import REPEATS_MAX
 from api.commands.job_lookup import SEE, current, may, selected, visible_job
 from api.commands.session import Json, Misused, Session
@@ -19,7 +22,7 @@ from api.console import job_rows
 from cluster.batch import jobs
 from cluster.batch.submission import Submission
 from cluster.offers import jobs as job_offers
-from cluster.records.jobs import Attempt, Job, Outcome
+from cluster.records.jobs import Attempt, Job, Outcome, Step
 from cluster.state import ClusterState, JobView
 from cluster.syntax import index_sets
 from journal.offers import Offer
@@ -30,6 +33,10 @@ PROGRESS_CPU_SHARE = 0.02
 """Of a process, for one waiting command: in a large cluster, finding out why tasks wait takes a while."""
 FAILURES_OF_STEP, FAILURES_MAX = 3, 12
 """Failed tasks that a description has in detail."""
+COMMAND_CHARACTERS_MAX = 2_000
+_DESCRIBE = "ecs:DescribeTaskDefinition"
+_ENTERING = re.compile(r"""\A.*?"synod: \$why \$1[^"]*" >&2\)(; exit 1; \})?; """)
+"""What ``synod.jobs.launch.enter`` puts before a command."""
 
 
 async def submit_job(
@@ -41,16 +48,19 @@ async def submit_job(
     wait: bool = False,
     hold: bool = False,
     after: tuple[str, ...] = (),
+    level: int = 0,
 ) -> Json:
     """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``.
 
-    ``after``: jobs that must succeed before it starts.
+    ``after``: jobs that must succeed before it starts. ``level``: the least that the API must have
+    (``journal.heartbeats.LEVEL``); the first ones refuse it as an unknown parameter.
     """
     from api.commands.submission import prepare, store
 
     if wait:
         await session.permissions.require_own_work(SEE, cluster)
-    prepared, rng = await prepare(session, cluster, submission, owner), random.SystemRandom()
+    await session.require_new_schedulers(["--hold"] * hold + ["--after"] * bool(after))
+    prepared, rng = await prepare(session, cluster, submission, owner, level), random.SystemRandom()
     if len(after) > REPEATS_MAX:
         raise Misused(f"--after: expected at most {REPEATS_MAX} jobs, got {len(after)}")
     awaited = dict.fromkeys([(await visible_job(session, cluster, other)).id for other in after])
@@ -161,8 +171,23 @@ async def _description(session: Session, view: JobView) -> Json:
         from api.commands.job_logs import last_lines
 
         for row, more in zip(document["failures"], await last_lines(session, view, failed), strict=True):
-            row.update(more)
+            row.update(more, command=_command_of(session, state, view.job.step(row["step"])))
     return document
+
+
+def _command_of(session: Session, state: ClusterState, step: Step | None) -> str | None:
+    """Return what a step runs, as it was written; None if the caller may not read its definition."""
+    at = step and state.definition(step.run.task_definition)
+    arns = session.permissions.arns
+    if not (
+        step
+        and at
+        and session.permissions.allows(Need(_DESCRIBE, arns.arn("ecs", f"task-definition/{at.record.name}")))
+    ):
+        return None
+    words = at.record.containers(step.run.overrides)[0].command
+    text = _ENTERING.sub("", words[0]) if len(words) == 1 or "\n" in "".join(words[:1]) else shlex.join(words)
+    return text[:COMMAND_CHARACTERS_MAX]
 
 
 async def _failures(session: Session, view: JobView) -> list[Attempt]:

@@ -10,18 +10,20 @@ from typing import Any
 from api.auth.policy.needs import Need
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from cluster import offers
-from cluster.batch.sharing import standing_of, total_of
+from cluster.batch.sharing import standing_of, total_of, usage_in
 from cluster.keys import check_name
 from cluster.keys import cluster as cluster_key
 from cluster.ops import find_cluster, near
 from cluster.records import ClusterStatus, ServiceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import TASKS, Amounts, Share
+from cluster.records.usage import MONTH, month_of
 from cluster.state import ClusterState
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.job.why import waiting
 
+HOUR_MS = 3_600_000
 SHARES_MAX = 1_000
 RESOURCES_MAX = 32
 """That one guarantee or maximum names."""
@@ -51,6 +53,28 @@ async def list_quotas(session: Session, *, cluster: str) -> Json:
     }
 
 
+async def list_usage(session: Session, *, cluster: str, month: str = "") -> Json:
+    """Return what each team's jobs took in a month, by default this one; for a tenant, only its own."""
+    if not MONTH.fullmatch(month := month or month_of(session.wall())):
+        raise Misused(f"--month: expected a year and a month, as in 2026-12, got {month[:60]!r}")
+    permissions = session.permissions
+    await permissions.require_own_work("ecs:ListTasks", cluster)
+    state = await session.require_cluster(cluster)
+    rows = [
+        {
+            "team": team,
+            "attempts": usage.attempts,
+            "cpu_hours": usage.cpu_ms / HOUR_MS,
+            "core_hours": usage.core_ms / HOUR_MS,
+            "gib_hours": usage.gib_ms / HOUR_MS,
+            "gpu_hours": usage.gpu_ms / HOUR_MS,
+        }
+        for team, usage in sorted(usage_in(state, cluster, month).items())
+        if permissions.may_work("ecs:ListTasks", cluster, team)
+    ]
+    return {"cluster": cluster, "revision": state.revision, "month": month, "teams": rows}
+
+
 async def put_quota(
     session: Session,
     *,
@@ -60,6 +84,7 @@ async def put_quota(
     guaranteed: Changes | None = None,
     maximum: Changes | None = None,
     priority_max: int | None = None,
+    files: int | None = None,
 ) -> Json:
     """Give a team a share, or change it. What is not given stays; None as an amount unsets it."""
     await session.permissions.require_all([Need("synod:PutQuota")])
@@ -80,6 +105,7 @@ async def put_quota(
             guaranteed=_changed(old.guaranteed, guaranteed or {}, known),
             maximum=_changed(old.maximum, maximum or {}, known),
             priority_max=old.priority_max if priority_max is None else priority_max,
+            files_bytes_max=old.files_bytes_max if files is None else files,
         )
         if problem := new.problem():
             raise Misused(problem.replace(RESOURCE_FIELD, ""))
@@ -204,6 +230,11 @@ def _rows(state: ClusterState, cluster: str, now: float) -> Iterator[Json]:
             "guaranteed": _named(at.record.guaranteed if at else {}),
             "maximum": _named(at.record.maximum if at else {}),
             "priority_max": at.record.priority_max if at else None,
+            **(
+                {}
+                if not at or at.record.files_bytes_max is None
+                else {"files_max": at.record.files_bytes_max}
+            ),
             "used": _named(standing.used),
             **({"offered": _named(offered[team])} if team in offered else {}),
             "dominant_share": standing.dominant,

@@ -137,12 +137,13 @@ async def put_job_schedule(
     submission: Submission,
     name: str = "",
     owner: str = "",
+    level: int = 0,
 ) -> Json:
     """``put_schedule`` for a job, which is checked now as if the caller submitted it."""
     from api.commands.submission import prepare, store
 
     schedule, is_named = _timed(expression, timezone, overlap, deadline, session.wall()), bool(name)
-    prepared = await prepare(session, cluster, submission, owner)
+    prepared = await prepare(session, cluster, submission, owner, level)
     name = name or prepared.own_name()
     await _permitted_to_put(session, cluster, name)
 

@@ -18,7 +18,7 @@ from cluster.ops import near
 from cluster.records import container_hooks as hooks
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
-from cluster.syntax.networks import NETWORKS_LABEL, is_network, names_in, networks_label
+from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, names_in, networks_label
 
 IMAGE_CHARACTERS_MAX = 512
 HEALTH_INTERVAL_S = 5
@@ -79,7 +79,7 @@ def check_image(image: str) -> str:
 
 def check_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
     for network in networks:
-        if network in ("host", "none", "bridge"):
+        if network in NETWORK_MODES:
             raise Misused(f"--network: {network} is a network mode, which only a task definition can set")
         if not is_network(network):
             raise Misused(f"--network: expected letters, digits, '_', '.' and '-', got {network[:100]!r}")

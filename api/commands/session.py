@@ -6,7 +6,7 @@ import inspect
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import MISSING, make_dataclass
 from functools import cache
@@ -197,6 +197,16 @@ class Session(ABC):
         if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
             return alarm.text
         return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
+
+    async def require_new_schedulers(self, keys: Sequence[str]) -> None:
+        """Raise ``Rejected`` if a scheduler runs that would ignore what these keys of a job ask for."""
+        from cluster.status.processes import older_schedulers
+
+        if keys and (older := older_schedulers(await self.statuses_until("scheduler"))):
+            raise Rejected(
+                f"scheduler {older[0]} is of an earlier release, and would ignore {', '.join(keys)}",
+                "Nothing was changed. Upgrade or stop it.",
+            )
 
     async def statuses_until(self, program: str) -> list[NodeStatus]:
         """Ask the nodes for their status, until one knows a process of this program."""

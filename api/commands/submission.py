@@ -29,6 +29,7 @@ from api.ecs.calls import Call
 from api.ecs.find import definition_of, tags_of
 from api.ecs.strategies import items_of
 from cluster import keys, offers
+from cluster.batch.jobs import newer_keys
 from cluster.batch.submission import MAIN, Submission, SubmittedStep
 from cluster.containers import sandbox
 from cluster.containers.confinement import owner_of
@@ -44,6 +45,7 @@ from cluster.containers.runtimes import (
 from cluster.fit.strategies import problem_in
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.by_content import Revisions, content_of, digested, needs_writing, using
+from cluster.offers.common import put_if
 from cluster.offers.shares import set_share
 from cluster.ops import ClusterNotFound
 from cluster.query import QueryInvalid
@@ -51,15 +53,19 @@ from cluster.records import (
     ClusterStatus,
     ConstraintType,
     DefinitionStatus,
+    NetworkMode,
     PlacementConstraint,
     QueuedRun,
     TaskDefinition,
     TaskOverride,
 )
+from cluster.records.bundles import FilesUse
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
 from cluster.state import At, ClusterState
+from cluster.storage.bundles import FRESH_S, files_key, files_of
 from cluster.update import change
+from journal.heartbeats import LEVEL
 from journal.limits import Limits
 from journal.offers import Offer
 from schedulers.job.pending import need_of_run, with_memory
@@ -100,7 +106,9 @@ class Prepared:
         )
 
 
-async def prepare(session: Session, cluster: str, submission: Submission, owner: str = "") -> Prepared:
+async def prepare(
+    session: Session, cluster: str, submission: Submission, owner: str = "", level: int = 0
+) -> Prepared:
     """Check a submission. ``owner`` counts only for a caller without a name of its own.
 
     Raises ``Misused`` or ``ApiError``, which begin with the place in the job's file, or ``ClusterNotFound``.
@@ -109,14 +117,11 @@ async def prepare(session: Session, cluster: str, submission: Submission, owner:
     with validating():
         check_name(cluster, "cluster")
         check_name(submission.name, "job")
-    team = submission.team
-    needs_share = (
-        team not in ("", cluster, *state.shares(cluster))
-        and not permissions.who.tenant_of(cluster)
-        and all(permissions.allows(Need(action)) for action in (CHARGE_ANY, "synod:PutQuota"))
-    )
-    payer = Payer(team) if needs_share else permissions.payer(state, cluster, team)
-    family = _family(session, cluster, payer.team, submission.name)
+    if level > LEVEL:
+        raise Misused("this API is of an earlier release, and would ignore a part of the job: upgrade it")
+    await session.require_new_schedulers(newer_keys(submission.job()))
+    payer, needs_share = payer_for(session, state, cluster, submission.team)
+    family = family_of(session, cluster, payer.team, submission.name)
     if any(given.definition for given in submission.steps):
         permissions.check_share(cluster, family)
     checker = _Checker(session, await session.context(), cluster, payer, family)
@@ -126,7 +131,7 @@ async def prepare(session: Session, cluster: str, submission: Submission, owner:
             step, used[step.name] = await checker.step(given)
         steps.append(step)
         await trio.lowlevel.checkpoint()
-    _check_cluster(session, state, cluster)
+    check_cluster(session, state, cluster)
     _warn(session, state, cluster, submission, used)
     job = replace(
         submission.job(), steps=tuple(steps), team=payer.team, owner=permissions.who.name or owner[:255]
@@ -134,6 +139,17 @@ async def prepare(session: Session, cluster: str, submission: Submission, owner:
     prepared = Prepared(cluster, job, used, needs_share, payer)
     await _warn_of_size(session, prepared, submission)
     return prepared
+
+
+def payer_for(session: Session, state: ClusterState, cluster: str, team: str) -> tuple[Payer, bool]:
+    """Return who is charged for a job that names ``team``, and whether that first needs a share."""
+    permissions = session.permissions
+    needs_share = (
+        team not in ("", cluster, *state.shares(cluster))
+        and not permissions.who.tenant_of(cluster)
+        and all(permissions.allows(Need(action)) for action in (CHARGE_ANY, "synod:PutQuota"))
+    )
+    return Payer(team) if needs_share else permissions.payer(state, cluster, team), needs_share
 
 
 async def store(
@@ -146,7 +162,7 @@ async def store(
     cluster, team = prepared.cluster, prepared.job.team
 
     def next_offer(state: ClusterState) -> tuple[Offer, list[T]]:
-        _check_cluster(session, state, cluster)
+        check_cluster(session, state, cluster)
         names, writes, unchanged = _resolve(state, prepared.definitions)
         steps = (
             replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
@@ -159,6 +175,7 @@ async def store(
         if len(batch) < len(writes) or not is_small or 2 * len(batch) + len(unchanged) > _CONDITIONS_MAX:
             return offers.together(*batch, label=f"register the definitions of job {job.name}"), []
         offer, value = decide(state, job)
+        batch += _using_files(state, cluster, job, session.wall())
         if prepared.needs_share and team not in state.shares(cluster):
             check_room_for_share(state, cluster)
             batch.append(set_share(state, cluster, team, Share()))
@@ -291,7 +308,7 @@ def _at(place: str) -> Iterator[None]:
         raise Misused(f"{place[:400]}: {error}") from None
 
 
-def _family(session: Session, cluster: str, team: str, name: str) -> str:
+def family_of(session: Session, cluster: str, team: str, name: str) -> str:
     """Return ``job-NAME``; for a team, which owns only what is named after it, ``TEAM-job-NAME``."""
     family = f"job-{name}"
     if team or not session.permissions.may("ecs:RegisterTaskDefinition", f"task-definition/{family}:*"):
@@ -316,7 +333,7 @@ def _of_main(overrides: Mapping[str, Any] | None, definition: TaskDefinition) ->
     return {**overrides, "containerOverrides": named}
 
 
-def _check_cluster(session: Session, state: ClusterState, cluster: str) -> None:
+def check_cluster(session: Session, state: ClusterState, cluster: str) -> None:
     """``default`` is created by its first agent."""
     if cluster != DEFAULT_CLUSTER:
         session.find_cluster(state, cluster)
@@ -345,10 +362,17 @@ def _warn(
             why.append(f"it has {has}, so it waits for an agent with --runtime {runtime}, and there is none")
         if given.definition and 0 < (definition.cpu or 0) <= CPU_UNITS_SUSPECT:
             why.append("cpu is in units of 1/1024 of a core; for cores, write '2 vCPU'")
+        is_apart = has_image and not definition.networks and definition.network_mode is not NetworkMode.HOST
+        if given.definition and given.step.gang and is_apart and not _publishes_ports(definition):
+            why.append("the containers of its gang cannot reach each other: give it network: NAME")
         for each in why:
             notes.setdefault(each, given.place[:400])
     for each, place in notes.items():
         session.note(f"synod: {place}: {each}")
+
+
+def _publishes_ports(definition: TaskDefinition) -> bool:
+    return any(container.port_mappings for container in definition.container_definitions)
 
 
 async def _warn_of_size(session: Session, prepared: Prepared, submission: Submission) -> None:
@@ -387,6 +411,23 @@ def _resolve(
         else:
             unchanged[keys.task_definition(name)] = at.revision
     return names, list(writes.values()), list(unchanged.items())
+
+
+def _using_files(state: ClusterState, cluster: str, job: Job, now: float) -> list[Offer]:
+    """Return what keeps a job's files from being collected."""
+    if job.files is None:
+        if any(step.files is FilesUse.ASKED for step in job.steps):
+            raise Misused("a step asks for the job's files, and it has none")
+        return []
+    at, key = (
+        files_of(state, cluster, job.team, job.files.digest),
+        files_key(cluster, job.team, job.files.digest),
+    )
+    if at is None or not at.record.copies:
+        raise Rejected("the job's files are not in the cluster", "Run the command again.")
+    if 0 <= now - at.record.used_at < FRESH_S:
+        return [Offer((), expect=((key, at.revision),))]
+    return [put_if(key, at.revision, replace(at.record, used_at=now))]
 
 
 def _first_batch(state: ClusterState, writes: list[At[TaskDefinition]]) -> Iterator[Offer]:

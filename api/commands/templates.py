@@ -25,10 +25,10 @@ TEMPLATES_MAX = 100
 
 
 async def put_template(
-    session: Session, *, cluster: str, submission: Submission, name: str = "", owner: str = ""
+    session: Session, *, cluster: str, submission: Submission, name: str = "", owner: str = "", level: int = 0
 ) -> Json:
     """Store a job under a name, by default its own, in place of what is there."""
-    prepared = await prepare(session, cluster, submission, owner)
+    prepared = await prepare(session, cluster, submission, owner, level)
     name = name or prepared.own_name()
     with validating():
         check_name(name, "template")

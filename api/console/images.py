@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections import Counter
 from functools import partial
-from http import HTTPStatus
 
 import trio
 
@@ -18,7 +17,7 @@ from agent.images.archive import IMAGE_BYTES_MAX, ImageError
 from agent.images.client import Keeper, at_agent
 from agent.images.serve import ImageRequest, Operation
 from agent.net.keepalive import notice_loss
-from agent.sessions.frames import PROTOCOL, TO_AGENT, Kind, numbered
+from agent.sessions.frames import TO_AGENT, Kind, numbered
 from agent.volumes.archive import piped
 from agent.volumes.channel import Channel
 from agent.volumes.store import Send, VolumeError
@@ -66,11 +65,8 @@ class Images:
             raise invalid(f"An image of {family} is named {repository_of(family)}:DIGEST.")
         if asked.instance not in addresses:
             raise wire.not_found(f"connected instance {asked.instance[:60]} that keeps images")
-        if request.headers.get("upgrade", "").lower() != PROTOCOL:
-            raise invalid(f"{IMAGE_PATH} needs the header Upgrade: {PROTOCOL}, which a proxy must pass on.")
         keeper = at_agent(access_of(visit), asked.instance, addresses[asked.instance])
-        use = partial(self._relay, visit, asked, keeper)
-        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
+        return wire.upgrade(visit, partial(self._relay, visit, asked, keeper))
 
     async def _relay(
         self, visit: Visit, asked: ImageRequest, keeper: Keeper, stream: trio.abc.Stream

@@ -131,5 +131,7 @@ def attempt_row(state: ClusterState, cluster: str, attempt: Attempt, step: Step 
         "instance": attempt.instance,
         "started_at": started_at,
         "ended_at": attempt.ended_at,
+        "cpu_s": attempt.cpu_s,
+        "peak_memory_bytes": attempt.peak_memory_bytes,
         "reason": "; ".join(dict.fromkeys(filter(None, reasons))),
     }

@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import zlib
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from typing import Any
 
+import trio
+
+from agent.sessions.frames import PROTOCOL
 from api.aws.errors import THROTTLED, ApiError, invalid, server
 from api.console.rows import Json
 from api.console.viewer import Viewer
@@ -53,6 +56,15 @@ def require_method(visit: Visit, *methods: str) -> None:
         raise ApiError(
             "MethodNotAllowed", f"Only {' or '.join(methods)}.", status=HTTPStatus.METHOD_NOT_ALLOWED
         )
+
+
+def upgrade(visit: Visit, use: Callable[[trio.abc.Stream], Awaitable[None]]) -> Reply:
+    """Hand a connection over to frames. Raises ``ApiError``."""
+    if visit.request.headers.get("upgrade", "").lower() != PROTOCOL:
+        raise invalid(
+            f"{visit.request.path} needs the header Upgrade: {PROTOCOL}, which a proxy must pass on."
+        )
+    return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
 
 
 def require_room(held: Counter[str], user: str, of_user_max: int, total_max: int, what: str) -> None:

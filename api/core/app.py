@@ -322,6 +322,8 @@ class App:
             builtin=self._builtin,
             warnings=warnings,
         )
+        if service.rewrite is not None:
+            call = replace(call, params=service.rewrite(call))
         rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
         if who is not ROOT:
             needs = list(islice(rights(call), NEEDS_MAX + 1))

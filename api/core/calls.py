@@ -259,6 +259,8 @@ class Service(Generic[A]):
     arns: type[A]
     rights: Mapping[str, Needs[A]] = field(default_factory=dict)
     """What each operation needs. One that is not here needs its action on everything."""
+    rewrite: Callable[[Call[A]], Mapping[str, Any]] | None = None
+    """Returns the parameters that a request is authorized and handled with. Raises ``ApiError``."""
     resolve: Callable[[Call[Any], Need], Awaitable[Need]] | None = None
     """Puts the full ARN in a need, of any service's call, that names one of this service's resources."""
     permissions: Permissions = field(default_factory=Permissions)

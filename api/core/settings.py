@@ -11,6 +11,7 @@ from journal.security.access import TLS_CHOICES
 ACCOUNT_DEFAULT = "123456789012"
 EXEC_PATH, LOGS_PATH = "/_synod/exec", "/_synod/logs"
 IMAGE_PATH = "/_synod/image"
+FILES_PATH = "/_synod/files"
 REGION_DEFAULT = "us-east-1"
 
 _REGION = re.compile(r"[a-z0-9-]{1,32}")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import copy
 import random
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from api.auth.policy.charging import check_service_change, payer_of, stored_payer, tenant_owning
@@ -68,6 +68,8 @@ class Change:
     needs: list[Need] = field(default_factory=list)
     team: str = ""
     """Of new apps, in place of their role."""
+    warn: Callable[[str], object] | None = None
+    """Hears of tuning that is ignored. None: that is refused."""
     is_unlimited: bool = False
     """It is only checked, and then divided: its offer may be too large."""
     only: frozenset[str] | None = None

@@ -51,7 +51,7 @@ def put_app(
     if app and given | {"instances": 0} == app.spec | {"instances": 0}:
         change.apps[id] = {**app.spec, "instances": instances_of(Fields(given, body.path))}
         return  # not read again: another API may have deployed what no app can describe
-    spec = change.apps[id] = read_app(given, base, body.path)
+    spec = change.apps[id] = read_app(given, base, body.path, change.warn)
     with suppress(ApiError):
         if app and spec | {"instances": 0} == read_app(app.spec) | {"instances": 0}:
             change.apps[id] = {**app.spec, "instances": spec["instances"]}

@@ -6,7 +6,7 @@ Reading a spec again gives the same spec, so what GET shows can be sent back.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from api.ecs.expressions import CONSTRAINTS_MAX
@@ -39,12 +39,15 @@ _UNSUPPORTED = {
 }
 _BACKOFF = {"backoffSeconds": (1,), "backoffFactor": (1.15,), "maxLaunchDelaySeconds": (300, 3600)}
 """The defaults of Marathon's releases, which clients send unasked."""
+_KILL_SELECTIONS = ("YOUNGEST_FIRST", "OLDEST_FIRST")
 _UNREACHABLE = {"inactiveAfterSeconds": (0, 300), "expungeAfterSeconds": (0, 600)}
 _REPLACES = {"cmd": "args", "args": "cmd", "uris": "fetch", "ports": "portDefinitions"}
 _DAY_S = 86_400
 
 
-def read_app(value: object, base: str = ids.ROOT, path: str = "") -> Json:
+def read_app(
+    value: object, base: str = ids.ROOT, path: str = "", warn: Callable[[str], object] | None = None
+) -> Json:
     """Return the spec of an app in the group ``base``. Raises ``ApiError``."""
     app = Fields(value, path)
     app.ignore(READ_ONLY)
@@ -65,7 +68,7 @@ def read_app(value: object, base: str = ids.ROOT, path: str = "") -> Json:
         "fetch": _fetch(app),
         "upgradeStrategy": _upgrade(app.inner("upgradeStrategy")),
         **read_container(app),
-        **_defaults(app),
+        **_defaults(app, warn),
     }
     if len(spec["constraints"]) > CONSTRAINTS_MAX:
         app.fail("constraints", f"an app has at most {CONSTRAINTS_MAX}")
@@ -121,23 +124,33 @@ def merged(current: Mapping[str, Any], update: Fields) -> Json:
     return {name: value for name, value in current.items() if name not in replaced} | given
 
 
-def _defaults(app: Fields) -> Json:
-    """Accept fields that nothing here acts on, as long as they have Marathon's defaults."""
+def _defaults(app: Fields, warn: Callable[[str], object] | None) -> Json:
+    """Accept tuning that nothing here acts on: Marathon's defaults, or anything if there is a way to warn."""
+
+    def ignore(owner: Fields, name: str, usual: object, why: str) -> None:
+        if warn is None:
+            owner.fail(name, f"not supported unless it is {usual}: {why}")
+        else:
+            warn(f"{owner.at(name)} is ignored: {why}")
+
     for name, usual in _BACKOFF.items():
         if app.number(name, usual[0], 2**31) not in usual:
-            app.fail(name, f"not supported unless it is {usual[0]}: the scheduler has its own backoff")
-    why = "not supported unless it is the default: tasks are replaced after the scheduler's --grace"
+            ignore(app, name, usual[0], "the scheduler has its own backoff")
+    if app.choice("killSelection", *_KILL_SELECTIONS) != _KILL_SELECTIONS[0]:
+        ignore(app, "killSelection", _KILL_SELECTIONS[0], "the scheduler chooses which tasks to stop")
+    why = "tasks are replaced after the scheduler's --grace"
     if app.raw("unreachableStrategy") == "disabled":
-        app.fail("unreachableStrategy", why)
-    unreachable = app.inner("unreachableStrategy")
-    for name, seconds in _UNREACHABLE.items():
-        if unreachable.number(name, 0, 2**31) not in seconds:
-            unreachable.fail(name, why)
-    unreachable.done()
+        ignore(app, "unreachableStrategy", "the default", why)
+    else:
+        unreachable = app.inner("unreachableStrategy")
+        for name, seconds in _UNREACHABLE.items():
+            if unreachable.number(name, 0, 2**31) not in seconds:
+                ignore(unreachable, name, "the default", why)
+        unreachable.done()
     if (roles := app.texts("acceptedResourceRoles")) and "*" not in roles:
         app.fail("acceptedResourceRoles", 'not supported without "*": nothing is reserved; use constraints')
     shown = {name: usual[0] for name, usual in _BACKOFF.items()}
-    return {**shown, "killSelection": app.choice("killSelection", "YOUNGEST_FIRST")}
+    return {**shown, "killSelection": _KILL_SELECTIONS[0]}
 
 
 def _upgrade(strategy: Fields) -> Json:

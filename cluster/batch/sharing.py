@@ -13,10 +13,12 @@ from functools import cached_property
 from typing import NamedTuple
 
 from cluster.keys import PRIORITY_MAX
+from cluster.kinds import Kind
 from cluster.records import InstanceStatus
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Amounts, Share
+from cluster.records.usage import Usage
 from cluster.state import ClusterState
 
 OPERATOR = ""
@@ -138,3 +140,14 @@ def _largest_part(amounts: Amounts, total: Amounts) -> float:
     return min(
         1.0, max([value / total[name] for name, value in amounts.items() if name in total], default=0.0)
     )
+
+
+def usage_in(state: ClusterState, cluster: str, month: str) -> dict[str, Usage]:
+    """Return by team what its jobs took: those that were deleted, and the others."""
+    teams: dict[str, Usage] = {
+        at.record.team or "": at.record for at in state.records(Kind.USAGE, cluster, month).values()
+    }
+    for view in filter(None, (state.job(cluster, job) for job in state.jobs(cluster))):
+        if usage := view.observed and view.observed.record.usage.get(month):
+            teams[view.job.team] = teams.get(view.job.team, Usage()) + usage
+    return teams

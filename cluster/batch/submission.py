@@ -6,11 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.records import QueuedRun, Sandbox
+from cluster.records.bundles import JobFiles
 from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
 
 MAIN = "main"
@@ -40,6 +41,9 @@ class Submission(Record):
     priority: int = 0
     keep_s: float = KEEP_S_DEFAULT
     stop_after_failures: int | None = None
+    files: JobFiles | None = None
+    patterns: Mapping[str, str] = empty_map()
+    """What ``files:`` names, by its place. Only the command reads this."""
 
     def job(self) -> Job:
         """Return the job, whose steps name no definitions yet."""
@@ -51,12 +55,13 @@ class Submission(Record):
             priority=self.priority,
             keep_s=self.keep_s,
             stop_after_failures=self.stop_after_failures,
+            files=self.files,
         )
 
     def to_params(self) -> dict[str, Any]:
         """Return ``to_map`` without the steps' defaults, which would take half of a request's size."""
         usual = Step(name="", run=QueuedRun(task_definition="", count=0)).to_map()
-        params = self.to_map()
+        params = replace(self, patterns={}).to_map()
         for each in params["steps"]:
             each["step"] = {name: value for name, value in each["step"].items() if value != usual.get(name)}
             run, read = each["step"]["run"], ("taskDefinition", "count", "priority", "overrides")
@@ -69,7 +74,8 @@ class Submission(Record):
         if any(other.job for each in self.steps for other in each.step.after):
             return "a step can only be after steps of its own job"
         steps = self.job().steps
-        durations = (each or 0 for it in steps for each in (it.retry_delay_s, it.timeout_s, it.grace_s))
+        durations = [each or 0 for it in steps for each in (it.retry_delay_s, it.timeout_s, it.grace_s)]
+        durations += (each or 0 for it in steps for each in (it.max_wait_s, it.checkpoint_every_s))
         if max((self.keep_s, *durations)) > DURATION_S_MAX:
-            return f"keep, a timeout, a grace and a retry delay are at most {DURATION_S_MAX // 86_400} days"
+            return f"keep, and every duration of a step, are at most {DURATION_S_MAX // 86_400} days"
         return self.job().problem()

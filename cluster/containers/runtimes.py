@@ -20,6 +20,8 @@ RUNTIMES = "synod.runtimes"
 """The attribute of an agent that has both. Its value is that of ``--runtime``."""
 RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 """The Docker label, and its value, of a container that must never run as a process."""
+CONTAINER_FIRST = "container-first"
+"""Its value for one that runs as a process only on an agent without Docker."""
 IMAGE_CHARACTERS_SHOWN = 200
 ATTACH_LABEL = "io.synod.attach"
 """The Docker label of a container that starts when its user has attached: ``synod run -i``."""
@@ -43,6 +45,11 @@ def needs_container(definition: TaskDefinition) -> bool:
     return any(it.get(RUNTIME_LABEL) == CONTAINER or OPTIONS_LABEL in it for it in labels)
 
 
+def _takes_docker(definition: TaskDefinition) -> bool:
+    labels = (it.docker_labels.get(RUNTIME_LABEL) for it in definition.container_definitions)
+    return needs_container(definition) or CONTAINER_FIRST in labels
+
+
 def as_containers(definition: TaskDefinition) -> TaskDefinition:
     """Return a definition with the label on each container."""
     labelled = (
@@ -62,7 +69,7 @@ def runtime_for(
     """Return which of an agent's runtimes a task gets: the first, unless only the other can run it."""
     if len(runtimes) == 1:
         return runtimes[0]
-    if needs_container(definition):
+    if _takes_docker(definition):
         return DOCKER
     if needs_processes(definition):
         return PROCESS
@@ -73,7 +80,7 @@ def processes_under(
     definition: TaskDefinition, overrides: TaskOverride | None = None
 ) -> frozenset[tuple[str, ...]]:
     """Return the ``runtimes_of`` those agents with Docker on which a task would be no container."""
-    if needs_container(definition):
+    if _takes_docker(definition):
         return frozenset()
     if needs_processes(definition):
         return _WITH_DOCKER
@@ -122,10 +129,11 @@ def ignored_image(
         return ""
     image = definition.container_definitions[0].image[:IMAGE_CHARACTERS_SHOWN]
     agent = "" if DOCKER in kind else ", and have an agent with Docker"
+    remedy = f"set the docker label {RUNTIME_LABEL}={CONTAINER}{agent}"
     return (
         f"{definition.name} has the image {image}, which agents with --runtime {','.join(kind)} ignore:"
-        " they run its command on their own machine. For a container, set the docker label"
-        f" {RUNTIME_LABEL}={CONTAINER}{agent}"
+        " they run its command on their own machine. For a container, "
+        + ("give them Docker" if _takes_docker(definition) else remedy)
     )
 
 

@@ -26,6 +26,7 @@ from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.records import NetworkMode, TaskDefinition, TaskOverride
 from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
+from cluster.storage.bundles import KEEPS_FILES
 from cluster.syntax.networks import REACH
 
 FILE_SYSTEM = "volume."
@@ -64,6 +65,9 @@ JOB_DIRECTORIES = Demand(
     "synod.job-directories", None, reason="cannot provide a job's directories: its agent is too old"
 )
 """Of a job's step with ``directories``."""
+JOB_FILES = Demand(KEEPS_FILES, None, reason="cannot provide a job's files: its agent is too old")
+GANG_NAMES = Demand(KEEPS_FILES, None, reason="cannot name a gang's containers: its agent is too old")
+"""Both came with one release."""
 SHARED_DIRECTORIES = "shared"
 """The value of that attribute on an instance that has the shared file system."""
 MESOS_SANDBOXES = Demand(

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from cluster.codec import RecordInvalid
 from cluster.network.targets import address_of
-from cluster.records import HealthStatus, InstanceStatus, Service, TargetState
+from cluster.records import (
+    ContainerDefinition,
+    HealthStatus,
+    InstanceStatus,
+    Service,
+    TargetState,
+    Task,
+    TaskDefinition,
+)
 from cluster.records.names import Endpoint, ServiceRegistry
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.state.views import Phase
-from cluster.syntax.networks import REACH, ROUTED, names_in
+from cluster.syntax.networks import NAMES_MAX, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 
 
 def registries_of(service: Service) -> list[ServiceRegistry]:
@@ -47,6 +56,21 @@ def endpoints_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoi
     return found
 
 
+def named_after_task(
+    container: ContainerDefinition, task_id: str, task: Task, definition: TaskDefinition
+) -> ContainerDefinition:
+    """Return a container as it runs. Of a job's task, the first one in a network also has the task's id as a
+    name there, and as its host name: PyTorch and MPI tell the others of a gang that name."""
+    first = next(
+        (it for it in definition.container_definitions if it.docker_labels.get(NETWORKS_LABEL)), None
+    )
+    if task.job is None or first is None or first.name != container.name:
+        return container
+    names = {it: (*own, task_id)[:NAMES_MAX] for it, own in names_in(container.docker_labels).items()}
+    labels = {**container.docker_labels, NETWORKS_LABEL: networks_label(names)}
+    return replace(container, docker_labels=labels, hostname=container.hostname or task_id)
+
+
 def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint]:
     """Return what other machines are to know of a task's containers that are in networks, by a key for each.
 
@@ -72,7 +96,7 @@ def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint
             networks=names,
         )
         for number, each in enumerate(at.record.container_definitions)
-        if (names := names_in(each.docker_labels))
+        if (names := names_in(named_after_task(each, task.id, task.task, at.record).docker_labels))
     }
     return {key: endpoint for key, endpoint in found.items() if not endpoint.problem()}
 

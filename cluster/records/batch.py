@@ -95,6 +95,8 @@ class JobDefinition(Record):
     settings: JobSettings
     tags: Mapping[str, str] = empty_map()
     deregistered_at: float | None = None
+    short_name: str = ""
+    """As a team's member gave it, where ``name`` has the team's before it."""
 
     @property
     def id(self) -> str:
@@ -194,6 +196,21 @@ class QueueEnvironment(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TimeLimit(Record):
+    """One of a queue's ``jobStateTimeLimitActions``. The shortest holds, for a job that fits nowhere."""
+
+    reason: str
+    state: str
+    max_time_seconds: int
+    action: str
+
+    def problem(self) -> str | None:
+        if not 600 <= self.max_time_seconds <= 86_400:
+            return f"maxTimeSeconds {self.max_time_seconds} is outside 600 to 86400"
+        return None if (self.state, self.action) == ("RUNNABLE", "CANCEL") else "expected RUNNABLE and CANCEL"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class JobQueue(Record):
     cluster: str = DEFAULT_CLUSTER
     environment: str = ""
@@ -204,6 +221,7 @@ class JobQueue(Record):
     priority: int = 0
     enabled: bool = True
     scheduling_policy: str = ""
+    time_limits: tuple[TimeLimit, ...] | None = None
     tags: Mapping[str, str] = empty_map()
 
     @property

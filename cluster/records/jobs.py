@@ -16,7 +16,9 @@ from typing import Any
 from cluster.codec import Record, empty_map
 from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
+from cluster.records.bundles import FilesUse, JobFiles
 from cluster.records.clusters import QueuedRun
+from cluster.records.usage import MONTH, Usage
 from cluster.syntax import index_sets, numbers
 
 STEPS_MAX = 1_000
@@ -127,6 +129,14 @@ class Step(Record):
     """Once so many of its tasks have failed, the others are cancelled."""
     max_memory: int | None = None
     """MiB. After a kill for memory the next attempt gets twice as much, up to this."""
+    files: FilesUse | None = None
+    """How its tasks get the job's files, if that has any."""
+    checkpoint_every_s: float | None = None
+    """How often a running task's checkpoint is saved. 0: never. None: the default."""
+    max_wait_s: float | None = None
+    """Once tasks of it have waited for room for this long while none ran, they are cancelled."""
+    waits_if_it_fits: bool | None = None
+    """Then only the time counts in which no instance could ever take one, as in Batch."""
 
     @property
     def count(self) -> int:
@@ -161,8 +171,10 @@ class Step(Record):
             return f"attempts {self.attempts} is outside 1 to {ATTEMPTS_MAX}"
         if self.parallel < 0 or self.retry_delay_s < 0 or (self.grace_s or 0) < 0:
             return "parallel, the retry delay and the grace must not be negative"
-        if self.timeout_s is not None and self.timeout_s <= 0:
-            return "the timeout must be above 0"
+        if any(limit is not None and limit <= 0 for limit in (self.timeout_s, self.max_wait_s)):
+            return "the timeout and the longest wait must be above 0"
+        if (self.checkpoint_every_s or 0) < 0:
+            return "checkpointEveryS must not be negative"
         if self.run.group.startswith("service:"):
             return f"group {self.run.group[:60]!r} is a service's"
         if not all(NAME.fullmatch(it.step or it.job) and NAME.fullmatch(it.job or "-") for it in self.after):
@@ -213,6 +225,7 @@ class Job(Record):
     """While it is held, none of its tasks is started."""
     stop_after_failures: int | None = None
     """Once so many of its tasks have failed, those of all steps that run on success are cancelled."""
+    files: JobFiles | None = None
     dialect: Mapping[str, Any] = empty_map()
     """What the protocol that it came by shows again. The scheduler does not read it."""
 
@@ -279,8 +292,12 @@ class JobStatus(Record):
     """Why it did not succeed."""
     collected: int = 0
     """How many parts of its attempts' records have been deleted. Once any is, it cannot be retried."""
+    usage: Mapping[str, Usage] = empty_map()
+    """Of its ended attempts, by month. It is added to its team's when the job is deleted."""
 
     def problem(self) -> str | None:
+        if not all(map(MONTH.fullmatch, self.usage)):
+            return "usage: expected months, as in 2026-12"
         return "collected must not be negative" if self.collected < 0 else None
 
 
@@ -318,6 +335,8 @@ class StepProgress(Record):
     started_at: float | None = None
     placed_at: float | None = None
     """Of its latest task."""
+    starved_at: float | None = None
+    """Since when tasks could start, and none runs. Only for a step with ``max_wait_s``."""
     ended_at: float | None = None
     reason: str = ""
     """Why the first of its tasks that did not succeed did not."""
@@ -382,6 +401,10 @@ class Attempt(Record):
     output_bytes: int = 0
     checkpoint_bytes: int = 0
     """What it left on its instance."""
+    output_copy: str = ""
+    """Another instance that has its output."""
+    cpu_s: float | None = None
+    peak_memory_bytes: int | None = None
 
     def problem(self) -> str | None:
         if not 0 <= self.index < index_sets.COUNT_MAX or not 1 <= self.number < ATTEMPT_NUMBERS:

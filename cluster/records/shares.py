@@ -43,12 +43,16 @@ class Share(Record):
     maximum: Mapping[str, int] = empty_map()
     priority_max: int = 0
     """Against other teams, its work counts with at most this priority."""
+    files_bytes_max: int | None = None
+    """Of its jobs' files and running checkpoints on one machine. None: the default."""
 
     def problem(self) -> str | None:
         if not WEIGHT_MIN <= self.weight <= WEIGHT_MAX:
             return f"weight {self.weight:g} is outside {WEIGHT_MIN:g} to {WEIGHT_MAX:g}"
         if not 0 <= self.priority_max <= PRIORITY_MAX:
             return f"the highest priority {self.priority_max} is outside 0 to {PRIORITY_MAX}"
+        if (self.files_bytes_max or 0) < 0:
+            return "filesBytesMax must not be negative"
         for name, value in self.guaranteed.items():
             if value > self.maximum.get(name, UNLIMITED):
                 return (

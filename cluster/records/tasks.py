@@ -9,6 +9,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
 from cluster.kinds import NAME
+from cluster.records.bundles import FilesUse
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
 from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
@@ -22,6 +23,8 @@ TAKEN_IN = "taken-in"
 """What started a task that was taken in, as ``startedBy`` says it."""
 NOWHERE = "unplaced"
 """In place of the instance, of a task that waited as PROVISIONING and never had one."""
+CHECKPOINT_EVERY_S = 300.0
+"""How often the checkpoint of a running task is saved, unless its step says otherwise."""
 NO_CREDENTIALS = "NoCredentials"
 """What a container's reason begins with if its task has a role, and got no keys."""
 INTERRUPTED = "DockerInterruptedError"
@@ -48,8 +51,15 @@ class JobTask(Record):
     """The steps of its job that it depends on and that have left outputs."""
     paired_inputs: tuple[str, ...] = ()
     """The same, for steps of which it needs only the task with its own index."""
+    is_result: bool | None = None
+    """Whether its output is kept on two machines: no step goes on from it."""
     lender: str = ""
     """The claimant that waited for its team's quota when it started, and may stop it to get that."""
+    files: FilesUse | None = None
+    checkpoint_every_s: float | None = None
+    """As its step has them."""
+    files_bytes: int | None = None
+    """What its copy of the files takes. That does not count against its claim of disk."""
 
     def problem(self) -> str | None:
         if not all(map(NAME.fullmatch, (self.job, self.step, *self.inputs, *self.paired_inputs))):
@@ -279,6 +289,11 @@ class TaskStatus(Record):
     output_bytes: int | None = None
     checkpoint_bytes: int | None = None
     """What a task of a job has left in these directories. None or 0: nothing."""
+    output_copy: str = ""
+    """Another instance that has synced its output."""
+    cpu_s: float | None = None
+    peak_memory_bytes: int | None = None
+    """What a task of a job has used, if that was measured."""
     lost_inputs: Mapping[str, str] = empty_map()
     """If it could not start: by step, the tasks whose output is gone (``cluster.syntax.index_sets``)."""
 

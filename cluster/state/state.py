@@ -191,6 +191,11 @@ class ClusterState:
         found: Mapping[str, At[Any]] = self._tables.unindexed.get((kind, *outer), {})
         return found
 
+    def records_below(self, kind: Kind, cluster: str) -> list[tuple[tuple[str, ...], At[Any]]]:
+        """Return all of a cluster's, each after the names in its key. It looks at every scope."""
+        scopes = (it for it in self._decoded((kind,)).unindexed.items() if it[0][:2] == (kind, cluster))
+        return [((*scope[1:], name), at) for scope, records in scopes for name, at in records.items()]
+
     def _of(self, cluster: str) -> ClusterTables:
         self._decoded(OF_TASKS)
         return self._but_tasks(cluster)

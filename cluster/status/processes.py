@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from journal.clocks import agree, majority_time, skew_text
-from journal.heartbeats import TTL_S
+from journal.heartbeats import LEVEL, TTL_S
 from journal.status import Alarm, NodeStatus
 
 NO_SCHEDULER = "No scheduler is running"
@@ -39,6 +39,12 @@ def lacks_job_scheduler(statuses: Collection[NodeStatus]) -> bool:
 def may_have_older_scheduler(statuses: Collection[NodeStatus]) -> bool:
     """Whether a client without heartbeats follows the cluster, as schedulers of those releases do."""
     return any(SCHEDULERS_TAIL in status.followed_by_older_clients for status in statuses)
+
+
+def older_schedulers(statuses: Collection[NodeStatus]) -> list[str]:
+    """Return the names of those that start jobs, and would ignore ``cluster.batch.jobs.newer_keys``."""
+    heard = (each for status in statuses for each in status.processes)
+    return sorted({each.name for each in heard if each.program == "scheduler" and 0 < each.level < LEVEL})
 
 
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:

@@ -15,6 +15,8 @@ REACH = "synod.networks"
 """The attribute of an instance that provides networks. Where it is equal, their members reach each other."""
 ROUTED = "routed"
 """Its value on machines that route to each other's tasks. Any other value stands for one Docker engine."""
+NETWORK_MODES = ("host", "none", "bridge")
+"""What Docker's ``--network`` also takes."""
 NETWORKS_MAX, NAMES_MAX = 16, 32
 """Of one container, and of it in one network."""
 

@@ -206,7 +206,7 @@ class Backlog:
         elif _is_open_run(state, view):
             draft.wake(now + RECORDED_AGAIN_S)
         elif not self.is_awaited(source):
-            draft.add(collecting(view))
+            draft.add(collecting(state, view))
         return draft
 
     def _inherited(self, state: ClusterState, source: str) -> int:

@@ -8,25 +8,41 @@ from itertools import pairwise
 from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of
-from cluster.state import JobView
-from journal.offers import Delete, DeleteRange, Mutation, Offer, Put, prefix_range
+from cluster.state import ClusterState, JobView
+from cluster.storage.bundles import team_id
+from journal.offers import Adjust, Delete, DeleteRange, Mutation, Offer, Put, prefix_range
+from journal.types import Revision
 
 KEYS_AT_ONCE = 8_000
 
 
-def collecting(view: JobView) -> Offer:
+def collecting(state: ClusterState, view: JobView) -> Offer:
     """Return the next offer. The last one deletes the job itself."""
     assert view.observed is not None
     job, status_key = keys.job(view.cluster, view.id), keys.job_status(view.cluster, view.id)
     status, parts = view.observed.record, _parts(view)
     mutations: tuple[Mutation, ...]
+    expect: tuple[tuple[bytes, Revision], ...] = (
+        (job, view.desired.revision),
+        (status_key, view.observed.revision),
+    )
     if status.collected < len(parts):
         counted = replace(status, collected=status.collected + 1)
         mutations = (DeleteRange(*parts[status.collected]), Put(status_key, counted.pack()))
     else:
         rest = prefix_range(Kind.ATTEMPT.key(view.cluster, view.id))
         mutations = (DeleteRange(*rest), DeleteRange(*prefix_range(job + b"/")), Delete(job))
-    expect = ((job, view.desired.revision), (status_key, view.observed.revision))
+        for month, usage in status.usage.items():
+            key = Kind.USAGE.key(view.cluster, month, name := team_id(view.job.team))
+            if name in state.records(
+                Kind.USAGE, view.cluster, month
+            ):  # jobs that end together do not conflict
+                mutations += (Adjust(key, usage.to_map()),)
+            elif key not in state.invalid:
+                mutations, expect = (
+                    (*mutations, Put(key, replace(usage, team=view.job.team).pack())),
+                    (*expect, (key, Revision(0))),
+                )
     return Offer(mutations, expect=expect, label=label_of(f"job {view.id}: expired"))
 
 

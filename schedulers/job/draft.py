@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from functools import cache
+from functools import cache, cached_property
 from itertools import islice
 from math import ceil
 
 from cluster import keys, offers
 from cluster.batch.sharing import priority_of
-from cluster.fit.demands import JOB_DIRECTORIES
+from cluster.fit.demands import GANG_NAMES, JOB_DIRECTORIES, JOB_FILES
 from cluster.fit.feasible import Judge, Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
 from cluster.records import ContainerOverride, InstanceStatus, KeyValue, Task, TaskDefinition, TaskOverride
-from cluster.records.jobs import Attempt, JobState, Step
+from cluster.records.bundles import FilesUse
+from cluster.records.jobs import Attempt, JobState, Step, When
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
 from cluster.syntax.index_sets import members
@@ -44,6 +45,7 @@ RETRYING_MAX = 1_000
 _STARTING_OPERATIONS = 13
 """The most that starting one task takes."""
 _HOLDING_OPERATIONS = 4
+_ADDRESS_BYTES = 64
 
 
 def is_regrouping(state: ClusterState, cluster: str, claimant: str) -> bool:
@@ -200,7 +202,9 @@ class JobDraft(Source):
         need = need_of_run(
             with_memory(step.run, memory), definition_of(self._state, step.run), self._view.job.team
         )
-        return replace(need, demands=(*need.demands, JOB_DIRECTORIES)) if step.directories else need
+        more = [JOB_DIRECTORIES] * step.directories + [JOB_FILES] * (step.files is FilesUse.ASKED)
+        more += [GANG_NAMES] * (step.gang and JOB_FILES not in more and bool(need.networks))
+        return replace(need, demands=(*need.demands, *more)) if more else need
 
     def _avoiding(self, need: Need, step: Step, choices: list[tuple[str, ...]]) -> Need:
         """Return the need with the first of these sets of instances that it can do without."""
@@ -231,22 +235,37 @@ class JobDraft(Source):
         found = filter(None, (self._state.task(view.cluster, it.task) for it in attempts))
         known = {task.id: task.instance for task in found if task.task.started_by == TAKEN_IN}
         new = {it: at for it, at in zip(attempts, plan.placements, strict=True) if it.task not in known}
-        tasks = [(it.task, self._task(draft, it, lender)) for it in new]
+        instances = {it: known.get(it.task) or new[it] for it in attempts}
+        shared = self._of_gang(request, instances) if draft.step.gang else {}
+        tasks = [(it.task, self._task(draft, it, lender, shared)) for it in new]
         pools = tuple(pool for it, pool in zip(attempts, plan.pools, strict=False) if it in new)
         rest = replace(plan, placements=tuple(new.values()), pools=pools)
         self.add(*placing(view.cluster, rest, tasks) if new else ())
-        for attempt in attempts:
-            instance = known.get(attempt.task) or new[attempt]
+        for attempt, instance in instances.items():
             draft.begun |= 1 << attempt.index
             self.add(self.progress.opening(replace(attempt, instance=instance, placed_at=now)))
         record, status = draft.record, self.progress.status
         highest = max(record.highest_attempt, *(each.number for each in attempts))
         draft.record = replace(
-            record, highest_attempt=highest, placed_at=now, started_at=record.started_at or now
+            record,
+            highest_attempt=highest,
+            placed_at=now,
+            started_at=record.started_at or now,
+            starved_at=None,
         )
         if status.state is JobState.WAITING:
             self.progress.status = replace(status, state=JobState.RUNNING, started_at=now)
         self.progress.did["start"] += len(attempts)
+
+    def _of_gang(self, request: PendingRequest, instances: Mapping[Attempt, str]) -> dict[str, str]:
+        """Return the variables by which the tasks of a gang find each other."""
+        in_order = sorted(instances, key=lambda attempt: attempt.index)
+        if request.need.networks:
+            hosts = [attempt.task for attempt in in_order]
+        else:
+            views = (self._state.instance(self._view.cluster, instances[attempt]) for attempt in in_order)
+            hosts = [view.record.reached_at or view.record.host if view else "" for view in views]
+        return {"SYNOD_GANG_LEADER": hosts[0], "SYNOD_GANG_HOSTS": ",".join(hosts)}
 
     def give_up(self, request: PendingRequest) -> None:
         self._give_up(request, len(self._unreachable[request.step, request.need]) if request.gang else 1)
@@ -267,6 +286,7 @@ class JobDraft(Source):
             run = step.run if step.run.started_by else replace(step.run, started_by=JOB + view.id)
             task = task_of_run(with_memory(run, memory), definition, view.cluster, view.job.team, self._now)
             variables = 700 + sum(len(name) + len(value) + 30 for name, value in step.variables.items())
+            variables += _ADDRESS_BYTES * (step.count + 2) * step.gang
             variables += 4 * max(map(len, step.values), default=0)
             variables += sum(len(f"{name}{it}".encode()) + 30 for name, it in view.job.environment.items())
             size = (
@@ -276,7 +296,13 @@ class JobDraft(Source):
             self.spend(1)
         return self._templates[name, memory]
 
-    def _task(self, draft: StepDraft, attempt: Attempt, lender: str) -> Task:
+    @cached_property
+    def _intermediate(self) -> set[str]:
+        """The steps that others go on from. A clean-up or a failure's handler does not count."""
+        steps = (step for step in self._view.job.steps if step.when is When.SUCCESS)
+        return {each.step for step in steps for each in step.after if not each.job}
+
+    def _task(self, draft: StepDraft, attempt: Attempt, lender: str, shared: Mapping[str, str]) -> Task:
         step, (task, definition, _) = draft.step, self._template(draft.step.name, attempt.memory)
         index, number = str(attempt.index), str(attempt.number)
         variables = {
@@ -285,6 +311,7 @@ class JobDraft(Source):
                 for name, it in step.variables.items()
             },
             **self._view.job.environment,
+            **shared,
             "SYNOD_JOB": self._view.id,
             "SYNOD_STEP": step.name,
             "SYNOD_TASK_INDEX": index,
@@ -311,7 +338,11 @@ class JobDraft(Source):
             directories=step.directories,
             inputs=tuple(it.step for it in inputs if not it.each),
             paired_inputs=tuple(it.step for it in inputs if it.each),
+            is_result=(step.directories and step.name not in self._intermediate) or None,
             lender=lender,
+            files=step.files if self._view.job.files else None,
+            files_bytes=self._view.job.files.size if self._view.job.files and step.files else None,
+            checkpoint_every_s=step.checkpoint_every_s,
         )
         return replace(task, overrides=replace(overrides, container_overrides=containers), job=link)
 

@@ -51,7 +51,10 @@ def ended(
         reason=((main.reason if main else "") or "")[:REASON_CHARACTERS_MAX],
         stopped_reason=(status.stopped_reason or "")[:REASON_CHARACTERS_MAX],
         output_bytes=status.output_bytes or 0,
+        output_copy=status.output_copy,
         checkpoint_bytes=status.checkpoint_bytes or 0,
+        cpu_s=status.cpu_s,
+        peak_memory_bytes=status.peak_memory_bytes,
     )
 
 

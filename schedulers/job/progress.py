@@ -16,6 +16,7 @@ from cluster.query import QueryInvalid
 from cluster.records import DesiredStatus, StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
 from cluster.records.pools import MACHINE_ATTRIBUTE
+from cluster.records.usage import Usage, by_month
 from cluster.state import ClusterState, JobView, TaskView
 from cluster.syntax.index_sets import below, lowest, unpacked
 from journal.offers import Delete, Offer, Put
@@ -24,6 +25,7 @@ from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_r
 from schedulers.job.steps import Ended, StepDraft
 from schedulers.losses import UNREACHABLE_S_MAX, Absences
 
+GPU = "GPU"
 SETTLING_OPERATIONS = 13
 """The most that the end of one attempt takes."""
 
@@ -82,7 +84,7 @@ class Progress:
                 reason = step.record.reason if step.failed | step.cancelled else ""
                 step.record = replace(step.record, reason=reason, suspects=())
             step.record = replace(step.record, earlier_failures=step.failed.bit_count() or None)
-        status = JobStatus() if self.status.state.has_ended else self.status
+        status = JobStatus(usage=self.status.usage) if self.status.state.has_ended else self.status
         self.status = replace(status, retries=job.retries)
         self.did["retry"] = 1
 
@@ -117,8 +119,8 @@ class Progress:
             return outcomes.lost(attempt, "The records of its task were deleted", self._now)
         if task.status is not None and task.stopped and not task.task.abandoned:
             found = self._state.definition(task.task.task_definition)
-            has_other = task.status.stop_code is StopCode.TASK_FAILED_TO_START and self._has_other(
-                step, attempt
+            has_other = task.status.stop_code is StopCode.TASK_FAILED_TO_START and self._fits(
+                step, (*attempt.avoid, attempt.instance)
             )
             return outcomes.ended(
                 attempt, task.status, found.record if found else None, self._now, has_other=has_other
@@ -132,10 +134,10 @@ class Progress:
         ended = outcomes.lost(started, _given_up(attempt.instance), self._now)
         return replace(ended, outcome=outcomes.asked(task.task.stop_code, task.task.stopped_reason))
 
-    def _has_other(self, step: StepDraft, attempt: Attempt) -> bool:
+    def _fits(self, step: StepDraft, avoided: Sequence[str]) -> bool:
         try:
             need = need_of_run(step.step.run, definition_of(self._state, step.step.run), self._view.job.team)
-            return room.has_other(self._state, self._view.cluster, need, (*attempt.avoid, attempt.instance))
+            return room.has_other(self._state, self._view.cluster, need, avoided)
         except (Unplaceable, QueryInvalid):
             return False
 
@@ -177,6 +179,7 @@ class Progress:
         for task in tasks:
             if not task.stopped and not task.task.abandoned:
                 self._abandon(task)
+        self._count(group, tasks)
         is_success = all(each.outcome is Outcome.SUCCEEDED for each in group)
         for attempt in group:
             del step.running[attempt.index]
@@ -204,6 +207,24 @@ class Progress:
             else:
                 step.failed |= indexes
             step.blame(outcomes.described(culprit, step.step.count))
+
+    def _count(self, group: Sequence[Attempt], tasks: Sequence[TaskView]) -> None:
+        usage, by_id = dict(self.status.usage), {task.id: task.task for task in tasks}
+        for attempt in group:
+            if attempt.started_at is not None and (task := by_id.get(attempt.task)):
+                reserved = {"cores": task.cpu / 1024, "gib": task.memory / 1024}
+                gpus = (
+                    min(task.resources.get(GPU, 0), self._gpus_of(attempt.instance)) if task.resources else 0
+                )
+                end, cpu_s = min(attempt.ended_at or self._now, self._now), attempt.cpu_s or 0
+                for month, part in by_month(attempt.started_at, end, cpu_s=cpu_s, gpus=gpus, **reserved):
+                    usage[month] = usage.get(month, Usage()) + part
+        self.status = replace(self.status, usage=usage)
+
+    def _gpus_of(self, instance: str) -> int:
+        """A claim of all GPUs is a huge number."""
+        view = self._state.instance(self._view.cluster, instance)
+        return view.record.named.get(GPU, 0) if view else 0
 
     def _but_for_cancellation(self, group: Sequence[Attempt]) -> Sequence[Attempt]:
         """A gang that would have been retried is cancelled with its job, though one of its tasks failed."""
@@ -336,12 +357,30 @@ class Progress:
             elif not_after is not None and step.fresh:
                 step.cancelled |= step.fresh
                 step.blame("there was no room for it in time")
+            if step.step.max_wait_s is not None:
+                self._limit_wait(step, step.step.max_wait_s)
         if step.skipped:
             step.excuse(self._dependency(step, each) for each in step.step.after)
         if step.over != before:
             self._into.spend(1)
         if step.has_ended and step.record.ended_at is None:
-            step.record = replace(step.record, ended_at=self._now, suspects=())
+            step.record = replace(step.record, ended_at=self._now, suspects=(), starved_at=None)
+
+    def _limit_wait(self, step: StepDraft, most_s: float) -> None:
+        """Time does not count during a hold, a retry's delay, or while a task of the step runs."""
+        retry_at = [it.ready_at for index, it in step.retrying.items() if step.ready >> index & 1]
+        could_start = step.fresh & step.ready or any(at <= self._now for at in retry_at)
+        since = None
+        is_excused = step.running or self._view.job.held_at is not None
+        if could_start and not is_excused and not (step.step.waits_if_it_fits and self._fits(step, ())):
+            since = step.record.starved_at or self._now
+            if self._is_due(since + most_s - self._now):
+                step.cancelled |= self._dropped(step, step.ready)
+                step.blame(f"there was no room for it within {most_s:g} s")
+                since = since if step.retrying else None
+        if since != step.record.starved_at:
+            step.record = replace(step.record, starved_at=since)
+            self._into.spend(1)
 
     def _dropped(self, step: StepDraft, indexes: int) -> int:
         """Return those of the tasks that wait, after closing their open attempts."""

@@ -23,7 +23,7 @@ from botocore.credentials import Credentials
 
 from api.aws.errors import UNKNOWN
 from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
-from api.core.settings import EXEC_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
+from api.core.settings import EXEC_PATH, FILES_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S
 from synod.cli.failures import (
@@ -38,6 +38,7 @@ from synod.cli.failures import (
 from synod.cli.reader import check_read
 
 if TYPE_CHECKING:
+    from agent.client.bulk import Remote
     from agent.client.follow import Selection
     from agent.images.client import Keeper
     from agent.sessions.command import Wanted
@@ -184,6 +185,15 @@ def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
         return [Keeper(each, partial(_connect, api), target) for each in json.loads(text)["instances"]]
     except (ValueError, TypeError, KeyError):
         raise ImageError(str(_refused(text))) from None
+
+
+def store_of(api: KeyTarget, cluster: str, instance: str) -> Remote:
+    """Return an agent's store, as reached through the API."""
+    from agent.client.bulk import Remote
+
+    return Remote(
+        instance, partial(_connect, api), partial(_signed, api, "POST", FILES_PATH, {"cluster": cluster})
+    )
 
 
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:

@@ -79,7 +79,7 @@ def add(
         if source("count") is not ParameterSource.DEFAULT:
             raise misuse("--count cannot be combined with --job: its steps have their own")
         params = {name: how[name] for name in ("name", "expression", "timezone", "overlap", "deadline")}
-        params |= submission_params(job_file, team=how.get("team") or None)
+        params |= submission_params(target, cluster_name, job_file, team=how.get("team") or None)
         row = call(target, "synod", "PutJobSchedule", {"cluster": cluster_name, **params})
     else:
         params = {"cluster": cluster_name, "command": command, "definition": definition, **how}

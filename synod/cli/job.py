@@ -78,7 +78,7 @@ def run_job(target: AnyTarget, file: str, wait: bool, only_id: bool, cluster_nam
     sizes = {key: str(value) for key in ("cpu", "memory", "count") if (value := given.pop(key)) is not None}
     of_file = {key: given.pop(key) for key in ("arguments", "environment", "name")} | {"sizes": sizes}
     when = those_given(after=given.pop("after"), hold=given.pop("hold"))
-    params = {**submission_params(file, of_file, **given), **when, "wait": wait}
+    params = {**submission_params(target, cluster_name, file, of_file, **given), **when, "wait": wait}
     return run_operation(target, "SubmitJob", cluster_name, params, "was submitted", only_id=only_id)
 
 
@@ -130,7 +130,10 @@ def show_job(target: AnyTarget, name: str, cluster_name: str) -> None:
 @job_argument
 @step_argument
 @index_option
-def list_attempts(target: AnyTarget, name: str, step: str, index: tuple[int, ...], cluster_name: str) -> None:
+@option("--usage", is_flag=True, help="Show CPU time and peak memory.")
+def list_attempts(
+    target: AnyTarget, name: str, step: str, index: tuple[int, ...], usage: bool, cluster_name: str
+) -> None:
     """List a job's attempts, with their outcomes and exit codes."""
     head, step_width = {"cluster": cluster_name}, 0
 
@@ -143,8 +146,8 @@ def list_attempts(target: AnyTarget, name: str, step: str, index: tuple[int, ...
     listing = Listing[Json](
         "attempts",
         dict,
-        job_text.ATTEMPT_COLUMNS,
-        lambda row: job_text.attempt_cells(row, step_width),
+        job_text.USAGE_COLUMNS if usage else job_text.ATTEMPT_COLUMNS,
+        lambda row: (job_text.usage_cells if usage else job_text.attempt_cells)(row, step_width),
         job_text.NUMBERS,
     )
     with listing.open(target.as_json, head) as add:
@@ -208,9 +211,7 @@ def job_logs(
         if counts["unreachable"]:
             raise CommandFailed(f"{counts['unreachable']} {of} could not be read", code=UNAVAILABLE)
         if counts["expired"]:
-            hint = (
-                "Agents keep a stopped task's log for 3 hours (--keep-stopped-hours), or longer with awslogs."
-            )
+            hint = "Agents keep a job's logs for as long as the job, within half of their --keep-logs-mib."
             raise CommandFailed(f"{counts['expired']} {of} have expired", hint=hint)
     return DONE
 

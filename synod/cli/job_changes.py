@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from api.commands import repeated
 from journal.text import printable
@@ -20,6 +21,7 @@ from synod.cli.job_calls import (
     wait_option,
 )
 from synod.cli.options import YEAR_S, Duration, examples, option
+from synod.cli.output import warn
 
 
 @click.command(
@@ -48,7 +50,7 @@ def cancel_job(
     With --step or --index the rest of the job goes on.
     """
     only = those_given(step=step) | repeated(index=index)
-    done = "goes on without those tasks" if only else "is being cancelled"
+    done = "goes on with its other tasks" if only else "is being cancelled"
     if more:
         _require_jobs(target, cluster_name, (name, *more))
     for each in (name, *more):
@@ -111,6 +113,8 @@ def update_job(target: AnyTarget, name: str, step: str, cluster_name: str, **num
 
     Without --step it changes every step. A job that has ended keeps the change for a retry.
     """
+    if click.get_current_context().get_parameter_source("timeout_s") is ParameterSource.COMMANDLINE:
+        warn("warning: --timeout is how long this command waits; that of the tasks is --task-timeout")
     numbers["timeout_s"] = numbers.pop("timeout")
     changes = {key: value for key, value in numbers.items() if value is not None}
     if not changes:

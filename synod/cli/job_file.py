@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from journal.text import printable
-from synod.cli.client import Json
+from synod.cli.client import AnyTarget, Json
 from synod.cli.common import read_input
 from synod.cli.failures import validating
 from synod.cli.output import warn
@@ -25,26 +25,42 @@ def load_job(file: str, **given: Any) -> Submission:
     from synod.jobs.file import Given, read_job
 
     data, source = read_input(file, FILE_BYTES_MAX + 1)
-    path = Path("job" if file == "-" or file.startswith("/dev/") else file)
     with validating():
         return read_job(
             data,
             source,
-            str(path.parent.resolve() / path.name),
+            _path_of(file) or str(Path.cwd() / "job"),
             Given(**given),
             lambda note: warn(f"warning: {printable(note)}"),
         )
 
 
-def submission_params(file: str, given: Mapping[str, Any] | None = None, **changes: Any) -> Json:
-    """Return the parameters by which an operation gets a file's job. Changes that are None do not count.
+def submission_params(
+    target: AnyTarget, cluster: str, file: str, given: Mapping[str, Any] | None = None, **changes: Any
+) -> Json:
+    """Send the files beside a job's file; return the parameters by which an operation gets the job.
 
-    ``given``: the fields of ``synod.jobs.file.Given``.
+    ``given``: the fields of ``synod.jobs.file.Given``. Changes that are None do not count.
     """
+    from cluster.batch.jobs import newer_keys
+    from journal.heartbeats import LEVEL
+    from synod.cli.job_files import with_files
+
     submission = replace(
         load_job(file, **given or {}), **{key: it for key, it in changes.items() if it is not None}
     )
-    return {"submission": submission.to_params(), "owner": user_name()}
+    submission = with_files(target, cluster, submission, _path_of(file))
+    level = {"level": LEVEL} if newer_keys(submission.job()) else {}
+    return {"submission": submission.to_params(), "owner": user_name(), **level}
+
+
+def _path_of(file: str) -> str | None:
+    """None: it is a stream."""
+    return (
+        None
+        if file == "-" or file.startswith("/dev/")
+        else str(Path(file).parent.resolve() / Path(file).name)
+    )
 
 
 def user_name() -> str:

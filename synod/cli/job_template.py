@@ -26,7 +26,11 @@ def template() -> None:
 @option("--team", default="", help="The team to charge, in place of the file's.")
 def add(target: AnyTarget, file: str, name: str, team: str, cluster_name: str) -> None:
     """Store a job file as a template, or update one."""
-    params = {"cluster": cluster_name, "name": name, **submission_params(file, team=team or None)}
+    params = {
+        "cluster": cluster_name,
+        "name": name,
+        **submission_params(target, cluster_name, file, team=team or None),
+    }
     row = call(target, "synod", "PutTemplate", params)
     emit(target.as_json, row, f"template {row['name']} is stored: {row['arn']}")
 

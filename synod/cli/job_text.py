@@ -11,7 +11,7 @@ import click
 
 from journal.text import printable
 from synod.cli.client import Json
-from synod.cli.output import clock, next_table, progress
+from synod.cli.output import clock, next_table, progress, size
 
 JOB_COLUMNS = ("job", "state", "team", "owner", "priority", "tasks", "submitted", "time")
 STEP_COLUMNS = ("step", "after", "state", "tasks", "time", "reason")
@@ -27,6 +27,7 @@ ATTEMPT_COLUMNS = (
     "time",
     "reason",
 )
+USAGE_COLUMNS = (*ATTEMPT_COLUMNS[:4], "time", "cpu time", "peak memory")
 NUMBERS = ("index", "attempt", "exit")
 AFTER_SHOWN = 4
 STEPS_SHOWN = 40
@@ -47,6 +48,12 @@ def attempt_cells(row: Json, step_width: int = 0) -> tuple[object, ...]:
     started = "-" if row["started_at"] is None else clock(row["started_at"])
     which = row["step"].ljust(step_width), row["index"], row["attempt"], row["state"], exit_code
     return *which, row["task"][:12], row["instance"][:8], started, _took(row), row["reason"]
+
+
+def usage_cells(row: Json, step_width: int = 0) -> tuple[object, ...]:
+    cpu_s, peak = row.get("cpu_s"), row.get("peak_memory_bytes")
+    used = "-" if cpu_s is None else _duration(cpu_s), "-" if peak is None else size(peak)
+    return *attempt_cells(row, step_width)[:4], _took(row), *used
 
 
 def label(row: Json) -> str:
@@ -131,7 +138,10 @@ def _state(job: Json) -> str:
 def _took(row: Json) -> str:
     if row["started_at"] is None:
         return "-"
-    seconds = max(0.0, (row["ended_at"] or time.time()) - row["started_at"])
+    return _duration(max(0.0, (row["ended_at"] or time.time()) - row["started_at"]))
+
+
+def _duration(seconds: float) -> str:
     if seconds < 60:
         return f"{seconds:.1f}s"
     minutes, rest = divmod(round(seconds), 60)

@@ -9,7 +9,7 @@ import click
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.options import Decorator, examples, option
+from synod.cli.options import Decorator, InBytes, examples, option
 from synod.cli.output import emit, emit_table
 
 NONE = "none"
@@ -80,11 +80,13 @@ def _amounts_option(*names: str, help: str) -> Decorator:
     type=click.IntRange(0, 9_999),
     help="Highest priority that counts against other teams.  [default: 0]",
 )
-def set_quota(target: AnyTarget, cluster_name: str, **params: Any) -> None:
+@option("--files", type=InBytes(0), help="Disk space for its jobs' files on each machine.  [default: 10G]")
+def set_quota(target: AnyTarget, cluster_name: str, files: int | None, **params: Any) -> None:
     """Give a team a share, or change it.
 
     What is not given stays as it is. Lowering a maximum stops no task.
     """
+    params |= {} if files is None else {"files": files}
     row = call(target, "synod", "PutQuota", {"cluster": cluster_name, **params})
     emit_table(target.as_json, row, COLUMNS, [_cells(row)], right=NUMBERS)
 
@@ -98,6 +100,25 @@ def list_quotas(target: AnyTarget, cluster_name: str) -> None:
     """
     result = call(target, "synod", "ListQuotas", {"cluster": cluster_name})
     emit_table(target.as_json, result, COLUMNS, map(_cells, result["teams"]), right=NUMBERS)
+
+
+@quota.command(epilog=examples("synod quota usage", "synod quota usage --month 2026-11"))
+@workload_options
+@option("--month", default="", metavar="YYYY-MM", help="By UTC.  [default: this one]")
+def usage(target: AnyTarget, month: str, cluster_name: str) -> None:
+    """Show what each team's jobs took in a month.
+
+    CPU hours are measured. Core, GiB and GPU hours are of what was reserved. An attempt counts once it has
+    ended. Services and single tasks do not count.
+    """
+    result = call(target, "synod", "ListUsage", {"cluster": cluster_name, "month": month})
+    hours = ("cpu", "core", "GiB", "GPU")
+    columns = ("team", "attempts", *(f"{name} hours" for name in hours))
+    rows = (
+        (row["team"] or "(operator)", row["attempts"], *(f"{row[f'{it.lower()}_hours']:.2f}" for it in hours))
+        for row in result["teams"]
+    )
+    emit_table(target.as_json, result, columns, rows, right=columns[1:])
 
 
 @quota.command(epilog=examples("synod quota rm data"))
@@ -116,7 +137,7 @@ def _cells(row: Json) -> tuple[object, ...]:
         row["team"] or "(operator)",
         f"{row['weight']:g}" if has_share else "-",
         _shown(row["guaranteed"]),
-        _shown(row["maximum"]),
+        _shown(row["maximum"] | ({"files": f"{row['files_max'] >> 20}M"} if "files_max" in row else {})),
         row["priority_max"] if has_share else "-",
         _shown(row["used"]) + (f" (offered: {_shown(row['offered'])})" if "offered" in row else ""),
         f"{row['dominant_share']:.0%}",

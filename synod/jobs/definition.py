@@ -16,6 +16,7 @@ from cluster.containers.sandbox import MEMORY_MIB_DEFAULT
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
+from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, networks_label
 from synod.jobs import launch, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string
@@ -24,7 +25,10 @@ from synod.jobs.words import pairs
 Json = dict[str, Any]
 
 OVERRIDABLE = ("command", "environment", "cpu", "memory", "gpus", "role")
-_OF_CONTAINER = ("image", "entry_point", "secrets", "working_directory", "user", "stop_timeout", "container")
+_OF_CONTAINER = (
+    *("image", "entry_point", "secrets", "working_directory"),
+    *("user", "stop_timeout", "network", "container"),
+)
 KEYS = (*OVERRIDABLE, *_OF_CONTAINER, "volumes", "sandbox", "definition", "task_definition")
 
 CPU_DEFAULT, MEMORY_MIB_RESERVED = 128, 64
@@ -66,7 +70,24 @@ def sandbox_of(task: Fields) -> Sandbox | None:
     return task.get("sandbox", read, None)
 
 
-def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed: bool) -> Json:
+def starts_beside_file(task: Fields) -> bool:
+    """Say whether a task is a process that starts in the directory of its job's file, or below it."""
+    has_image = "image" in task or "image" in task.get("container", _raw_container, {})
+    is_elsewhere = "working_directory" in task and not _is_below(task.get("working_directory", string, ""))
+    is_raw = (
+        bool(task.get("definition", _raw_definition, {}).get("containerDefinitions"))
+        and "command" not in task
+    )
+    return not (has_image or is_elsewhere or is_raw or "task_definition" in task or sandbox_of(task))
+
+
+def _is_below(path: str) -> bool:
+    return bool(path) and posixpath.normpath(path).partition("/")[0] not in ("", "..")
+
+
+def of_new(
+    task: Fields, directory: str, script: Script | None, *, is_sandboxed: bool, has_files: bool = False
+) -> Json:
     """Return RegisterTaskDefinition's parameters, but for the family. ``directory``: of the job's file."""
     raw = task.get("definition", _raw_definition, {})
     raw_container = task.get("container", _raw_container, {})
@@ -74,10 +95,14 @@ def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed:
     if script or "command" in task or "image" in task or "container" in task:
         container = {"name": MAIN, **_overridable(task), **_of_container(task)}
         has_image = "image" in task or "image" in raw_container
-        container |= _launch(task, directory, script, has_own_root=has_image or is_sandboxed)
+        container |= _launch(
+            task, directory, script, has_own_root=has_image or is_sandboxed, has_files=has_files
+        )
         volumes = task.get("volumes", lambda value, where: _volumes(value, where, directory), [])
         container |= _given(mountPoints=[mount for _volume, mount in volumes])
         container = _merged(container, raw_container, task.place("container"))
+        if "network" in task:
+            container = _in_network(container, task)
         has_shell = script is not None or isinstance(task.get("command", _command, []), str)
         if has_image and has_shell and not is_sandboxed and "pidMode" not in raw:
             container = _kept(container)
@@ -94,6 +119,21 @@ def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed:
     else:
         raise Unfit(f"{task.where}: expected a command, an image or a task_definition")
     return _merged(definition, raw, task.place("definition"))
+
+
+def _in_network(container: Json, task: Fields) -> Json:
+    network, labels = task.get("network", string, ""), container.get("dockerLabels", {})
+    if not container.get("image"):
+        why = "only a container joins a network: give the task an image"
+    elif network in NETWORK_MODES:
+        why = f"{network} is a network mode: write definition: {{networkMode: {network}}}"
+    elif not is_network(network):
+        why = f"expected letters, digits, '_', '.' and '-', got {network[:60]!r}"
+    elif not isinstance(labels, dict) or NETWORKS_LABEL in labels:
+        why = f"the container's dockerLabels must be a mapping without {NETWORKS_LABEL}"
+    else:
+        return container | {"dockerLabels": labels | {NETWORKS_LABEL: networks_label({network: ()})}}
+    raise Unfit(f"{task.place('network')}: {why}")
 
 
 def _kept(container: Json) -> Json:
@@ -133,15 +173,27 @@ def _of_container(task: Fields) -> Json:
     )
 
 
-def _launch(task: Fields, directory: str, script: Script | None, *, has_own_root: bool) -> Json:
+def _launch(
+    task: Fields, directory: str, script: Script | None, *, has_own_root: bool, has_files: bool
+) -> Json:
     command, entry_point = task.get("command", _command, []), task.get("entry_point", arguments, [])
     working_directory, prelude = task.get("working_directory", string, ""), ""
-    if has_own_root:
+    in_copy = None
+    if has_files and ("working_directory" not in task or _is_below(working_directory)):
+        in_copy = posixpath.normpath(working_directory)
+    if has_own_root and in_copy is not None:
+        working_directory = posixpath.normpath(posixpath.join(launch.FILES_IN_CONTAINER, in_copy))
+    elif has_own_root:
         if working_directory and not posixpath.isabs(working_directory):
             raise Unfit(f"{task.place('working_directory')}: in a container or a sandbox it must be absolute")
     elif working_directory or "working_directory" not in task:
         path = posixpath.normpath(posixpath.join(directory, working_directory))
-        working_directory, prelude = "", launch.enter(path, is_required=bool(working_directory))
+        working_directory, prelude = (
+            "",
+            launch.enter(path, is_required=bool(working_directory), in_copy=in_copy),
+        )
+        if script is not None:
+            prelude = launch.link_siblings(directory) + prelude
     if script is not None:
         task.refuse(("command", "entry_point"), "the script is the command")
         entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root)

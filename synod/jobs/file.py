@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from graphlib import CycleError
@@ -13,7 +13,7 @@ from typing import Any
 
 from api.files.json_text import InputInvalid
 from api.files.read import lines_of, read, text_of
-from api.files.shape import Unfit, as_map, join, said
+from api.files.shape import Unfit, as_map, flag, join, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
 from journal.text import printable
@@ -22,7 +22,7 @@ from synod.jobs.launch import Script
 from synod.jobs.script import is_script, read_script
 from synod.jobs.values import Fields
 
-KEYS = ("name", "team", "priority", "keep", "stop_after_failures")
+KEYS = ("name", "team", "priority", "keep", "stop_after_failures", "files")
 CYCLE_SHOWN = 12
 
 
@@ -61,7 +61,7 @@ def read_job(
             for key, (value, option, _) in borrowed.items():
                 if key not in fields and not (key == "values" and "count" in fields):
                     fields.set(key, str(value), option)
-            return _of_script(script, fields, given, stem, directory, source)
+            return _of_script(script, fields, given, stem, directory, partial(_place, source, lines), source)
     if given.arguments:
         raise InputInvalid(f"{source}: only a script takes arguments; pass values to a job file with --env")
     lines = lines_of(data, source)
@@ -73,11 +73,14 @@ def read_job(
 
 
 def _of_script(
-    script: Script, fields: Fields, given: Given, stem: str, directory: str, source: str
+    script: Script, fields: Fields, given: Given, stem: str, directory: str, place: partial[str], source: str
 ) -> Submission:
     _apply(given, [fields])
     slurm.multiply_memory(fields)
-    submission = _submission(fields, given, stem, [])
+    wanted, patterns = _files(fields, place)
+    if wanted is not None:
+        fields.set("files", wanted, fields.place("files"))
+    submission = replace(_submission(fields, given, stem, []), patterns=patterns)
     script = replace(script, arguments=tuple(definition.arguments([*given.arguments], "arguments")))
     if slurm.has_directives(script.text):
         script = replace(script, prelude=slurm.exports(fields, submission.name, directory))
@@ -114,13 +117,34 @@ def _of_document(document: Any, changes: Given, stem: str, directory: str, place
             raise Unfit(f"{join(where, written)}: it appears twice")
         tasks[name] = Fields(task, join(where, written), step.KEYS, step.ELSEWHERE)
     _apply(changes, [*tasks.values()])
+    wanted, patterns = _files(fields, place)
     steps = [
-        replace(step.read_step(name, task, tasks, directory, None), place=place(task.where))
+        replace(step.read_step(name, task, tasks, directory, None, files=wanted), place=place(task.where))
         for name, task in tasks.items()
     ]
-    submission = _submission(fields, changes, stem, steps)
+    submission = replace(_submission(fields, changes, stem, steps), patterns=patterns)
     _check_graph(submission, tasks, where)
     return submission
+
+
+def _files(fields: Fields, place: partial[str]) -> tuple[bool | None, dict[str, str]]:
+    """Return whether a job asks for files, if it says, and what it names, by place."""
+
+    def read(value: Any, where: str) -> tuple[bool, dict[str, str]]:
+        with suppress(Unfit):
+            return flag(value, where), {}
+        named = values.several(value, where)
+        patterns = {place(at): values.string(item, at) for at, item in named}
+        for (at, _), pattern in zip(named, patterns.values(), strict=True):
+            if pattern.startswith("!"):
+                raise Unfit(f"{at}: a list cannot leave files out: give files: true, and a .synodignore")
+            if not pattern or pattern.startswith(("/", "~")) or ".." in pattern.split("/"):
+                raise Unfit(
+                    f"{at}: expected a path inside the directory of the job's file, got {said(pattern)}"
+                )
+        return bool(patterns), patterns
+
+    return fields.get("files", read, (None, {}))
 
 
 def _submission(fields: Fields, given: Given, stem: str, steps: list[SubmittedStep]) -> Submission:

@@ -1,7 +1,8 @@
 """The command line that starts a task's command or script. PURE.
 
-A process starts in the directory of its job's file. That may be missing or closed to it, and many commands
-do not need it: then it stays in its own empty one, and its log says why, as in Slurm.
+A process starts in its copy of the job's files if its agent has made one, and else in the directory of the
+job's file. That may be missing or closed to it, and many commands do not need it: then it stays in its own
+empty one, and its log says why, as in Slurm.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ KEEPER = (*SHELL, _OUTLAST, "sh")
 a process: it outlasts the others, for 2 s or, after SIGTERM, until SIGKILL."""
 SIGNAL_ALL = {"name": "TINI_KILL_PROCESS_GROUP", "value": "1"}
 """Has the engine's init process pass SIGTERM on to all of the command's process group."""
+FILES_IN_CONTAINER = "/synod/files"
+SIBLINGS_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +41,11 @@ class Script:
         return (first[2:].strip().split(None, 1) if first.startswith("#!") else []) or ["/bin/sh"]
 
 
-def enter(directory: str, *, is_required: bool) -> str:
-    """Return shell commands that change the directory, on one line so that the user's keep their numbers."""
+def enter(directory: str, *, is_required: bool, in_copy: str | None = None) -> str:
+    """Return shell commands that change the directory, on one line so that the user's keep their numbers.
+
+    ``in_copy``: the same directory, relative to that of the job's file.
+    """
     quoted, then = shlex.quote(directory), "" if is_required else ": running in an empty directory"
     # Not every shell's cd says why it failed, and test -e cannot see below a closed directory.
     cause = (
@@ -48,7 +54,16 @@ def enter(directory: str, *, is_required: bool) -> str:
     )
     note = f"""(set -- {quoted}; {cause}; printf '%s\\n' "synod: $why $1{then}" >&2)"""
     failed = f"{{ {note}; exit 1; }}" if is_required else note
-    return f"cd {quoted} 2>/dev/null || {failed}; "
+    copy = "" if in_copy is None else f'[ "$SYNOD_FILES" ] && cd "$SYNOD_FILES/"{shlex.quote(in_copy)} || '
+    return f"{copy}cd {quoted} 2>/dev/null || {failed}; "
+
+
+def link_siblings(directory: str) -> str:
+    """Return shell commands that let a script's copy find what is beside the script: a module, say."""
+    few = f"[ $# -gt 1 ] && [ $# -le {SIBLINGS_MAX} ]"
+    return (
+        f'[ "$SYNOD_FILES" ] || (set -- {shlex.quote(directory)}/*; {few} && exec ln -s "$@" .) 2>/dev/null; '
+    )
 
 
 def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[str]]:
@@ -60,7 +75,7 @@ def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[
 
 def of_script(script: Script, prelude: str, *, has_own_tmp: bool) -> tuple[list[str], list[str]]:
     """The same for a script. It is an argument, which the shell saves where it is removed with the task."""
-    file = ("/tmp/" if has_own_tmp else '"$PWD"/') + shlex.quote(script.name)
+    file = f'"${{SYNOD_FILES:-{"/tmp" if has_own_tmp else "$PWD"}}}"/{shlex.quote(script.name)}'
     save = f'synod_script={file}; printf %s "$1" >"$synod_script" || exit; shift; '
     run = f'exec {shlex.join(script.interpreter)} "$synod_script" "$@"'
     return [*SHELL, save + prelude + script.prelude + run, "sh"], [script.text, *script.arguments]

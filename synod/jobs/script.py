@@ -19,7 +19,7 @@ DEPTH_MAX = 8
 
 _DIRECTIVE = re.compile(r"#SYNOD(?:\s|$)|(?i:#\s*synod\s+(?=[\w.-]+=))")
 """Spelled otherwise, it needs a ``key=``: a comment may well begin with a command of ours."""
-_FLAGS = ("gang", "sandbox", "sequential", "preemptible")
+_FLAGS = ("gang", "sandbox", "sequential", "preemptible", "files")
 _LISTS = ("retryon", "noretryon", "strategy", "pool")
 """Their items are separated by commas."""
 _NUMBERS = re.compile(r"(?!.*\b0[0-9])[0-9][0-9,:-]*")
@@ -91,6 +91,7 @@ def _add(given: dict[str, Any], word: str) -> str:
         return f"{last}[{len(given[last]) - 1}]"
     if last in given:
         raise Unfit(f"{join(where, last)}: it appears twice")
-    is_list = folded(last) in _LISTS or (folded(last) == "values" and not _NUMBERS.fullmatch(value))
+    is_list = folded(last) in _LISTS or (folded(last) == "files" and "," in value)
+    is_list |= folded(last) == "values" and not _NUMBERS.fullmatch(value)
     given[last] = value.split(",") if is_list and not parents else value
     return join(where, last)

@@ -162,7 +162,6 @@ def exports(task: Fields, name: str, directory: str) -> str:
     cores = _cores(task)
     known = {
         "JOB_NAME": name,
-        "SUBMIT_DIR": directory,
         "NTASKS": 1,
         "CPUS_PER_TASK": cores,
         "CPUS_ON_NODE": cores,
@@ -186,4 +185,5 @@ def exports(task: Fields, name: str, directory: str) -> str:
         known |= {"ARRAY_TASK_MIN": least, "ARRAY_TASK_MAX": most, "ARRAY_TASK_STEP": parts[0].step}
     words = [f"SLURM_{key}={shlex.quote(str(value))}" for key, value in known.items()]
     words += [f'SLURM_{key}="{value}"' for key, value in late.items()]
-    return f"export {' '.join(words)}; "
+    words.append('SLURM_SUBMIT_DIR="${SYNOD_FILES:-$SLURM_SUBMIT_DIR}"')
+    return f"SLURM_SUBMIT_DIR={shlex.quote(directory)}; export {' '.join(words)}; "

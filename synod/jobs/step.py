@@ -13,6 +13,7 @@ from cluster.fit.strategies import read_items
 from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
 from cluster.records import QueuedRun, Sandbox, TaskOverride
+from cluster.records.bundles import FilesUse
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
 from cluster.syntax import numbers
 from cluster.syntax.index_sets import COUNT_MAX
@@ -24,7 +25,7 @@ KEYS = (
     *definition.KEYS,
     *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
     *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "grace"),
-    *("values", "stop_after_failures", "max_memory"),
+    *("values", "stop_after_failures", "max_memory", "max_wait", "files", "checkpoint_every"),
     *("constraints", "strategy", "pool", "tags", "disk"),
 )
 ELSEWHERE = {
@@ -40,6 +41,7 @@ ELSEWHERE = {
         "after": "dependson depends dependencies needs requires",
         "attempts": "retries retry maxretries",
         "timeout": "time",
+        "files": "file include includes upload transfer",
         "working_directory": "cwd workdir chdir",
         "pool": "pools partition capacityprovider",
         "tasks": "steps jobs",
@@ -52,9 +54,17 @@ EXIT_CODES_MAX = 32
 
 
 def read_step(
-    name: str, task: Fields, names: Collection[str], directory: str, script: Script | None
+    name: str,
+    task: Fields,
+    names: Collection[str],
+    directory: str,
+    script: Script | None,
+    *,
+    files: bool | None = None,
 ) -> SubmittedStep:
-    """``names``: of all tasks of the job."""
+    """``names``: of all tasks of the job. ``files``: whether the job asks for its files, if it says."""
+    files = task.get("files", _wants_files, files)
+    use = FilesUse.DEFAULT if files is None and definition.starts_beside_file(task) else None
     count, array = array_of(task)
     priority = task.get("priority", read_priority, 0)
     overrides = TaskOverride(**task.read(disk=values.mib)) if "disk" in task else None
@@ -66,7 +76,10 @@ def read_step(
         retry_delay_s=task.get("retry_delay", values.duration, 1.0),
         timeout_s=task.get("timeout", values.timeout, None),
         grace_s=task.get("grace", values.duration, None),
+        max_wait_s=task.get("max_wait", values.timeout, None),
         directories=True,
+        files=FilesUse.ASKED if files else use,
+        checkpoint_every_s=task.get("checkpoint_every", _interval, None),
         **array,
         **task.read(stop_after_failures=read_failures, max_memory=values.mib),
         **task.read(when=values.one_of(When), attempts=between(1, ATTEMPTS_MAX), gang=flag, sequential=flag),
@@ -96,12 +109,24 @@ def read_step(
     sandbox = definition.sandbox_of(task)
     if sandbox is not None and step.timeout_s is None:
         step = replace(step, timeout_s=float(Sandbox().timeout))
-    params = definition.of_new(task, directory, script, is_sandboxed=sandbox is not None)
+    params = definition.of_new(
+        task, directory, script, is_sandboxed=sandbox is not None, has_files=bool(step.files)
+    )
     return SubmittedStep(step=step, run=run, definition=params, sandbox=sandbox)
 
 
 read_priority = between(0, PRIORITY_MAX)
 read_failures = between(1, values.AMOUNT_MAX)
+
+
+def _wants_files(value: Any, where: str) -> bool:
+    if isinstance(value, list):
+        raise Unfit(f"{where}: expected true or false; the list goes beside tasks, at the top of the file")
+    return flag(value, where)
+
+
+def _interval(value: Any, where: str) -> float:
+    return 0.0 if value is False or str(value).strip().lower() == "never" else values.timeout(value, where)
 
 
 def array_of(task: Fields) -> tuple[int, dict[str, Any]]:

@@ -147,13 +147,14 @@ ASSIGNABLE = {
     # The interfaces of trio, tarfile, ssl, and of what all programs share.
     *("deadline", "relative_deadline", "check_hostname", "verify_mode", "extraction_filter"),
     *("mode", "mtime", "size", "uid", "gid", "feed.listener", "program.on_stop", "watched.replica"),
-    "watched.health",
+    *("watched.health", "returncode"),
     # State that changes while the agent runs.
     *("stream.*", "job.*", "watched.at", "watched.cpu_s", "watched.counters", "task.info", "task.is_to_kill"),
     *("has_trash", "is_leaving", "began_at", "away_since", "steps_left", "plan.steady", "tally.searched"),
     *("self._retention.rules", "queue.given_up_at", "self._absences[-1].until"),
     *("self._earlier.totals", "left.amounts", "tally.kept_at", "gauge.owed"),
     *("self._last.kept_at", "known.counted", "known.volume", "known.size"),
+    *("watched.saved", "watched.due_at", "used.peak_bytes", "self.bundles.damaged"),
 }
 
 

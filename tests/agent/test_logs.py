@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -148,9 +147,11 @@ async def test_an_agent_serves_them(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     sockets, address = await listen_for_logs("", ["127.0.0.1:7401"], LOG)
     assert address.startswith("127.0.0.1:")
     async with trio.open_nursery() as nursery:
-        respond = answering(
-            partial(trio.to_thread.run_sync, read, tmp_path), lambda *of: of == ("t", "main"), lambda *_: []
-        )
+
+        async def read_known(task, container, wanted):
+            return read(tmp_path, task, container, wanted) if (task, container) == ("t", "main") else None
+
+        respond = answering(read_known, lambda *_: [])
         nursery.start_soon(HttpServer(respond, LOG).serve, sockets)
         async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
             good = {"task": "t", "container": "main"}

@@ -146,6 +146,15 @@ async def test_a_job_that_is_too_large_is_refused_before_anything_is_written(tmp
         assert await it.journal.revision() == before
 
 
+async def test_a_gang_of_containers_that_cannot_meet_gets_a_warning(tmp_path, autojump_clock):
+    gang = {"image": "i", "count": 2, "gang": True}
+    async with operator(tmp_path) as it:
+        for task in (gang | {"network": "n"}, gang | {"definition": {"networkMode": "host"}}, gang):
+            assert not [note for note in it.notes if "cannot reach each other" in note]
+            await it.submit({"a": task})
+        assert [note for note in it.notes if "cannot reach each other: give it network" in note]
+
+
 async def test_an_image_decides_the_runtime_and_a_sandbox_is_one(tmp_path, autojump_clock):
     async with operator(tmp_path) as it:
         _, names = await it.submit({**ONE, "b": {"image": "b"}, "c": {"command": "c", "sandbox": True}})

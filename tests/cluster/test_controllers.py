@@ -43,6 +43,7 @@ from cluster.records import (
 )
 from cluster.records.alarms import CompositeAlarm, MissingData
 from cluster.records.batch import JobDefinition, JobSettings, definition_id
+from cluster.records.bundles import Bundle
 from cluster.records.events import Rule, rule_key
 from cluster.records.frameworks import Framework
 from cluster.records.logs import LogGroupDeletion
@@ -134,6 +135,7 @@ def work_for_all(name):
         Kind.POOL_STATUS.key(name, "deleted"): PoolStatus(),
         Kind.APP_DEPLOYMENT.key(name, "done"): AppDeployment(version=1),
         keys.Kind.SHARE.key(name, "team"): Share(),
+        Kind.BUNDLE.key(name, "t", "a" * 64): Bundle(digest="a" * 64, used_at=LONG_AGO),
         keys.Kind.FRAMEWORK.key(name, "f"): Framework(name="f", info="{}"),
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
         Kind.ALARM.key(name): alarm(name, treat_missing_data=MissingData.BREACHING),
@@ -221,6 +223,7 @@ WITHIN_S = {
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
     **dict.fromkeys(("log-deletions", "job-definitions", "metrics", "metric-buckets"), SWEEP_S + 0.1),
+    "files": SWEEP_S + 0.1,
 }
 """Every controller, and how long it may take when nothing is wrong."""
 

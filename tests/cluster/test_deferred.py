@@ -60,6 +60,7 @@ QUESTIONS: dict[str, Question] = {
     "live_tasks": lambda state: {view.id: view for view in state.live_tasks(C, "i")},
     "names": lambda state: None,
     "records": lambda state: state.records(Kind.OPEN_ATTEMPT, C, "j"),
+    "records_below": lambda state: state.records_below(Kind.OPEN_ATTEMPT, C),
     "stopping_tasks": lambda state: {(view.id, view.instance): view for view in state.stopping_tasks(C)},
 }
 QUESTIONS |= {

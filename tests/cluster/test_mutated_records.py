@@ -20,6 +20,7 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.reconcile import Report, View, WriteDown, reconcile
 from api.auth import replays
 from api.aws.arns import Arns
+from api.bundles.upkeep import BundleUpkeep
 from api.cloudwatch.composite_controller import CompositeController
 from api.cloudwatch.store import ExpiredBuckets, ExpiredMetrics
 from api.core.queues import Queues
@@ -90,6 +91,7 @@ def run_controllers(state: ClusterState, changed: dict[bytes, bytes]) -> list[Of
         *controllers(grace_s=0.0),
         CompositeController(),
         Sweep(ApiSettings()),
+        BundleUpkeep(1.0),
         RuleTimers(Arns("r", "0"), Counter()),
     ):
         with (

@@ -15,6 +15,7 @@ from cluster.containers.confinement import tenant_refusal
 from cluster.containers.runtimes import needs_container
 from cluster.containers.sandbox import refusal
 from cluster.fit.feasible import need_of
+from cluster.network.names import members_of
 from cluster.network.reach import Reach
 from cluster.offers.tasks import stopping
 from cluster.records import (
@@ -29,6 +30,7 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.records.container_options import OPTIONS_LABEL
+from cluster.records.tasks import JobTask, task_of
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 from journal.offers import Rejected
 from schedulers.placement import Request, place
@@ -126,6 +128,16 @@ def test_members_spread_over_what_they_reach(reaches: tuple[str, ...], used: str
     world, defined = World(*reaches), member("n=web")
     world.register(defined)
     assert world.placing(defined, 0, count=30)[0] == set(used)
+
+
+@pytest.mark.parametrize("job", [None, JobTask(job="j", step="s", index=0, attempt=1)])
+def test_other_machines_know_a_jobs_container_by_its_tasks_id(job: JobTask | None) -> None:
+    world, defined = World(*(ROUTED,) * 3), member("n=web")
+    world.register(defined)
+    task = replace(task_of(defined, created_at=0.0), job=job)
+    world.must(offers.place(CLUSTER, "a", "t1", task, at=world.truth.revision))
+    [published] = members_of(world.truth, world.truth.task(CLUSTER, "t1")).values()
+    assert published.networks == {"n": ("web", "t1") if job else ("web",)}
 
 
 def test_two_schedulers_cannot_put_members_on_two_engines() -> None:

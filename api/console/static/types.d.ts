@@ -63,6 +63,17 @@ interface Service extends Health {
   events: Said[];
 }
 type Tally = Record<"waiting" | "running" | "succeeded" | "failed" | "skipped" | "cancelled", number>;
+interface Failure {
+  step: string;
+  index: number;
+  attempt: number;
+  exit_code: number | null;
+  reason: string;
+  command: string | null;
+  lines: string[];
+  log_trouble: string;
+}
+
 interface Job {
   id: string;
   name: string;

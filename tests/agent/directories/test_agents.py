@@ -9,17 +9,23 @@ import socket
 import threading
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from io import BytesIO
 
 import pytest
 import trio
 
 from agent.client.ask import Agents
+from agent.client.bulk import Remote
 from agent.client.reach import AgentAway
+from agent.directories import copies
 from agent.directories.archives import pack
 from agent.directories.client import download
-from agent.directories.model import Archive, Content, Source
+from agent.directories.model import Archive, ArchiveRequest, Content, Source
 from agent.logs.lines import Lines
 from agent.main import AgentOptions, registration_of
+from agent.store.bundles import hashed
+from agent.store.client import put
+from agent.store.manifest import Manifest, StoreError
 from cluster import keys
 from cluster.records import ContainerInstance, LogConfiguration, StopCode
 from cluster.records.jobs import Outcome
@@ -357,6 +363,35 @@ def test_an_agent_gets_only_what_a_task_on_it_needs(job, cluster):
     driven.record(replace(reader, outcome=Outcome.LOST))
     with pytest.raises(AgentAway, match="no task on instance"):
         fetch(f"agent-{CONFINED}", "make")
+
+
+def test_an_agent_takes_only_the_copy_of_an_output_that_its_sender_is_making(job, cluster):
+    driven = job(step("make", 2))
+    running = driven.attempt(CONFINED, "make")
+    driven.journal.put(keys.open_attempt(CLUSTER, driven.id, running.task), running.pack())
+
+    def send(who=f"agent-{CONFINED}", index=0, content=Content.OUTPUT, size=4, data=b"data"):
+        source = Source(Archive(driven.id, "make", index, 1, content), "", size)
+        access, address = find_access(cluster.identity(who)), registration(driven, PLAIN).logs
+        remote = Remote.at(access, driven.instance(PLAIN), address, copies.PATH)
+        manifest = Manifest.of([hashed(BytesIO(b"data"), b"archive")])
+        request = ArchiveRequest.of(CLUSTER, [source], running.task)
+        trio.run(put, remote, request, manifest, lambda _entry, target: target.write(data))
+
+    for why, wrong in (
+        ("not the output of an open attempt", {"who": f"agent-{DOCKER}"}),
+        ("not the output of an open attempt", {"index": 1}),
+        ("not the output of an open attempt", {"content": Content.CHECKPOINT}),
+        ("by the role agent", {"who": "operator"}),
+        ("one archive of 5 bytes", {"size": 5}),
+        ("changed while it was sent", {"data": b"dada"}),
+    ):
+        with pytest.raises(StoreError, match=why):
+            send(**wrong)
+    kept = cluster.agent_folder(PLAIN) / "job-copies" / driven.id
+    assert not [*kept.glob("*/*")]
+    send()
+    assert (kept / "make/0.1.output.tar").read_bytes() == b"data"
 
 
 def test_a_join_gets_more_outputs_than_one_request_or_one_page_holds(job, cluster, tmp_path):

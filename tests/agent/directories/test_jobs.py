@@ -154,6 +154,34 @@ def test_a_sandbox_has_its_inputs_its_checkpoint_and_an_output(submit, synod):
     assert Path("grade/f").read_text() == "42\n42\n"
 
 
+def test_a_result_outlives_its_machine_though_a_clean_up_follows_it(submit, synod, cluster):
+    submit(
+        "kept",
+        "--wait",
+        make={"command": 'echo 6 > "$SYNOD_OUTPUT/f"', **on(ALONE)},
+        report={
+            "command": 'echo $SYNOD_TASK_INDEX > "$SYNOD_OUTPUT/f"',
+            "count": 3,
+            "after": "make",
+            **on(ALONE),
+        },
+        cleanup={"command": "true", "after": "report", "when": "always"},
+    )
+    copies = [
+        path
+        for it in (SHARING, ALSO_SHARING)
+        for path in cluster.agent_folder(it).glob("job-copies/kept-*/*/*")
+    ]
+    assert [path.parent.name for path in copies] == ["report"] * 3
+    cluster.kill_agent(ALONE)
+    try:
+        assert synod("job", "fetch", "kept", "report", "--to", ".").code == 0
+    finally:
+        cluster.start_agent(ALONE, attributes={"machine": str(ALONE)})
+        cluster.wait_agents(DEADLINE_S)
+    assert [Path(f"report/{index}/f").read_text() for index in range(3)] == ["0\n", "1\n", "2\n"]
+
+
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])
 def test_what_a_lost_machine_had_is_computed_again_unless_it_was_shared(submit, synod, cluster, lost, made):
     name, gate = f"lost-{lost}", Path("gate").resolve()

@@ -13,20 +13,34 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
+from agent.client.reach import AgentAway, reach
 from agent.directories.archives import MIB, pack
 from agent.directories.collector import Collector
+from agent.directories.copies import CopyServer
 from agent.directories.fetcher import Fetcher
 from agent.directories.keeper import DirectoryKeeper
 from agent.directories.model import Archive, ArchiveRequest, Content, Source
+from agent.directories.room import spare_bytes
 from agent.directories.serve import ArchiveServer
 from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import LocalStore
 from agent.host import job_directories
+from agent.store.client import Away
+from agent.store.keeper import SHUNNED_S, BundleKeeper
 from agent.volumes.channel import Channel
-from cluster.records import ContainerStatus, LastStatus, TaskOverride, TaskStatus
+from cluster import keys
+from cluster.records import (
+    Attribute,
+    ContainerInstance,
+    ContainerStatus,
+    LastStatus,
+    TaskOverride,
+    TaskStatus,
+)
 from cluster.records.jobs import JobState, Outcome
 from cluster.records.tasks import JobTask
+from cluster.storage.bundles import KEEPS_FILES
 from journal.program.logs import get_logger
 from tests.agent.directories.driven import CLUSTER
 from tests.agent.directories.test_records import record, submit
@@ -148,7 +162,7 @@ async def test_a_hung_mount_takes_few_threads_and_is_used_again_when_it_answers(
     assert mount.blocked <= 2 * THREADS
 
     # Another agent is not told that the archive is missing.
-    server = ArchiveServer(Mock(), CLUSTER, LocalStore(tmp_path, 1), shared, Mock(), secure=False)
+    server = ArchiveServer(Mock(), CLUSTER, [LocalStore(tmp_path, 1)], shared, Mock(), secure=False)
     ours, theirs = memory_stream_pair()
     asked = ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)])
     await server._serve(asked, Mock(), Channel(theirs, frozenset()))
@@ -255,3 +269,49 @@ async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, mo
         keeper.store.save(ARCHIVE._replace(job="expired"), lambda file: file.write(bytes(5 * MIB)))
         monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=10 * MIB, total=28 * MIB))
         assert not await keeper.make_room(4 * MIB, "") and not keeper.store.used
+
+
+async def test_copies_of_results_give_way_only_as_far_as_the_disk_is_short(tmp_path, monkeypatch):
+    store = LocalStore(tmp_path / "copies", 100 * MIB)
+    for job, index in (("large", 0), ("large", 1), ("large", 2), ("small", 0)):
+        store.save(ARCHIVE._replace(job=job, task_index=index), lambda file: file.write(bytes(MIB)))
+    server = CopyServer(keeper=Mock(), store=store, collector=Mock(), audit=Mock(), log=get_logger())
+    total = 10_000 * MIB
+    roomy = -spare_bytes(0, total)
+    monkeypatch.setattr(
+        "shutil.disk_usage", lambda _path: Mock(free=roomy + 4 * MIB - store.used, total=total)
+    )
+    await server.give_way()
+    assert store.sizes() == {"large": 3 * MIB, "small": MIB}
+    await server.give_way(2 * MIB)
+    assert store.sizes() == {"large": MIB, "small": MIB}
+    roomy -= 10 * MIB
+    await server.give_way()
+    assert not store.used
+
+
+async def test_a_machine_that_does_not_answer_delays_one_copy_and_not_each(tmp_path, autojump_clock):
+    asked = []
+
+    async def hang(instance, _address):
+        asked.append(instance)
+        await trio.sleep(10)
+        raise Away("no answer")
+
+    async with world(tmp_path) as here:
+        other = ContainerInstance(
+            registered_resources=(), logs="127.0.0.1:1", attributes=(Attribute(name=KEEPS_FILES),)
+        )
+        await here.journal.put(keys.instance(CLUSTER, "other"), other.pack())
+        keeper = BundleKeeper(tmp_path / "store", here.journal, CLUSTER, "me", None)
+        for pause_s, times in ((0, 1), (0, 1), (SHUNNED_S, 2)):
+            await trio.sleep(pause_s)
+            with pytest.raises(Away):
+                await keeper.to_another("me", hang, pools_too=False)
+            assert asked == ["other"] * times
+
+
+@pytest.mark.parametrize("address", ["", "127.0.0.1:port"])
+async def test_a_machine_with_a_bad_address_in_its_record_is_only_away(address):
+    with pytest.raises(AgentAway, match="not HOST:PORT"):
+        await reach(Mock(), address, "other")

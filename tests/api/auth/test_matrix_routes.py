@@ -16,6 +16,7 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
+from agent.store.request import Name, Operation
 from api import commands, ecs
 from api.auth.policy.principals import Attached, Principal, User, user_key
 from api.aws.errors import NO_SHARE
@@ -23,11 +24,14 @@ from api.aws.requests import credential
 from api.commands.session import function_of
 from api.core.app import RESET
 from api.core.routes import Visit
+from api.core.settings import FILES_PATH
 from api.ecs.arns import EcsArns
 from api.services import routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
+from cluster.records.bundles import Bundle
+from cluster.storage.bundles import files_key
 from journal.offers import Offer, Put
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
@@ -135,6 +139,7 @@ def of_commands(app, task):
         "account": "1",
         "runs": ["x"],
         "job": "x",
+        "digest": "a" * 64,
         "framework": "x",
         "documents": {"app.json": json.dumps({"id": f"{CLUSTER}-x", "cmd": "x", "instances": 0})},
         "text": "services: {b: {image: x, scale: 0}}",
@@ -158,6 +163,14 @@ def of_commands(app, task):
             yield app.respond, "POST", path, "", text.encode()
 
 
+async def an_upload(api, feed, task):
+    """Return the request for files that the writers were asked to send."""
+    instance = (await feed.until(lambda state: state.task(CLUSTER, task))).task(CLUSTER, task).instance
+    name = Name(files_key(CLUSTER, "", "b" * 64), "", "b" * 64)
+    await api.journal.put(name.key, Bundle(digest=name.digest, homes=(instance,), senders=(*WRITERS,)).pack())
+    return name.request(Operation.PUT, instance).pack()
+
+
 async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setitem(USERS, "team", Attached(name="team", clusters=(CLUSTER, "f")))
     monkeypatch.setitem(USERS, "other", Attached(name="team", clusters=("db",)))
@@ -172,8 +185,9 @@ async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clo
             (app.respond, method, route.path, "after=0" if route.path.endswith("/events") else about)
             for route in app.routes
             for method in ("GET", "POST")
-            if route.path != commands.PATH
+            if route.path not in (commands.PATH, FILES_PATH)
         ]
+        asked.append((app.respond, "POST", FILES_PATH, about, await an_upload(api, feed, task)))
         asked += [(app.respond, "POST", RESET), *of_blox(app, hub, task), *of_commands(app, task)]
         asked += [(by_password(respond), *request) for respond, *request in of_blox(app, hub, task)]
         found = await deviations(asked)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from api.ecs.arns import EcsArns
 from api.services import BUILTIN
 from api.stream.reading import read_after
 from cluster import keys
+from cluster.containers.runtimes import needs_container, processes_under, runtime_for
 from cluster.kinds import Kind
 from cluster.offers.shares import set_share
 from cluster.records.shares import Share
@@ -137,7 +139,7 @@ async def test_what_cannot_take_effect_is_refused_with_its_reason(tmp_path, auto
             "priority 10000 is outside": queue(priority=10_000),
             "no cluster has that name": queue(**on("nowhere")),
             "twice": queue(computeEnvironmentOrder=on()["computeEnvironmentOrder"] * 2),
-            "jobStateTimeLimitActions is not supported": queue(jobStateTimeLimitActions=[limit]),
+            "599 is outside 600": queue(jobStateTimeLimitActions=[limit | {"maxTimeSeconds": 599}]),
             "cannot get one": ("UpdateJobQueue", {"jobQueue": "q", "schedulingPolicyArn": "p"}),
             "default job queue cannot be deleted": ("DeleteJobQueue", {"jobQueue": "default"}),
             "disable it first": ("DeleteJobQueue", {"jobQueue": "q"}),
@@ -407,9 +409,9 @@ async def sharing(path, monkeypatch):
     async def identify(*_):
         return caller[0]
 
-    def become(name):
+    def become(name, *also):
         policy = Attached(name=name) if name == "read-only" else Attached(name="team", clusters=(name,))
-        user = User(policies=(policy,))
+        user = User(policies=(policy, *(Attached(name=it) for it in also)))
         caller[0] = Principal(name, user.statements(BUILTIN), teams=user.teams, live=batch.app.api.live)
 
     monkeypatch.setattr(OPEN, "identify", identify)
@@ -446,6 +448,58 @@ async def test_a_team_runs_sees_and_ends_only_its_own_jobs(tmp_path, autojump_cl
         become("web")
         await batch("CancelJob", jobId=job_id, reason="r")
         assert batch.state.jobs("default")[job_id].record.cancellation
+
+
+async def test_each_team_has_its_own_definition_of_a_name_that_an_engine_chose(
+    tmp_path, autojump_clock, monkeypatch
+):
+    async def described(**params):
+        shown = (await batch("DescribeJobDefinitions", **params))["jobDefinitions"]
+        return [(it["jobDefinitionName"], it["containerProperties"]["command"]) for it in shown]
+
+    async with sharing(tmp_path, monkeypatch) as (batch, become):
+        for team in ("web", "db"):
+            become(team)
+            registered = await batch("RegisterJobDefinition", **definition("d", {"command": [team]}))
+            assert (registered["jobDefinitionName"], registered["revision"]) == ("d", 1)
+            assert await described(jobDefinitionName="d") == [("d", [team])]
+            assert await described(jobDefinitions=["d:1"]) == [("d", [team])]
+            for given in ("d", "d:1", registered["jobDefinitionArn"]):
+                [job] = await batch.jobs(await batch.submit(queue="default", of=given))
+                assert job["container"]["command"] == [team]
+                assert job["container"]["logConfiguration"]["options"]["awslogs-group"] == f"/ecs/{team}"
+            of_it = [{"name": "JOB_DEFINITION", "values": ["d"]}]
+            assert await batch.names(jobQueue="default", filters=of_it) == ["j"] * 3
+        for refused in (
+            partial(batch.define, "web-d"),
+            partial(batch.submit, queue="default", of="web--d"),
+            partial(batch, "DeregisterJobDefinition", jobDefinition="web--d:1"),
+        ):
+            with pytest.raises(Failed, match="AccessDenied"):
+                await refused()
+        await batch.define("x" * 128)
+        await batch("DeregisterJobDefinition", jobDefinition="d:1")
+        with pytest.raises(Failed, match="no active revision"):  # and not the operator's in its place
+            await batch.submit(queue="default", of="d")
+
+        become("web", "admin")
+        [job] = await batch.jobs(await batch.submit(queue="default", of="d"))
+        assert job["jobDefinition"].endswith("/d:1")
+        assert await described(jobDefinitionName="web--d") == [("web--d", ["web"])]
+
+        become("read-only")
+        assert [name for name, _ in await described(status="ACTIVE")] == ["d", f"db--{'x' * 128}", "web--d"]
+        with pytest.raises(Failed, match="AccessDenied"):
+            await batch.define("d")
+
+
+async def test_a_name_that_was_given_with_two_hyphens_stays_as_it_is(tmp_path, autojump_clock, monkeypatch):
+    async with sharing(tmp_path, monkeypatch) as (batch, become):
+        become("web")
+        assert (await batch("RegisterJobDefinition", **definition("web--x")))["jobDefinitionName"] == "web--x"
+        assert (await batch("DescribeJobDefinitions", jobDefinitionName="x"))["jobDefinitions"] == []
+        [job] = await batch.jobs(await batch.submit(queue="default", of="web--x"))
+        assert job["container"]["logConfiguration"]["options"]["awslogs-group"] == "/ecs/web--x"
 
 
 async def test_batch_is_no_way_around_the_permissions_on_tasks(tmp_path, autojump_clock, monkeypatch):
@@ -495,3 +549,22 @@ async def test_permissions_are_checked_for_the_cluster_that_the_queue_has_in_the
         monkeypatch.setattr(journal, "offer", overtaken)
         with pytest.raises(Failed, match="ecs:RunTask"):
             await batch.submit(queue="web", of="web")
+
+
+async def test_a_job_takes_its_queues_time_limit_a_container_and_the_environments_name(
+    tmp_path, autojump_clock
+):
+    limits = [
+        {"reason": "r", "state": "RUNNABLE", "maxTimeSeconds": it, "action": "CANCEL"} for it in (900, 600)
+    ]
+    async with serving(tmp_path) as (_, batch):
+        await batch("UpdateJobQueue", jobQueue="q", jobStateTimeLimitActions=limits)
+        [shown] = (await batch("DescribeJobQueues", jobQueues=["q"]))["jobQueues"]
+        job = await batch.submit()
+        await batch.jobs(job)
+        [step] = batch.state.job(CLUSTER, job).job.steps
+        task = batch.state.definition(step.run.task_definition).record
+    assert shown["jobStateTimeLimitActions"] == limits and step.max_wait_s == 600
+    assert step.variables["AWS_EXECUTION_ENV"] == "AWS_ECS_EC2"
+    assert runtime_for(task, ("process", "docker")) == "docker" and not processes_under(task)
+    assert not needs_container(task), "a cluster without Docker still runs it"

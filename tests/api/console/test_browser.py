@@ -383,6 +383,15 @@ def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, sta
     expect(me.the("button", "Retry")).to_be_visible()
 
 
+def test_a_failed_job_shows_its_command_and_last_lines_as_text(me, stage, tmp_path):
+    (tmp_path / "broken.yaml").write_text("""tasks: {a: {command: "echo '<b>'$((6 * 7)); exit 3"}}""")
+    stage.synod("job", "run", str(tmp_path / "broken.yaml"))
+    me.open("jobs")
+    me.the("table", "jobs").get_by_role("link", name="broken").click()
+    expect(me.page.locator("pre.said")).to_have_text(["$ echo '<b>'$((6 * 7)); exit 3", "<b>42"])
+    check_fit_and_axe(me, 1280)
+
+
 def test_a_page_that_lost_a_file_loads_again(guest, stage):
     guest.page.route("**/dom.js", lambda route: route.abort(), times=1)
     guest.page.goto(stage.url)

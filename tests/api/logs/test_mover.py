@@ -15,6 +15,7 @@ from agent.client.logs import LogsAway, LogsRemoved
 from agent.logs.handover import Handover
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Wanted
+from agent.logs.of_jobs import JobLogs
 from agent.logs.rules import read_rules
 from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PUSHED_PATH, STREAMS_PATH, answering
 from api.auth.policy.principals import Attached, User, user_key
@@ -54,8 +55,13 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
     keeper = LogKeeper(
         logs.here.path / name, None, dict, {}, limits, AsyncMock(), wall=lambda: NOW / 1000, log=get_logger()
     )
-    others = answering(keeper.read, keeper.has, keeper.kept)
+
+    async def read(task, container, wanted):
+        return await keeper.read(task, container, wanted) if keeper.has(task, container) else None
+
+    others = answering(read, keeper.kept)
     machine.handover = Handover(
+        of_jobs=JobLogs(keeper._folder, 1 << 20),
         keeper=keeper,
         read=keeper.read,
         read_rules=partial(read_rules, logs.here.journal),

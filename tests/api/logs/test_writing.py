@@ -4,6 +4,7 @@ import json
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 from urllib.parse import urlencode
 
 import msgpack
@@ -41,7 +42,7 @@ ARN = "arn:aws:logs:us-east-1:000000000000:log-group:g"
 
 class Machine:
     def __init__(self, folder, name):
-        self.earlier = answering(None, lambda *_: False, lambda *_: [])
+        self.earlier = answering(AsyncMock(return_value=None), lambda *_: [])
         self.intake = Intake(
             parts=opened(folder / name), others=self.earlier, instance=name, is_secure=False, keeps_logs=True
         )

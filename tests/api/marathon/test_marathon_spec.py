@@ -285,3 +285,10 @@ def test_any_json_is_refused_or_can_be_stored_and_sent_back():
         assert read_app(spec) == spec and TaskDefinition.unpack(definition.pack()) == definition
         assert translate.described(definition, spec)["mem"] >= spec["mem"]
     assert accepted > 200
+
+
+def test_tuning_is_only_warned_of_where_that_is_possible():
+    app, warnings = {"id": "/a", "cmd": "x"}, []
+    tuning = {"backoffSeconds": 5, "killSelection": "OLDEST_FIRST", "unreachableStrategy": "disabled"}
+    assert read_app(app | tuning, warn=warnings.append) == read_app(app)
+    assert [warning.split()[0] for warning in warnings] == [f"/{name}" for name in tuning]

@@ -7,7 +7,7 @@ import pytest
 
 from cluster import offers
 from cluster.batch.jobs import after_jobs
-from cluster.offers.jobs import cancel_tasks, change_job
+from cluster.offers.jobs import cancel_tasks, change_job, retry_job
 from cluster.records import ContainerStatus, LastStatus
 from cluster.records.jobs import Dependency, Job, When
 from cluster.records.transitions import IllegalTransition
@@ -195,3 +195,47 @@ def test_a_job_waits_for_all_of_another(code, state, step):
     world.script = failing()
     world.finish(task_of(world, "a"), code)
     assert world.complete("j") == state and [each.step for each in world.starts("j")] == [step]
+
+
+def test_tasks_that_find_no_room_in_time_are_cancelled():
+    world = World(0)
+    world.submit("j", world.step("a", 2, max_wait_s=60), held_at=1.0)
+    world.run()
+    world.run(600)
+    change(world, held_at=None)
+    world.run()
+    world.run(59)
+    assert not world.job("j").state.has_ended
+    world.run(1)
+    assert world.job("j").status.reason == "there was no room for it within 60 s"
+
+
+def test_waiting_for_a_dependency_or_for_its_own_tasks_does_not_count():
+    world = World(1)
+    world.submit("j", world.step("a"), world.step("b", 2, after=["a"], parallel=1, max_wait_s=60))
+    for step, index in (("a", 0), ("b", 0), ("b", 1)):
+        world.run()
+        world.run(600)
+        world.finish(task_of(world, step, index))
+    world.run()
+    assert world.job("j").state == "SUCCEEDED"
+
+
+def test_a_retry_waits_anew():
+    world = World(0)
+    world.submit("j", world.step("a", max_wait_s=60))
+    world.run(10)
+    world.cancel("j")
+    world.run(600)
+    world.must(retry_job(world.job("j"), None))
+    world.run(59)
+    assert not world.job("j").state.has_ended
+
+
+def test_a_job_of_batch_may_wait_for_others_but_not_for_a_machine_that_does_not_exist():
+    world = World(1)
+    for name, slots in (("first", 1), ("behind", 1), ("large", 2)):
+        world.submit(name, world.step("a", slots=slots, max_wait_s=60, waits_if_it_fits=True))
+        world.run()
+    world.run(600)
+    assert [world.job(name).state for name in ("behind", "large")] == ["WAITING", "FAILED"]

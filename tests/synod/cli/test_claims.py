@@ -163,6 +163,7 @@ READS = (
     "job logs nightly",
     "cron list",
     "quota list",
+    "quota usage",
     "pool list",
     "pool show batch",
     "framework list",

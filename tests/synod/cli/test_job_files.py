@@ -7,10 +7,12 @@ import os
 import random
 import re
 import subprocess
+from unittest.mock import Mock
 
 import pytest
 import yaml
 
+from agent.disk.leavings import places_of
 from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records import Sandbox
@@ -171,6 +173,9 @@ def test_a_file_reads_the_same_however_it_was_saved(saved):
             "depends_on: [crunch]",
             "7: tasks.report.depends_on: unknown field; did you mean after",
         ),
+        ("attempts: 3", "network: n", "5: tasks.fetch.network: only a container joins a network"),
+        ("count: 200", "network: host", "6: tasks.crunch.network: host is a network mode"),
+        ("count: 200", "network: a=b", "6: tasks.crunch.network: expected letters"),
         ("team", "taem", "2: taem: unknown field; did you mean team?"),
         (
             "3,",
@@ -359,3 +364,13 @@ def test_a_mutated_file_is_a_valid_job_or_is_refused_by_name(text, name):
             accepted += 1
             assert Submission.unpack(submission.pack()) == submission
     assert accepted
+
+
+@pytest.mark.parametrize("directory", ["/home/etl", "/home/my etl"])
+@pytest.mark.parametrize(("text", "name"), [("tasks: {a: {command: x}}", "a.yaml"), ("#!/bin/sh\nx", "a.sh")])
+def test_the_agent_can_tell_where_a_task_may_fill_the_disk(text, name, directory):
+    [main] = read(text, name, directory).steps[0].definition["containerDefinitions"]
+    local = Mock(
+        is_process=True, containers=[Mock(argv=main["entryPoint"] + main["command"], working_directory="")]
+    )
+    assert directory in places_of(local)

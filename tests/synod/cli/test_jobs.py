@@ -7,8 +7,9 @@ import os
 import re
 import shlex
 import signal
+import sqlite3
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -161,11 +162,13 @@ def own(job, tmp_path, monkeypatch):
 
 
 def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, own, synod):
-    own("--keep-stopped-hours", "0")
+    folder = own("--keep-stopped-hours", "0").agent_folder(1)
     kept = "{logConfiguration: {logDriver: awslogs, options: {awslogs-group: jobs}}}"
     file = f"tasks:\n a: {{command: exit 3}}\n b: {{command: echo kept, container: {kept}}}"
     assert job("run old.yaml --wait", file).code == 1
-    until(lambda: not synod("ps", "--all", "--json").json["tasks"] and job("logs old").code)
+    until(lambda: not synod("ps", "--all", "--json").json["tasks"] and not any(folder.glob("tasks/*")))
+    with closing(sqlite3.connect(folder / "job-logs/logs.sqlite")) as database, database:
+        assert database.execute("DELETE FROM logs").rowcount == 1
     done = job("logs old")
     assert (done.code, done.out) == (1, "b[0]#1 | kept\n") and "a[0]#1: its log has expired" in done.err
     shown = job("show old").out
@@ -400,6 +403,18 @@ def test_one_task_of_an_array_is_cancelled_and_another_retried(job):
     Path("fixed").touch()
     [step] = job("retry sweep --step main --index 0 --wait --json").json["steps"]
     assert step["indexes"] == {"succeeded": "0,2", "cancelled": "1"}
+
+
+def test_a_change_that_would_do_nothing_says_so(job):
+    assert (
+        job("run idle.yaml", "tasks: {a: {command: 'true'}, b: {command: exec sleep 600, after: a}}").code
+        == 0
+    )
+    until(lambda: states(job("show idle --json").json)["a"] == "SUCCEEDED")
+    assert "those tasks had already ended" in job("cancel idle --step a").err
+    slip = job("update idle --parallel 2 --timeout 90")
+    assert "--task-timeout" in slip.err
+    assert job("cancel idle").code == 0
 
 
 def test_refusals_and_the_warning_that_no_scheduler_runs(job, site):

@@ -190,6 +190,8 @@ def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(maratho
     assert seen.read_text() == "new\n"
     assert "file--db" in marathon.synod("service", "list"), "nothing is deleted"
 
+    file.write_text(json.dumps({"id": "/file", "apps": [{**db, "backoffSeconds": 5}]}))
+    assert "nothing to change" in marathon.synod("apply", str(file))
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "tty": True}]}))
     with pytest.raises(AssertionError, match=r"group.json:/apps\(0\)/tty: not supported"):
         marathon.synod("apply", str(file))

@@ -1,6 +1,7 @@
 // Jobs, what waits for room, and the tasks that belong to no service or job.
 
 import { jobActions } from "../actions.js";
+import { operate } from "../api.js";
 import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, number, quoted } from "../format.js";
@@ -9,7 +10,7 @@ import { filter, filterWords, matching, pagedTable } from "../lists.js";
 import { jobs, sum, tasks } from "../model.js";
 import { derived, isLive, moment, rows } from "../replica.js";
 import { runButtons } from "../starting.js";
-import { watch } from "../watch.js";
+import { repeated, watch } from "../watch.js";
 import {
   ago,
   columns,
@@ -74,6 +75,25 @@ export function jobsPage() {
   );
 }
 
+/** Asked for again only when more tasks have failed: it reads logs from the agents. @param {Job} job */
+function failures(job) {
+  if (!job.tasks.failed || !isLive()) return null;
+  /** @param {Failure[] | undefined} before @returns {Promise<Failure[]>} */
+  const ask = async (before) => before ?? (await operate("DescribeJob", { job: job.id })).result.failures;
+  const { value, trouble } = repeated(`failures ${job.id} ${Math.min(job.tasks.failed, 12)}`, 5000, ask);
+  const shown = (value ?? []).map((each) =>
+    h(
+      "div",
+      null,
+      h("h3", null, `${each.step}[${each.index}], attempt ${each.attempt}`),
+      h("p", null, each.exit_code === null ? each.reason : `Exit code ${each.exit_code}. ${each.reason}`),
+      each.command && h("pre.said", null, `$ ${each.command}`),
+      h("pre.said", null, each.lines.join("\n") || each.log_trouble || "No output."),
+    ),
+  );
+  return section("Failures", null, problem(trouble), shown);
+}
+
 /** @param {Job} job @param {JobStep[]} steps */
 function pictures(job, steps) {
   const { value, trouble } = watch("attempts", { id: job.id }, 1000);
@@ -82,6 +102,7 @@ function pictures(job, steps) {
     section("Steps", null, steps.length > 0 && graph(steps)),
     explained.length > 0 &&
       section("What waits or failed", null, pagedTable("steps", explained, STEP_COLUMNS, 15)),
+    failures(job),
     section(
       "Timeline",
       value?.more && "of the first tasks",

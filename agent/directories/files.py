@@ -1,0 +1,151 @@
+"""Gives a task its own copy of its job's files, unless it can start in their real directory."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from agent.decide.model import LocalTask
+from agent.decide.volumes import Unfit
+from agent.directories.room import NoRoom, check_room
+from agent.directories.sources import JobGone, remember
+from agent.host.job_directories import FILES
+from agent.process.accounts import FIRST, family_id
+from agent.process.spec import resolve_user
+from agent.store.keeper import BundleKeeper
+from agent.store.manifest import StoreError, on_disk
+from agent.store.request import Name
+from agent.store.transfer import Changed
+from cluster import keys
+from cluster.records.bundles import FilesUse, JobFiles
+from cluster.records.jobs import Job
+from cluster.storage.bundles import files_key
+
+THREADS = 4
+REAL_S = 10.0
+"""How long a step's further tasks rely on a look at the real directory."""
+
+User = tuple[int, int, list[int]]
+
+
+class FileProvider:
+    """Of one agent. ``confines``: says whether it confines all tasks."""
+
+    def __init__(
+        self, keeper: BundleKeeper, folder: Path, confines: Callable[[], bool], wait_s: float
+    ) -> None:
+        self._keeper, self._folder, self._confines, self._wait_s = keeper, folder, confines, wait_s
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._files: dict[str, JobFiles] = {}
+        self._given_up: dict[str, bool] = {}
+        """Jobs whose further tasks do not wait for the files."""
+        self._real_until: dict[tuple[str, str], float] = {}
+
+    def is_needed(self, local: LocalTask) -> bool:
+        task = local.task.job
+        if task is None or task.files is None:
+            return False
+        return trio.current_time() >= self._real_until.get((task.job, task.step), float("-inf"))
+
+    async def provide(self, local: LocalTask, home: Path) -> str:
+        """Return what to tell a task that has not asked for the files, and starts without them.
+
+        Raises ``JobGone``, ``NoRoom``, and what a ``BundleKeeper`` does.
+        """
+        task, keeper = local.task.job, self._keeper
+        if task is None or not self.is_needed(local) or (home / FILES).exists():
+            return ""
+        files, user = await self._files_of(task.job), await trio.to_thread.run_sync(self._user_of, local)
+        look = partial(trio.to_thread.run_sync, is_real, files, user, abandon_on_cancel=True)  # it may hang
+        if task.files is FilesUse.DEFAULT and await look():
+            if not await trio.to_thread.run_sync(_is_same, files, abandon_on_cancel=True):
+                return f"starting in this machine's own {files.directory}; files: true gives a copy"
+            remember(self._real_until, (task.job, task.step), trio.current_time() + REAL_S)
+            return ""
+        name = Name(files_key(keeper.cluster, local.task.team, files.digest), local.task.team, files.digest)
+        try:
+            with keeper.bundles.using(name):
+                try:
+                    await self._copy(name, local, home, user)
+                except Changed:  # now the damaged blob is missing, and is fetched
+                    await self._copy(name, local, home, user)
+        except (StoreError, NoRoom) as error:
+            if task.files is FilesUse.ASKED:
+                raise
+            remember(self._given_up, task.job, True)
+            return f"starting without the job's files: {error}"
+        return ""
+
+    async def _copy(self, name: Name, local: LocalTask, home: Path, user: User | None) -> None:
+        assert local.task.job is not None
+        job = local.task.job.job
+        wait_s = 0 if job in self._given_up else self._wait_s
+        manifest = await self._keeper.fetch(name, job=job, task=local.id, wait_s=wait_s)
+        self._given_up.pop(job, None)
+        check_room(home, sum(on_disk(entry.size) for entry in manifest.entries))
+        unpack = partial(self._keeper.bundles.unpack, name.team, manifest, home / FILES, user and user[:2])
+        await trio.to_thread.run_sync(unpack, limiter=self._threads)
+
+    async def _files_of(self, job: str) -> JobFiles:
+        if (files := self._files.get(job)) is None:
+            record = await self._keeper.journal.get(keys.job(self._keeper.cluster, job))
+            if record is None or (files := Job.unpack(record.value).files) is None:
+                raise JobGone(f"job {job} no longer exists")
+        remember(self._files, job, files)
+        return files
+
+    def _user_of(self, local: LocalTask) -> User | None:
+        """Return whom a process will run as. None: the agent's own user, or one of an image or a sandbox."""
+        if not local.is_process or local.definition.sandbox is not None:
+            return None
+        if named := local.containers[0].user:
+            with suppress(Unfit):  # its start will say so
+                return resolve_user(named)
+        elif local.task.confined or self._confines():
+            account = family_id(self._folder, local.definition.family)
+            return account, account, []
+        return None
+
+
+def is_real(files: JobFiles, user: User | None) -> bool:
+    """Say whether the submitter's directory is on this machine, and a user may enter it. Blocks."""
+    directory = Path(files.directory)
+    try:
+        resolved = directory.resolve()
+        if not all(_may_enter(each, user) for each in (resolved, *resolved.parents)):
+            return False
+    except PermissionError:  # a file server may refuse root, and let a user in that it knows
+        return user is not None and user[0] < FIRST
+    except (OSError, RuntimeError):
+        return False
+    are_there = [os.path.lexists(directory / name) for name in files.names]
+    return (
+        any(are_there[:1]) or 2 * sum(are_there) >= len(are_there) > 0
+    )  # the job's file may have been temporary
+
+
+def _is_same(files: JobFiles) -> bool:
+    """Say whether it is the submitter's very directory, and not another checkout at that path. Blocks."""
+    with suppress(OSError):
+        return Path(files.directory).stat().st_ino % (1 << 63) == files.inode
+    return True
+
+
+def _may_enter(directory: Path, user: User | None) -> bool:
+    facts = directory.stat()
+    if user is None or user[0] == 0:
+        return os.access(directory, os.X_OK)
+    with suppress(OSError):
+        if os.getxattr(
+            directory, "system.posix_acl_access"
+        ):  # in doubt the task tries, and says what it finds
+            return True
+    if facts.st_uid == user[0]:
+        return bool(facts.st_mode & stat.S_IXUSR)
+    return bool(facts.st_mode & (stat.S_IXGRP if facts.st_gid in (user[1], *user[2]) else stat.S_IXOTH))

@@ -1,0 +1,135 @@
+"""The logs of jobs' tasks that were removed, for as long as their jobs exist.
+
+An array leaves a hundred thousand small logs, so they are rows of one SQLite file, each a ``Parcel``.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import msgpack
+
+from agent.logs.archive import Kept
+from agent.logs.lines import Lines, Wanted, notice, page_of
+from agent.logs.parcels import Parcel
+from agent.logs.store import DROPPED
+
+OF_JOBS = "job-logs"
+"""The directory in the agent's."""
+OF_JOBS_PART = 2
+"""Their limit is one part in so many of the agent's."""
+ROW_BYTES = 256
+"""What a log takes beside its parcel."""
+_SCHEMA = """
+PRAGMA auto_vacuum = FULL;
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL;
+CREATE TABLE IF NOT EXISTS logs (
+    task, container, job, team, has_failed, ended_ms, size, parcel, PRIMARY KEY (task, container)
+);
+CREATE INDEX IF NOT EXISTS by_worth ON logs (team, has_failed, ended_ms, size);
+CREATE INDEX IF NOT EXISTS by_job ON logs (job);
+"""
+
+
+class Origin(NamedTuple):
+    task: str
+    container: str
+    job: str
+    team: str
+    has_failed: bool
+    ended_ms: int
+
+
+class JobLogs:
+    """Methods block, may be called from any thread, and raise ``OSError``."""
+
+    def __init__(self, folder: Path, bytes_max: int) -> None:
+        self._file, self._bytes_max = folder / OF_JOBS / "logs.sqlite", bytes_max
+        self._database: sqlite3.Connection | None = None
+        self._held = Counter[str]()
+        """Bytes by team."""
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            try:
+                if self._database is None:
+                    self._file.parent.mkdir(0o700, exist_ok=True)  # not for this machine's tasks
+                    self._database = sqlite3.connect(self._file, check_same_thread=False)
+                    self._database.executescript(_SCHEMA)
+                    self._count(self._database)
+                with self._database:
+                    yield self._database
+            except sqlite3.Error as error:
+                if self._database is not None:  # the counts may be wrong now
+                    self._database.close()
+                self._database = None
+                if getattr(error, "sqlite_errorcode", 0) & 0xFF in (
+                    sqlite3.SQLITE_CORRUPT,
+                    sqlite3.SQLITE_NOTADB,
+                ):
+                    for path in self._file.parent.iterdir():  # or no later log would be kept either
+                        path.unlink()
+                raise OSError(f"{self._file}: {error}") from None
+
+    def _count(self, database: sqlite3.Connection) -> None:
+        self._held = Counter(dict(database.execute("SELECT team, sum(size) FROM logs GROUP BY team")))
+
+    def _rows(self, query: str, *values: object) -> list[sqlite3.Row]:
+        if self._database is None and not self._file.exists():
+            return []
+        with self._transaction() as database:
+            return database.execute(query, values).fetchall()
+
+    def put(self, origin: Origin, parcel: Parcel) -> None:
+        """Room is taken from the team that has most: first its successes, and of those the oldest."""
+        size = len(packed := msgpack.packb(parcel)) + ROW_BYTES
+        with self._transaction() as database:
+            added = "INSERT OR IGNORE INTO logs VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+            self._held[origin.team] += size * database.execute(added, (*origin, size, packed)).rowcount
+            while self._held.total() > self._bytes_max:
+                [(team, _)] = self._held.most_common(1)
+                least = "SELECT rowid, size FROM logs WHERE team = ? ORDER BY has_failed, ended_ms LIMIT 1"
+                row, freed = database.execute(least, (team,)).fetchone()
+                database.execute("DELETE FROM logs WHERE rowid = ?", (row,))
+                self._held[team] -= freed
+
+    def read(self, task: str, container: str, wanted: Wanted) -> Lines | None:
+        """Return a page; None if the log is not here."""
+        rows = self._rows("SELECT parcel FROM logs WHERE task = ? AND container = ?", task, container)
+        if not rows:
+            return None
+        try:
+            parcel = Parcel.unpack(rows[0][0])
+            lines = [line for batch in parcel.batches() for line in batch]
+        except ValueError as error:
+            raise OSError(f"it is damaged: {error}") from None
+        if parcel.is_cut and lines and lines[0].place:
+            lines.insert(0, notice(0, lines[0].place, lines[0].at_ms, DROPPED))
+        return page_of(filter(wanted.fits, lines[:: -1 if wanted.newest else 1]), wanted)[0]
+
+    def worthiest(self, count: int) -> list[Kept]:
+        """Teams take turns."""
+        turn = "row_number() OVER (PARTITION BY team ORDER BY has_failed DESC, ended_ms DESC)"
+        query = f"SELECT task, container, ended_ms FROM logs ORDER BY {turn}, team LIMIT ?"
+        return [
+            Kept(group="", name="", task=task, container=container, created_ms=at_ms, ended_ms=at_ms)
+            for task, container, at_ms in self._rows(query, count)
+        ]
+
+    def jobs(self) -> list[str]:
+        return [job for (job,) in self._rows("SELECT DISTINCT job FROM logs")]
+
+    def drop(self, jobs: Collection[str]) -> None:
+        if jobs:
+            with self._transaction() as database:
+                database.executemany("DELETE FROM logs WHERE job = ?", ((job,) for job in jobs))
+                self._count(database)

@@ -1,0 +1,203 @@
+"""Gets bundles from other agents, sends them checkpoints, and deletes what nothing refers to.
+
+It goes by consistent reads only: while the journal is unreachable nothing is deleted. Methods raise
+``StoreError``, ``JournalError``, ``RecordInvalid`` and ``OSError``.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+import trio
+
+from agent.client.bulk import Remote
+from agent.client.instances import registered
+from agent.store import transfer
+from agent.store.bundles import Bundles
+from agent.store.client import Away, asking, put
+from agent.store.manifest import Manifest, StoreError
+from agent.store.request import PATH, Name, Operation
+from cluster import keys
+from cluster.codec import RecordInvalid
+from cluster.kinds import Kind
+from cluster.records import ContainerInstance, InstanceStatus
+from cluster.records.bundles import BYTES_MAX_DEFAULT, Bundle
+from cluster.records.shares import Share
+from cluster.storage.bundles import TRIED_MAX, ranked
+from journal.client import Journal
+from journal.security.access import Access
+
+RETRY_S = 0.5
+CACHED_S = 86_400.0
+"""How long files stay that no job needs, so that the next job need not send them again."""
+UNRECORDED_S = 120.0
+"""How long a checkpoint waits for its record."""
+READ_KEYS_MAX = 500
+LISTED_S = 2.0
+"""How long the list of other machines is used: an array may end hundreds of tasks a second."""
+SLOW_FAILURE_S, SHUNNED_S = 2.0, 30.0
+"""A machine that took longer to fail is sent nothing for a while, or each task's end would wait for it."""
+
+
+class BundleKeeper:
+    """Of one agent. Creating it blocks."""
+
+    def __init__(
+        self, root: Path, journal: Journal, cluster: str, instance: str, access: Access | None
+    ) -> None:
+        self.journal, self.cluster, self.instance, self.access = journal, cluster, instance, access
+        self.bundles = Bundles(root, self._quota, partial(self.collect, is_urgent=True))
+        self.prefixes = Kind.BUNDLE.key(cluster), Kind.CHECKPOINT.key(cluster)
+        self._turns: WeakValueDictionary[Name, trio.Lock] = WeakValueDictionary()
+        self._failed_at: dict[str, float] = {}
+        """Instances that have failed are asked last: one that is gone costs a timeout."""
+        self._shunned_until: dict[str, float] = {}
+        self._others: dict[str, ContainerInstance] = {}
+        self._listed_at, self._listing = float("-inf"), trio.Lock()
+
+    async def _quota(self, team: str) -> int:
+        record = await self.journal.get(Kind.SHARE.key(self.cluster, team)) if team else None
+        most = Share.unpack(record.value).files_bytes_max if record else None
+        return BYTES_MAX_DEFAULT if most is None else most
+
+    # -- transfers ------------------------------------------------------------------------
+
+    async def receive(self, end: transfer.End, name: Name, *, is_kept: bool) -> Manifest:
+        arriving = partial(self.bundles.arriving, name, is_kept=is_kept)
+        return await transfer.receive(end, arriving, partial(self.bundles.add, name.team))
+
+    async def fetch(
+        self, name: Name, *, is_kept: bool = False, job: str = "", task: str = "", wait_s: float = 0.0
+    ) -> Manifest:
+        """Have a bundle here, once for all who ask. Call it within ``Bundles.using``."""
+        until = trio.current_time() + wait_s
+        while True:
+            try:
+                async with self._turns.setdefault(name, trio.Lock()):
+                    manifest = await trio.to_thread.run_sync(self.bundles.whole, name)
+                    return manifest or await self._download(name, job, task, is_kept=is_kept)
+            except Away:
+                if trio.current_time() >= until:
+                    raise
+            await trio.sleep(RETRY_S)
+
+    async def _download(self, name: Name, job: str, task: str, *, is_kept: bool) -> Manifest:
+        record = await self.journal.get(name.key)
+        if record is None or (bundle := Bundle.unpack(record.value)).digest != name.digest:
+            raise StoreError("they have been deleted")
+        others = [it for it in reversed(bundle.copies) if it != self.instance]  # a checkpoint's own is first
+        wanted = [keys.instance(self.cluster, it) for it in others]
+        records = (await self.journal.get_many(wanted)).records if wanted else ()
+        known = {it: ContainerInstance.unpack(at.value) for it, at in zip(others, records, strict=True) if at}
+        failure = StoreError("no machine has them any more")
+        for instance in self._likeliest(
+            it for it in known if known[it].status is not InstanceStatus.INACTIVE
+        ):
+            remote = Remote.at(self.access, instance, known[instance].logs, PATH)
+            try:
+                async with asking(remote, name.request(Operation.GET, instance, job, task)) as end:
+                    manifest = await self.receive(end, name, is_kept=is_kept)
+            except StoreError as error:
+                self._failed_at[instance] = trio.current_time()
+                failure = failure if isinstance(failure, Away) else error
+            else:
+                self._failed_at.pop(instance, None)
+                return manifest
+        raise failure
+
+    def _likeliest(self, instances: Iterable[str]) -> list[str]:
+        return sorted(instances, key=lambda instance: self._failed_at.get(instance, float("-inf")))
+
+    async def pass_on(self, name: Name, manifest: Manifest, job: str, task: str) -> list[str]:
+        """Send a task's checkpoint to another machine; return that, or none if there is no other."""
+
+        async def send(instance: str, address: str) -> None:
+            remote = Remote.at(self.access, instance, address, PATH)
+            request = name.request(Operation.PUT, instance, job, task)
+            await put(remote, request, manifest, partial(self.bundles.copy, name.team))
+
+        # By task: the team's first machines are for its jobs' files.
+        other = await self.to_another(task, send, pools_too=True)
+        return [other] if other else []
+
+    async def to_another(
+        self, rank_by: str, send: Callable[[str, str], Awaitable[None]], *, pools_too: bool
+    ) -> str:
+        """Call ``send`` with an instance and its address until one succeeds; return it. "": there is none."""
+        async with self._listing:
+            if trio.current_time() > self._listed_at + LISTED_S:
+                self._others = await registered(self.journal, self.cluster)
+                self._others.pop(self.instance, None)
+                self._listed_at = trio.current_time()
+        others = self._others
+        failure: StoreError | None = None
+        for instance in self._likeliest(ranked(rank_by, others.items(), pools_too=pools_too))[:TRIED_MAX]:
+            began = trio.current_time()
+            if began < self._shunned_until.get(instance, began):
+                failure = failure or Away(f"instance {instance} has not answered lately")
+                continue
+            try:
+                await send(instance, others[instance].logs)
+            except StoreError as error:
+                self._failed_at[instance], failure = (now := trio.current_time()), failure or error
+                if isinstance(error, Away) and now - began > SLOW_FAILURE_S:
+                    self._shunned_until[instance] = now + SHUNNED_S
+            else:
+                return instance
+        if failure:
+            raise failure
+        return ""
+
+    # -- collection -----------------------------------------------------------------------
+
+    async def before_adding(self, name: Name) -> None:
+        """Delete the checkpoints of the same task that its record has left behind."""
+        if earlier := {
+            it: at for it, at in self.bundles.used_at.items() if it.key == name.key and it != name
+        }:
+            [bundle] = await self._records([name])
+            await self.bundles.drop({it: at for it, at in earlier.items() if not _is_of(bundle, it)})
+
+    async def collect(self, *, is_urgent: bool = False) -> None:
+        """``is_urgent``: what is merely cached goes too."""
+        held, now, doomed = dict(self.bundles.used_at), time.time(), {}
+        for (name, used_at), bundle in zip(held.items(), await self._records([*held]), strict=True):
+            if bundle is not None and _is_of(bundle, name) and self.instance in bundle.homes:
+                continue
+            is_checkpoint = name.key.startswith(self.prefixes[1])
+            if not 0 <= now - used_at < (UNRECORDED_S if is_checkpoint else 0 if is_urgent else CACHED_S):
+                doomed[name] = used_at
+        await self.bundles.drop(doomed)
+
+    async def repair(self) -> None:
+        """Fetch the damaged blobs of the bundles that this machine keeps."""
+        teams, self.bundles.damaged = self.bundles.damaged, set()
+        try:
+            names = [name for name in self.bundles.used_at if name.team in teams]
+            for name, bundle in zip(names, await self._records(names), strict=True):
+                if bundle is not None and _is_of(bundle, name) and self.instance in bundle.copies:
+                    with self.bundles.using(name):
+                        await self.fetch(name)
+        except BaseException:
+            self.bundles.damaged |= teams
+            raise
+
+    async def _records(self, names: Sequence[Name]) -> list[Bundle | None]:
+        bundles: list[Bundle | None] = []
+        for start in range(0, len(names), READ_KEYS_MAX):
+            page = names[start : start + READ_KEYS_MAX]
+            records = (await self.journal.get_many([name.key for name in page])).records
+            for name, record in zip(page, records, strict=True):
+                try:
+                    bundles.append(Bundle.unpack(record.value) if record else None)
+                except RecordInvalid:  # in doubt, it stays
+                    bundles.append(Bundle(digest=name.digest, homes=(self.instance,)))
+        return bundles
+
+
+def _is_of(bundle: Bundle | None, name: Name) -> bool:
+    return bundle is not None and bundle.digest == name.digest

@@ -1,0 +1,74 @@
+"""Gets the files beside a job's file into the agents' store, before the job is submitted."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from api.auth.policy.charging import on_new_family
+from api.bundles.copies import add_copies, is_lost
+from api.commands.session import Failed, Json, Misused, Session, validating
+from api.commands.submission import check_cluster, family_of, payer_for
+from cluster.keys import check_name
+from cluster.kinds import Kind
+from cluster.offers.common import put_if
+from cluster.records.bundles import DIGEST, Bundle
+from cluster.state import ClusterState
+from cluster.storage import bundles
+from cluster.update import change
+from journal.offers import Offer
+
+BUNDLES_MAX = 25_000
+"""Of a team in a cluster. Every scheduler and API process has their records in memory."""
+SENDERS_MAX = 8
+
+
+async def keep_files(
+    session: Session, *, cluster: str, name: str, digest: str, team: str = "", sent_to: str = ""
+) -> Json:
+    """Have two agents keep the files of a job of this ``name``.
+
+    If none has them, returns the agents to ``send_to``, of which one is enough, with what they have to be
+    told. Then call it again, with the one that they were ``sent_to``.
+    """
+    with validating():
+        check_name(cluster, "cluster")
+        check_name(name, "job")
+    if not DIGEST.fullmatch(digest):
+        raise Misused("digest: expected a SHA-256")
+    feed, permissions = await session.feed(), session.permissions
+    team = payer_for(session, feed.state, cluster, team)[0].team
+    family = family_of(session, cluster, team, name)
+    permissions.check_share(cluster, family)
+    await permissions.require_all([on_new_family(permissions.arns, cluster, family)])
+    key, access = bundles.files_key(cluster, team, digest), session.agent_access()
+    known = None if sent_to else bundles.files_of(feed.state, cluster, team, digest)
+    has_none = known is not None and await is_lost(access, feed.state, cluster, key, known.record)
+
+    def decide(state: ClusterState) -> tuple[Offer | None, Bundle]:
+        check_cluster(session, state, cluster)
+        at = bundles.files_of(state, cluster, team, digest)
+        if at is None and len(state.records(Kind.BUNDLE, cluster, bundles.team_id(team))) >= BUNDLES_MAX:
+            raise Failed(f"a team has at most {BUNDLES_MAX} different sets of files in a cluster")
+        new = old = at.record if at else Bundle(digest=digest, team=team)
+        if not bundles.staying(state, cluster, old):
+            if not (able := bundles.candidates(state, cluster, old)[: bundles.TRIED_MAX]):
+                raise Failed(f"cluster {cluster} has no connected agent of this version outside of pools")
+            new = replace(old, homes=(*dict.fromkeys((*able, *old.copies)),))
+        if has_none or not bundles.staying(state, cluster, old):
+            new = replace(new, senders=(*dict.fromkeys((permissions.who.label, *old.senders)),)[:SENDERS_MAX])
+        if not 0 <= session.wall() - old.used_at < bundles.FRESH_S:
+            new = replace(new, used_at=session.wall())
+        return put_if(key, at.revision if at else 0, new, f"files of job {name}") if new != old else None, new
+
+    bundle, state = await change(session.journal, feed, decide), feed.state
+    staying = bundles.staying(state, cluster, bundle)
+    if not sent_to and (has_none or not staying):
+        views = filter(None, (state.instance(cluster, instance) for instance in staying or bundle.homes))
+        agents = {view.id: view.record.logs for view in views if view.connected}
+        return {"send_to": agents, "key": key.decode(), "team": team}
+    copies, why = await add_copies(session.journal, access, state, cluster, key, bundle, first=[sent_to])
+    if not copies:
+        raise Failed(why or f"instance {sent_to[:60]} cannot keep them")
+    if why:
+        session.note(f"synod: warning: only one machine has the job's files so far: {why}")
+    return {}

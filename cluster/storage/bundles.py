@@ -1,0 +1,99 @@
+"""Which machines keep a bundle (``cluster.records.bundles``), and for how long. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from cluster.kinds import Kind, digest
+from cluster.records import ContainerInstance, InstanceStatus
+from cluster.records.bundles import Bundle
+from cluster.records.jobs import Job, JobState
+from cluster.records.pools import MACHINE_ATTRIBUTE
+from cluster.state import At, ClusterState
+from cluster.state.jobs import status_of
+from cluster.syntax.index_sets import unpacked
+from journal.clocks import is_future
+
+KEEPS_FILES = "synod.files"
+"""The attribute of an instance whose agent has the store."""
+COPIES = 2
+TRIED_MAX = 3
+"""Machines that are tried for one copy."""
+UNUSED_S, UNSENT_S = 900.0, 86_400.0
+"""How long files stay that no job refers to, and how long their upload may take."""
+FRESH_S = UNUSED_S / 3
+"""Whoever refers to files renews an older ``used_at``. A deletion that races with that is then rejected."""
+
+
+def team_id(team: str) -> str:
+    return digest(team)[:32]
+
+
+def files_key(cluster: str, team: str, manifest: str) -> bytes:
+    return Kind.BUNDLE.key(cluster, team_id(team), manifest)
+
+
+def files_of(state: ClusterState, cluster: str, team: str, manifest: str) -> At[Bundle] | None:
+    return state.records(Kind.BUNDLE, cluster, team_id(team)).get(manifest)
+
+
+def ranked(team: str, instances: Iterable[tuple[str, ContainerInstance]], *, pools_too: bool) -> list[str]:
+    """Return the instances that can keep a team's bundles, the best first.
+
+    The order is the same for all of them, so that they share their files. A pool's machines come and go.
+    """
+    able = [
+        (bool(record.attribute(MACHINE_ATTRIBUTE)), digest(f"{team} {name}"), name)
+        for name, record in instances
+        if record.logs and record.status is InstanceStatus.ACTIVE
+        if any(attribute.name == KEEPS_FILES for attribute in record.attributes)
+    ]
+    return [name for is_of_pool, _, name in sorted(able) if pools_too or not is_of_pool]
+
+
+def candidates(state: ClusterState, cluster: str, bundle: Bundle) -> list[str]:
+    """Return the connected instances that can keep a bundle, the best first."""
+    views = (view for view in state.instances_with(cluster, KEEPS_FILES) if view.connected)
+    return ranked(bundle.team, ((view.id, view.record) for view in views), pools_too=bool(bundle.job))
+
+
+def staying(state: ClusterState, cluster: str, bundle: Bundle, excused: Collection[str] = ()) -> list[str]:
+    """Return the copies that count. ``excused``: instances that may be disconnected, as for a reboot."""
+    views = filter(None, (state.instance(cluster, name) for name in bundle.copies))
+    active = (view for view in views if view.status is InstanceStatus.ACTIVE)
+    return [view.id for view in active if view.connected or view.id in excused]
+
+
+def all_of(state: ClusterState, cluster: str) -> Iterator[tuple[bytes, At[Bundle]]]:
+    """Yield a cluster's bundles, each after its key."""
+    for kind in (Kind.BUNDLE, Kind.CHECKPOINT):
+        for names, at in state.records_below(kind, cluster):
+            yield kind.key(*names), at
+
+
+def in_use(state: ClusterState, cluster: str) -> set[bytes]:
+    """Return the keys of the files that a task may yet need. A job that has succeeded cannot be retried."""
+    statuses = state.records(Kind.JOB_STATUS, cluster)
+    jobs: list[Job | None] = [
+        at.record
+        for name, at in state.jobs(cluster).items()
+        if at.record.files and status_of(at.record, statuses.get(name)).state is not JobState.SUCCEEDED
+    ]
+    jobs += (at.record for at in state.templates(cluster).values())
+    jobs += (view.schedule.job for view in state.schedules(cluster).values())
+    return {files_key(cluster, job.team, job.files.digest) for job in jobs if job and job.files}
+
+
+def resumable(state: ClusterState, cluster: str) -> set[bytes]:
+    """Return the keys of the checkpoints that an attempt may resume from: each unfinished task's newest."""
+    newest: dict[tuple[str, str, int], bytes] = {}
+    saved = state.records_below(Kind.CHECKPOINT, cluster)
+    for names, at in sorted(saved, key=lambda item: item[1].record.attempt):
+        job, step, index = at.record.job, at.record.step, at.record.index
+        if (view := state.job(cluster, job)) and not unpacked(view.progress(step).succeeded) >> index & 1:
+            newest[job, step, index] = Kind.CHECKPOINT.key(*names)
+    return {*newest.values()}
+
+
+def has_expired(unused: Bundle, now: float) -> bool:
+    return is_future(unused.used_at, now) or now - unused.used_at > (UNUSED_S if unused.copies else UNSENT_S)

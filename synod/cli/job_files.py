@@ -1,0 +1,169 @@
+"""Sends the files beside a job's file to the cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import IO
+
+import trio
+
+from agent.client.bulk import Remote
+from agent.store.client import put
+from agent.store.manifest import Entry, Manifest, StoreError, on_disk, shown
+from agent.store.request import PATH, Name, Operation
+from agent.store.transfer import Changed, copy_checked
+from api.files.json_text import InputInvalid
+from cluster.batch.submission import Submission
+from cluster.records.bundles import FilesUse, JobFiles
+from journal.text import printable
+from synod.cli.api_client import KeyTarget
+from synod.cli.client import AnyTarget, call
+from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, code_of, misuse, unwrap
+from synod.cli.output import progress, size, warn
+from synod.jobs.files import Choice, TooMany
+
+READINGS_MAX = 3
+"""Of files that change while they are sent."""
+NAMES_KEPT, NAMES_SHOWN, WARNINGS_MAX = 8, 5, 5
+CHOOSE = "name those that it needs with files:, or others in .synodignore; files: false sends none"
+
+
+def with_files(target: AnyTarget, cluster: str, submission: Submission, path: str | None) -> Submission:
+    """Return a submission with its files, which two machines then have. ``path``: None for standard input.
+
+    Unless the job asks for files, any trouble with them is a warning: it may well run without.
+    """
+    uses = {each.step.files for each in submission.steps}
+    is_asked = FilesUse.ASKED in uses
+    if not (is_asked or (FilesUse.DEFAULT in uses and path)):
+        return submission
+    try:
+        for readings in range(1, READINGS_MAX + 1):
+            try:
+                return replace(submission, files=_send_all(target, cluster, submission, path, is_asked))
+            except Changed:
+                if readings == READINGS_MAX:
+                    raise
+    except TooMany as error:
+        failure: Exception = misuse(f"{error}: {CHOOSE}")
+    except InputInvalid as error:
+        failure = misuse(str(error))
+    except StoreError as error:
+        failure = CommandFailed(str(error))
+    except Exception as error:
+        if code_of(unwrap(error)) in (None, UNAVAILABLE):
+            raise
+        if "is not authorized" in str(error) and not is_asked:  # the submission's own refusal says more
+            return submission
+        is_old = "has no operation" in str(error)
+        failure = CommandFailed("the API is of an earlier release: upgrade it") if is_old else error
+    why = printable(str(unwrap(failure)))
+    if is_asked:
+        raise CommandFailed(f"cannot send the job's files: {why}", code=code_of(unwrap(failure)) or FAILED)
+    warn(f"warning: the files beside the job are not sent: {why}")
+    return submission
+
+
+def _send_all(
+    target: AnyTarget, cluster: str, submission: Submission, path: str | None, is_asked: bool
+) -> JobFiles | None:
+    directory, own = os.path.split(path) if path else (os.getcwd(), "")  # noqa: PTH109
+    notes: list[str] = []
+    choice = Choice(directory, notes.append)
+    for place, pattern in submission.patterns.items():
+        try:
+            choice.add_named(pattern)
+        except TooMany:
+            raise
+        except StoreError as error:
+            raise InputInvalid(f"{place}: {error}") from None
+    if not submission.patterns:
+        choice.add_default()
+    manifest = choice.manifest()
+    for note in notes[:WARNINGS_MAX]:
+        warn(printable(f"warning: {note}"))
+    if len(notes) > WARNINGS_MAX:
+        warn(f"warning: {len(notes) - WARNINGS_MAX} more stay behind")
+    if not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
+        return None
+    params = {"cluster": cluster, "name": submission.name, "team": submission.team, "digest": manifest.digest}
+    answer = call(target, "synod", "KeepFiles", params, waits=True)
+    if agents := answer.get("send_to"):
+        name = Name(answer["key"].encode(), answer["team"], manifest.digest)
+        remotes = [_remote(target, cluster, *agent) for agent in agents.items()]
+        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json)
+        call(target, "synod", "KeepFiles", {**params, "sent_to": instance}, waits=True)
+    elif not target.as_json:
+        warn(f"the cluster has {_described(manifest)} already")
+    names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
+    names.sort(key=lambda name: name != own)
+    return JobFiles(
+        digest=manifest.digest,
+        directory=directory,
+        inode=Path(directory).stat().st_ino % (1 << 63),
+        names=tuple(names[:NAMES_KEPT]),
+        size=sum(on_disk(entry.size) for entry in manifest.entries),
+    )
+
+
+def _remote(target: AnyTarget, cluster: str, instance: str, address: str) -> Remote:
+    if isinstance(target, KeyTarget):
+        from synod.cli.by_key import store_of
+
+        return store_of(target, cluster, instance)
+    return Remote.at(target.access(), instance, address, PATH)
+
+
+def _upload(
+    remotes: Sequence[Remote], name: Name, manifest: Manifest, choice: Choice, *, is_quiet: bool
+) -> str:
+    """Return the first instance that takes the files."""
+    failures: list[StoreError] = []
+    with progress(printable(f"sending {_described(manifest)}"), quiet=is_quiet) as show:
+        for remote in remotes:
+            meter, request = _Meter(choice, show), name.request(Operation.PUT, remote.instance)
+            try:
+                trio.run(put, remote, request, manifest, meter.copy, meter.begin)
+            except Changed:
+                raise
+            except StoreError as error:
+                failures.append(error)
+            else:
+                break
+        else:
+            raise failures[0]
+    if meter.total < sum(entry.size for entry in manifest.blobs) and not is_quiet:
+        warn(f"sent {size(meter.total)}; the cluster had the rest")
+    return remote.instance
+
+
+class _Meter:
+    """Reads files for an upload, and shows how far that has come."""
+
+    def __init__(self, choice: Choice, show: Callable[[str], None]) -> None:
+        self._choice, self._show = choice, show
+        self.total = self._sent = 0
+
+    def begin(self, missing: Sequence[Entry]) -> None:
+        self.total = sum(entry.size for entry in missing)
+
+    def copy(self, entry: Entry, target: IO[bytes]) -> None:
+        def advance(count: int) -> None:
+            self._sent += count
+            self._show(f"{size(self._sent)} of {size(self.total)}")
+
+        try:
+            with self._choice.open(entry.path) as file:
+                copy_checked(file, target, entry, advance)
+        except OSError as error:
+            raise Changed(f"{shown(entry.path)} cannot be read: {error.strerror}") from None
+
+
+def _described(manifest: Manifest) -> str:
+    files = [entry for entry in manifest.entries if entry.is_file]
+    names = [os.fsdecode(entry.path) for entry in manifest.entries if b"/" not in entry.path]
+    listed = ", ".join([*names[:NAMES_SHOWN], *["…"][: len(names) > NAMES_SHOWN]])
+    return f"{len(files):,} file{'s' * (len(files) != 1)}, {size(sum(it.size for it in files))} ({listed})"

@@ -1,0 +1,200 @@
+"""Manifests from anybody, who may ask an agent for what, and what a store keeps."""
+
+import hashlib
+import io
+import random
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from agent.directories.files import is_real
+from agent.store.bundles import Bundles
+from agent.store.keeper import CACHED_S, BundleKeeper
+from agent.store.manifest import Entry, Manifest, StoreError, Type
+from agent.store.request import Name, Operation, agent_may
+from agent.store.transfer import Changed
+from api.bundles.upkeep import BundleUpkeep
+from cluster.kinds import Kind
+from cluster.records.bundles import Bundle, JobFiles
+from cluster.records.jobs import Attempt, Job
+from cluster.storage.bundles import UNUSED_S, files_key
+from journal.offers import Offer, Put
+from tests.agent.directories.driven import step
+from tests.support.schedulers.jobs import World
+
+
+def file(path, content=b""):
+    return Entry(path, Type.FILE, hashlib.sha256(content).digest(), len(content))
+
+
+def link(path, target):
+    return Entry(path, Type.LINK, target)
+
+
+DIRECTORY = Entry(b"d", Type.DIRECTORY)
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [file(b"../a")],
+        [file(b"/a")],
+        [file(b"d/a")],
+        [file(b"a"), file(b"a")],
+        [file(b"a\0b")],
+        [file(b"a" * 2000)],
+        [link(b"a", b"/etc")],
+        [link(b"a", b"..")],
+        [DIRECTORY, link(b"d/a", b".."), link(b"b", b"d/a/..")],
+        [DIRECTORY, link(b"a", b"d"), file(b"a/b")],
+        [file(b"a", b"x"), file(b"b", b"x")._replace(size=2)],
+        [file(b"a")._replace(content=b"short")],
+    ],
+)
+def test_a_manifest_that_could_lead_outside_or_deceive_is_refused(entries):
+    with pytest.raises(StoreError):
+        Manifest.of(entries)
+
+
+def test_a_mutated_manifest_is_valid_or_refused():
+    rng, refused = random.Random(1), 0
+    packed = Manifest.of([DIRECTORY, file(b"d/a", b"x"), link(b"d/b", b"../c")]).packed
+    for _ in range(3000):
+        mutated, at = bytearray(packed), rng.randrange(len(packed))
+        mutated[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
+        try:
+            entries = Manifest.unpack(bytes(mutated)).entries
+        except StoreError:
+            refused += 1
+        else:
+            assert not any(b".." in entry.path.split(b"/") or entry.path[:1] == b"/" for entry in entries)
+    assert 1000 < refused < 3000
+
+
+DIGEST = "a" * 64
+JOB = Job(name="j", steps=(step("s"),), team="lab", files=JobFiles(digest=DIGEST))
+ATTEMPT = Attempt(step="s", index=1, number=2, task="t", instance="asker")
+FILES = Bundle(digest=DIGEST, team="lab")
+SAVED = replace(FILES, job="j", step="s", index=1)
+GET = Name(files_key("c", "lab", DIGEST), "lab", DIGEST).request(Operation.GET, "holder", "j", "t")
+PUT = replace(GET, operation=Operation.PUT, key=Kind.CHECKPOINT.key("c", "asker", "t").decode())
+
+
+@pytest.mark.parametrize(
+    ("asked", "bundle", "job", "attempt", "may"),
+    [
+        (GET, FILES, JOB, ATTEMPT, True),
+        (GET, replace(FILES, homes=("asker",)), None, None, True),
+        (GET, SAVED, replace(JOB, files=None), ATTEMPT, True),
+        (PUT, None, JOB, ATTEMPT, True),
+        (GET, FILES, None, None, False),
+        (GET, None, JOB, ATTEMPT, False),
+        (GET, FILES, JOB, replace(ATTEMPT, instance="other"), False),
+        (GET, FILES, replace(JOB, team="web"), ATTEMPT, False),
+        (GET, FILES, replace(JOB, files=JobFiles(digest="b" * 64)), ATTEMPT, False),
+        (replace(GET, team="web"), replace(FILES, homes=("asker",)), None, None, False),
+        (GET, replace(SAVED, index=0), replace(JOB, files=None), ATTEMPT, False),
+        (replace(PUT, key=GET.key), FILES, JOB, ATTEMPT, False),
+        (PUT, None, None, None, False),
+        (replace(GET, operation=Operation.COPY), FILES, JOB, ATTEMPT, False),
+    ],
+)
+def test_an_agent_needs_a_reason(asked, bundle, job, attempt, may):
+    assert agent_may("asker", "c", asked, bundle, job and (job, attempt)) == may
+
+
+async def store(bundles, *contents, sent=None):
+    """Return a bundle's name, and how many of its files had to be sent."""
+    manifest = Manifest.of([file(b"%d" % number, content) for number, content in enumerate(contents)])
+    name = Name(files_key("c", "lab", manifest.digest), "lab", manifest.digest)
+    async with bundles.arriving(name, manifest, is_kept=True) as missing:
+        whole = b"".join(contents[int(entry.path)] for entry in missing)
+        bundles.add("lab", missing, io.BytesIO(whole if sent is None else sent))
+    return name, len(missing)
+
+
+def opened(root):
+    return Bundles(root / "store", AsyncMock(return_value=1 << 20), AsyncMock())
+
+
+async def test_a_transfer_that_broke_off_goes_on_after_a_restart(tmp_path):
+    with pytest.raises(Changed):
+        await store(bundles := opened(tmp_path), b"one", b"two", sent=b"onetw")
+    assert [bundles.whole(name) for name in bundles.used_at] == [None]
+    name, sent = await store(bundles := opened(tmp_path), b"one", b"two")
+    assert sent == 1 and bundles.whole(name)
+
+
+async def test_the_quota_outlasts_a_restart_and_room_comes_back(tmp_path):
+    first, _ = await store(opened(tmp_path), b"a" * 600_000)
+    with pytest.raises(StoreError, match="do not fit"):
+        await store(bundles := opened(tmp_path), b"b" * 600_000)
+    await bundles.drop({first: bundles.used_at[first]})
+    assert bundles.whole((await store(bundles, b"b" * 600_000))[0])
+
+
+@pytest.mark.parametrize(("age_s", "is_urgent", "left"), [(0, False, 3), (CACHED_S, False, 2), (0, True, 2)])
+async def test_what_no_record_names_is_collected_but_not_the_files_that_it_shares(
+    tmp_path, age_s, is_urgent, left
+):
+    async def get_many(keys):
+        record = Mock(value=Bundle(digest=kept.digest, homes=("me",)).pack())
+        return Mock(records=[record if key == kept.key else None for key in keys])
+
+    keeper = BundleKeeper(
+        tmp_path, Mock(get=AsyncMock(return_value=None), get_many=get_many), "c", "me", None
+    )
+    kept, _ = await store(keeper.bundles, b"shared", b"kept")
+    await store(keeper.bundles, b"shared", b"old")
+    for name in keeper.bundles.used_at:
+        keeper.bundles.used_at[name] -= age_s
+    await keeper.collect(is_urgent=is_urgent)
+    assert len([*tmp_path.glob("*/blobs/*")]) == left and keeper.bundles.whole(kept)
+
+
+async def test_a_bundle_in_use_is_not_dropped(tmp_path):
+    name, _ = await store(bundles := opened(tmp_path), b"x")
+    with bundles.using(name):
+        await bundles.drop(dict(bundles.used_at))
+    assert bundles.whole(name)
+
+
+async def test_a_list_of_directories_counts_too(tmp_path):
+    manifest = Manifest.of([Entry(b"%0200d" % number, Type.DIRECTORY) for number in range(6000)])
+    with pytest.raises(StoreError, match="do not fit"):
+        async with opened(tmp_path).arriving(Name(b"k", "lab", manifest.digest), manifest, is_kept=True):
+            pass
+
+
+@pytest.mark.parametrize(("there", "is_it"), [("job", True), ("a b", True), ("README", False), ("", False)])
+def test_a_directory_of_the_same_name_is_not_yet_the_real_one(tmp_path, there, is_it):
+    for name in there.split():
+        (tmp_path / name).touch()
+    files = JobFiles(digest=DIGEST, directory=str(tmp_path), names=("job", "README", "a", "b"))
+    assert is_real(files, None) == is_it
+
+
+def test_records_go_once_no_job_can_need_them():
+    world = World(2)
+    world.submit("j", world.step("s"), files=JobFiles(digest=DIGEST))
+    world.run()
+    records = {
+        files_key(world.cluster, "", DIGEST): Bundle(digest=DIGEST),
+        files_key(world.cluster, "", "b" * 64): Bundle(digest="b" * 64, copies=("m0",), used_at=world.now),
+        **{
+            Kind.CHECKPOINT.key(world.cluster, "m0", f"t{it}"): replace(SAVED, index=0, attempt=it)
+            for it in (1, 2)
+        },
+    }
+    world.must(Offer(tuple(Put(key, record.pack()) for key, record in records.items())))
+
+    def deleted(later_s=0):
+        context = Mock(state=world.state, now=world.now + later_s, held=())
+        parts = BundleUpkeep(1).reconcile(context, (world.cluster,)).parts
+        return [number for number, key in enumerate(records) if key.decode() in parts]
+
+    assert (deleted(), deleted(UNUSED_S + 1)) == ([2], [1, 2])
+    world.finish(*world.running())
+    world.run()
+    assert deleted() == [0, 2, 3]

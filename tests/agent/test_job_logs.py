@@ -1,0 +1,65 @@
+"""What an agent keeps of the logs of a job's removed tasks."""
+
+import random
+
+import pytest
+import trio
+
+from agent.logs.lines import Line, Wanted, page_of
+from agent.logs.of_jobs import JobLogs, Origin
+from agent.logs.parcels import parcel_of
+
+
+def parcel(*texts):
+    lines = [Line(place, place + 1, 7, text) for place, text in enumerate(texts)]
+
+    async def read(wanted):
+        return page_of(filter(wanted.fits, reversed(lines)), wanted)[0]
+
+    return trio.run(parcel_of, read)
+
+
+def put(logs, task, team="a", has_failed=False, job="j"):
+    logs.put(
+        Origin(str(task), "main", job, team, has_failed, task), parcel(random.Random(task).randbytes(1000))
+    )
+
+
+def texts(logs, task, **wanted):
+    page = logs.read(str(task), "main", Wanted(**wanted))
+    return page and [line.data for line in page.lines]
+
+
+def test_a_large_array_costs_neither_a_failure_nor_another_team_its_log(tmp_path):
+    logs = JobLogs(tmp_path, 14_000)
+    put(logs, 0, team="b"), put(logs, 1, has_failed=True)
+    for task in range(2, 50):
+        put(logs if task < 40 else JobLogs(tmp_path, 14_000), task)
+    assert [task for task in range(50) if texts(logs, task)] == [0, 1, *range(42, 50)]
+    assert [each.task for each in logs.worthiest(3)] == ["1", "0", "49"]
+
+
+def test_a_long_log_keeps_its_end_and_says_so(tmp_path):
+    rng, logs = random.Random(1), JobLogs(tmp_path, 1 << 30)
+    logs.put(
+        Origin("1", "main", "j", "", False, 0), parcel(*(rng.randbytes(999) for _ in range(2000)), b"end")
+    )
+    assert b"earlier lines were dropped" in texts(logs, 1, limit=1)[0]
+    assert texts(logs, 1, limit=1, newest=True) == [b"end"]
+
+
+def test_they_go_with_their_job(tmp_path):
+    logs = JobLogs(tmp_path, 3_000)
+    put(logs, 1, job="old"), put(logs, 2)
+    logs.drop(["old"])
+    put(logs, 3)
+    assert logs.jobs() == ["j"] and [bool(texts(logs, task)) for task in (1, 2, 3)] == [False, True, True]
+
+
+def test_a_damaged_file_is_begun_again(tmp_path):
+    (tmp_path / "job-logs").mkdir()
+    (tmp_path / "job-logs/logs.sqlite").write_bytes(b"x" * 5000)
+    with pytest.raises(OSError, match="not a database"):
+        put(logs := JobLogs(tmp_path, 3_000), 1)
+    put(logs, 2)
+    assert texts(logs, 2)
