@@ -65,7 +65,15 @@ from agent.volumes.engine import EngineStore
 from agent.volumes.store import Store
 from cluster.containers.confinement import CONFINES
 from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
-from cluster.fit.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES, SHARED_DIRECTORIES
+from cluster.fit.demands import (
+    FILE_SYSTEM,
+    HOOKS,
+    JOB_DIRECTORIES,
+    OPTIONS,
+    PROBES,
+    RELAYS,
+    SHARED_DIRECTORIES,
+)
 from cluster.keys import uuid_of
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
@@ -299,6 +307,7 @@ def registration_of(
         PROBES.attribute: "",
         OPTIONS.attribute: "",
         HOOKS.attribute: "",
+        RELAYS: "",
         DNS_ATTRIBUTE: dns.value,
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},
         **options.attributes,

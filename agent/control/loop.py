@@ -53,6 +53,7 @@ from agent.decide.reconcile import (
     is_empty,
     reconcile,
 )
+from agent.decide.relays import Relays
 from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
@@ -71,6 +72,7 @@ from cluster.state import At
 from journal.client import Journal, OfferRejected, at_least
 from journal.client.reach import delayed
 from journal.errors import JournalError
+from journal.offers import Offer
 from journal.types import Revision
 
 NOTHING = ContainerState()
@@ -164,6 +166,7 @@ class Agent:
         self._young: dict[str, float] = {}
         """Until when each is, earliest first."""
         self._bursts = Bursts()
+        self._relays = Relays()
         self._settled_until = float("-inf")
         self._records = InstanceReplica(
             journal,
@@ -274,6 +277,7 @@ class Agent:
                 del self._young[task]
                 self._unsettled.add(task)
                 self._steady.pop(task, None)
+            self._run_relays(now)
             self._find_surplus(now)
             self._write_stops_again(now)
             view = self._view()
@@ -295,6 +299,7 @@ class Agent:
                 self._retry_at,
                 self._rewrite_at,
                 self._reporter.due_at,
+                self._relays.wake_at,
                 next(iter(self._young.values()), float("inf")),
                 self._settled_until,
             )
@@ -303,12 +308,27 @@ class Agent:
                     await trio.sleep(min(many * GATHER_S_A_TASK, GATHER_S_MAX))
                 await self._changed.wait()
 
+    def _run_relays(self, now: float) -> None:
+        relays, desired = self._relays, self._records.desired
+        if desired is None:
+            return
+        relays.open_new(self._unsettled, desired, self._local, self.revision, now)
+        if self._deregistered or self._shutdown is not None:
+            moved = relays.close_all()
+        else:
+            moved = relays.advance(self._unsettled, desired, self._local, self.machine.containers, now)
+        for task in moved:
+            self._unsettled.add(task)
+            self._steady.pop(task, None)
+            if task in relays.resting:
+                self._young.pop(task, None)
+
     def _view(self) -> View:
-        pending = (self._local[task] for task in self._unsettled if task in self._local)
+        pending = [self._local[task] for task in self._unsettled if task in self._local]
         now = trio.current_time()
         cpu, memory = self.presence.room
         busy = busy_ports(waiting_ports(pending, self.machine.containers))
-        draining = self.traffic.draining(self._is_to_stop, now, self._local.values())
+        draining = self.traffic.draining(self._is_to_stop, now, pending)
         if self._shutdown is not None:
             draining = self._shutdown.draining(draining, self._records.reported, self.traffic.announced)
         return View(
@@ -338,6 +358,8 @@ class Agent:
             unsettled=self._unsettled,
             steady=self._steady.values(),
             young=self._young.keys(),
+            in_turn=self._relays.in_turn,
+            resting=self._relays.resting,
             now=now,
             wall=self.wall(),
             keep_stopped_s=self._keep_stopped_s if self._is_time_certain() else float("inf"),
@@ -649,20 +671,8 @@ class Agent:
 
     async def _forget_records(self, actions: list[ForgetRecords]) -> None:
         """Delete the records of tasks in one offer; if that is rejected, each task's alone."""
-        parts = [
-            offers.forget(
-                self.cluster,
-                self.instance,
-                action.task,
-                action.desired.revision,
-                action.reported.record,
-                action.reported.revision,
-                job=action.desired.record.job.job if action.desired.record.job else "",
-                is_launched=action.desired.record.framework is not None,
-            )
-            for action in actions
-        ]
-        first = actions[0]
+        parts, first = list(map(self._forgetting, actions)), actions[0]
+        is_urgent = any(action.reported is None for action in actions)  # those wait to be placed again
         label = f"forget {len(parts)} tasks" if len(parts) > 1 else ""
         try:
             await self._journal.offer(offers.together(*parts, label=label))
@@ -672,22 +682,36 @@ class Agent:
                     self._nursery.start_soon(self._forget_records, [action])
                 return
             self._log.info("forget.rejected", task=first.task, reason=str(rejected))
-            await trio.sleep(OUTCOME_S if first.desired.record.job or first.desired.record.framework else 0)
+            awaits_outcome = first.desired.record.job or first.desired.record.framework
+            await trio.sleep(OUTCOME_S if awaits_outcome and not is_urgent else 0)
             await self._pause()
         except JournalError as error:
             self._log.info("forget.delayed", task=first.task, tasks=len(actions), reason=str(error))
-            await trio.sleep(LOOK_AGAIN_S)  # nothing waits for it, and thousands of tasks may be due
+            await trio.sleep(RETRY_S if is_urgent else LOOK_AGAIN_S)  # thousands of tasks may be due
         else:
             for action in actions:
                 # The response may come before the tail does, and the records would be deleted a second time.
                 if (self._records.desired or {}).get(action.task) == action.desired:
                     self._records.hear_task(action.task, None, action.desired.revision)
-                    self._records.hear_status(action.task, None, action.reported.revision)
+                    if action.reported is not None:
+                        self._records.hear_status(action.task, None, action.reported.revision)
                 if action.task in self._local and action.task not in (self._records.desired or ()):
                     self._records.gone.add(action.task)  # the commit is as good as a consistent read
         for action in actions:
             self._busy.discard(("forget", action.task))
             self.look_at(action.task)
+
+    def _forgetting(self, action: ForgetRecords) -> Offer:
+        task, where = (
+            action.desired.record,
+            (self.cluster, self.instance, action.task, action.desired.revision),
+        )
+        if action.reported is None:
+            return offers.hand_back(*where)
+        job, is_launched = task.job.job if task.job else "", task.framework is not None
+        return offers.forget(
+            *where, action.reported.record, action.reported.revision, job=job, is_launched=is_launched
+        )
 
     async def _pause(self) -> None:
         await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))

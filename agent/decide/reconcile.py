@@ -31,6 +31,8 @@ The rules, in the order in which they are applied:
 15. A task that had not ended by itself when its machine went down is written down as lost. In a shutdown that
     comes first; then the stop is reported, and the task drains (``agent.decide.machine_end``).
 16. A task that is evicted for its disk space is killed at once, even if it drains or is stopping already.
+17. A task without a claim of its own is written down only in its turn, and otherwise handed back
+    (``agent.decide.relays``). While it may run, the task whose claim it uses is not reported.
 """
 
 from __future__ import annotations
@@ -101,6 +103,9 @@ class View:
     """Those of the others that start or run."""
     young: Set[str] = frozenset()
     """Tasks that have just been started, and may be short: only their end is reported."""
+    in_turn: Set[str] = frozenset()
+    resting: Set[str] = frozenset()
+    """The tasks of open relays."""
     deregistered: bool = False
     """Whether the instance was deregistered, so that the agent is never connected again."""
     evicted: Mapping[str, str] = field(default_factory=dict)
@@ -206,11 +211,11 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class ForgetRecords:
-    """Delete a task that stopped long ago from the journal."""
+    """Delete a task from the journal that stopped long ago, or one without a report that is handed back."""
 
     task: str
     desired: At[Task]
-    reported: At[TaskStatus]
+    reported: At[TaskStatus] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,6 +285,12 @@ class _Here:
     def is_untouched(self) -> bool:
         return is_untouched(self.states)
 
+    @property
+    def uses_claim_of(self) -> str:
+        """Return the other task whose claim it still needs."""
+        holder = (self.desired.record if self.desired else self.local.task).claim_of
+        return holder if holder and (self.left or not self.stopping) else ""
+
 
 @dataclass(slots=True)
 class _Plan:
@@ -287,6 +298,8 @@ class _Plan:
     wake_at: float | None = None
     settled: list[str] = field(default_factory=list)
     steady: list[str] = field(default_factory=list)
+    lent: Set[str] = frozenset()
+    """Tasks whose claim another one uses."""
 
     def wake(self, at: float) -> None:
         self.wake_at = at if self.wake_at is None else min(self.wake_at, at)
@@ -299,8 +312,12 @@ def reconcile(view: View) -> Decision:
         desired = {task_id: _to_stop(desired, view.wall) for task_id, desired in view.desired.items()}
         view = replace(view, desired=desired)
     tasks = {*view.local, *(view.desired or ())} if view.unsettled is None else view.unsettled
+    if view.resting:
+        plan.settled += tasks & view.resting
+        tasks = tasks - view.resting
     written = (view.local[task_id] for task_id in tasks if task_id in view.local)
     here = [_here(view, local) for local in sorted(written, key=lambda each: (each.task.created_at, each.id))]
+    plan.lent = {item.uses_claim_of for item in here}
     host = Host(view.room)
     if any(item.is_untouched for item in here):  # only those ask for room
         for local in view.steady:
@@ -365,6 +382,9 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
         )
     elif task.desired_status is DesiredStatus.STOPPED:
         status = never_there(task.stop_code or StopCode.USER_INITIATED, task.stopped_reason, view.wall)
+    elif task.claim_of and task_id not in view.in_turn:
+        plan.actions.append(ForgetRecords(task_id, desired, None))
+        return
     elif task.task_definition not in view.definitions:
         plan.actions.append(FetchDefinition(task.task_definition, desired.revision))
         return
@@ -481,8 +501,10 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
         not here.stopping
         and desired.record.desired_status is DesiredStatus.RUNNING
         and all(state.phase in (Phase.STARTING, Phase.RUNNING) for state in here.states.values())
+        and (not here.uses_claim_of or here.local.id in view.in_turn)  # ``lent`` must see it in each round
     )
-    if here.local.id in view.young and not here.stopping:
+    is_young = here.local.id in view.young and not here.stopping
+    if is_young or here.local.id in view.in_turn or here.local.id in plan.lent:
         plan.steady += [here.local.id] * is_steady
         return
     before = here.before.record if here.before is not None else None

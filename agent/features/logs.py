@@ -118,9 +118,17 @@ class Logs(Feature):
         return any(container.name == name for container in local.definition.container_definitions)
 
     async def _read(self, task: str, container: str, wanted: Wanted) -> Lines | None:
-        if not self.knows(task, container):
-            return await trio.to_thread.run_sync(self._of_jobs.read, task, container, wanted)
-        return await self._keeper.read(self.context.agent.host_of(task), container, wanted)
+        host = self.context.agent.host_of(task)
+        if self.knows(task, container):
+            # The task's removal may overtake the read, which then finds nothing, or a part.
+            try:
+                page = await self._keeper.read(host, container, wanted)
+                if not self._keeper.has_dropped(host, container):
+                    return page
+            except OSError:
+                if not self._keeper.has_dropped(host, container):
+                    raise
+        return await trio.to_thread.run_sync(self._of_jobs.read, task, container, wanted)
 
 
 async def _rules(context: Context, groups: list[str]) -> Mapping[str, GroupRules]:

@@ -145,6 +145,14 @@ class LogKeeper:
         """Say whether a stream is stored."""
         return self._store.get((task, container)) is not None or (task, container) in self._archived
 
+    def has_dropped(self, task: str, container: str) -> bool:
+        """Say whether a log has gone with its task, or is going."""
+        if task in self._tasks() and task not in self._leaving:
+            return False
+        stream = self._store.get((task, container))
+        is_kept = stream is not None and self._retention.outlives_task(stream.about.group)
+        return not is_kept and (task, container) not in self._archived
+
     def kept(self, group: str, prefix: str, *, moved_too: bool = False) -> list[dict[str, Any]]:
         """Return the stored streams of a group ("": of all) whose names begin with ``prefix``."""
         moved = self.moved.kept(self._now_ms()) if moved_too else []

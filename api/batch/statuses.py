@@ -35,7 +35,7 @@ Statuses = Mapping[Status, int]
 def statuses_of(state: ClusterState, view: JobView) -> Statuses:
     step = view.job.steps[0]
     tally, starting = view.tallies()[step.name], 0
-    for attempt in (at.record for at in view.open.values() if at.record.instance):
+    for attempt in (at.record for at in view.open.values() if at.record.is_placed):
         task = state.task(view.cluster, attempt.task)
         if task is not None and (task.status is None or task.status.started_at is None):
             starting |= 1 << attempt.index

@@ -154,7 +154,7 @@ class _Cursor:
         changed, self.done = self.wanted if self.is_new else ended & ~self.done, ended
         self.is_new = False
         for it in (at.record for at in view.open.values() if at.record.step == self.step.name):
-            if it.number - (not it.instance) > self.latest.get(it.index, 0):
+            if it.number - (not it.is_placed) > self.latest.get(it.index, 0):
                 changed |= (1 << it.index) & self.wanted
         for indexes in index_sets.ranges(changed):
             pages = jobs.attempt_pages(session.journal, feed, cluster, job_id, self.step.name, indexes)

@@ -94,7 +94,8 @@ async def _until_placed(session: Session, cluster: str, job_id: str) -> JobView:
     feed, noted = await session.feed(), ""
 
     def has_left(state: ClusterState) -> bool:
-        return not current(state, cluster, job_id).is_queued
+        view = current(state, cluster, job_id)
+        return not view.is_queued and not any(at.record.is_ahead for at in view.open.values())
 
     while not has_left(feed.state):
         why = why_job_waits(feed.state, current(feed.state, cluster, job_id), session.wall())

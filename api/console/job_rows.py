@@ -104,7 +104,7 @@ def waiting_of(state: ClusterState, view: JobView, now: float) -> list[Waiting]:
 
 
 def running_rows(state: ClusterState, view: JobView) -> list[Json]:
-    placed = (at.record for at in view.open.values() if at.record.instance)
+    placed = (at.record for at in view.open.values() if at.record.is_placed)
     oldest = sorted(placed, key=lambda attempt: (attempt.placed_at or 0.0, attempt.step, attempt.index))
     return [attempt_row(state, view.cluster, attempt) for attempt in islice(oldest, RUNNING_SHOWN)]
 

@@ -46,7 +46,7 @@ async def attempts(past: Past, visit: Visit) -> Json:
         view, revision = state.job(viewer.cluster, name), state.revision
         if view is None:
             raise wire.not_found(f"job {name} in cluster {viewer.cluster}")
-        placed = [each.record for each in view.open.values() if each.record.instance]
+        placed = [each.record for each in view.open.values() if each.record.is_placed]
         running = [job_rows.attempt_row(state, viewer.cluster, each) for each in placed[:ATTEMPTS_MAX]]
     keys = prefix_range(Kind.ATTEMPT.key(viewer.cluster, name))
     found = await visit.api.journal.scan(*keys, at=revision, limit=ATTEMPTS_MAX + 1)

@@ -92,7 +92,7 @@ async def attempt_pages(
         still_open = [at.record for at in view.open.values() if at.record.step == step] if view else []
         ended = await ended_attempts(journal, cluster, job_id, step, page)
         found = {
-            (it.index, it.number): it for it in (*still_open, *ended) if it.index in page and it.instance
+            (it.index, it.number): it for it in (*still_open, *ended) if it.index in page and it.is_placed
         }
         if found:
             yield [found[key] for key in sorted(found)]

@@ -68,6 +68,8 @@ JOB_DIRECTORIES = Demand(
 JOB_FILES = Demand(KEEPS_FILES, None, reason="cannot provide a job's files: its agent is too old")
 GANG_NAMES = Demand(KEEPS_FILES, None, reason="cannot name a gang's containers: its agent is too old")
 """Both came with one release."""
+RELAYS = "synod.relays"
+"""The attribute of an instance whose agent runs relays. Any other gets an array's tasks one by one."""
 SHARED_DIRECTORIES = "shared"
 """The value of that attribute on an instance that has the shared file system."""
 MESOS_SANDBOXES = Demand(

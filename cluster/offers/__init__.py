@@ -71,7 +71,17 @@ from cluster.offers.services import (
 from cluster.offers.shares import release_hold, set_share, take_hold
 from cluster.offers.slots import fill_slot, forget_slot
 from cluster.offers.succession import succeed, take_in, take_in_definition
-from cluster.offers.tasks import abandon, change_task, forget, place, report, stop, stopped
+from cluster.offers.tasks import (
+    abandon,
+    change_task,
+    forget,
+    hand_back,
+    pass_claim,
+    place,
+    report,
+    stop,
+    stopped,
+)
 from cluster.offers.volumes import forget_volume, put_inventory, put_volume
 
 __all__ = [
@@ -108,9 +118,11 @@ __all__ = [
     "forget_task_definition",
     "forget_token",
     "forget_volume",
+    "hand_back",
     "nobody_registered",
     "note_away",
     "note_back",
+    "pass_claim",
     "place",
     "place_for_service",
     "put_account_setting",

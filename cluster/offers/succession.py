@@ -26,7 +26,7 @@ def take_in(cluster: str, instance: str, task_id: str, task: Task) -> Offer:
     It belongs to no service, whatever it was before: a service has as many tasks as the journal knows of.
     """
     key = keys.task(cluster, instance, task_id)
-    task = replace(task, group=FAMILY_GROUP + task.family, started_by=TAKEN_IN)
+    task = replace(task.with_claim_of(""), group=FAMILY_GROUP + task.family, started_by=TAKEN_IN)
     return Offer(
         mutations=(*take(keys.capacity(cluster, instance), task.claim), Put(key, task.pack())),
         expect=((key, 0),),

@@ -8,7 +8,7 @@ from cluster import keys
 from cluster.offers.common import give_back, label_of, put_if, take
 from cluster.offers.shares import charging, refunding
 from cluster.records import DesiredStatus, LastStatus, ServiceTask, StopCode, Task, TaskStatus
-from cluster.records.shares import charge_of
+from cluster.records.shares import Charge, charge_of
 from cluster.records.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from cluster.state import TaskView
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
@@ -149,6 +149,31 @@ def change_task(cluster: str, instance: str, task_id: str, old: Task, new: Task,
     return put_if(keys.task(cluster, instance, task_id), revision, new, f"change task {task_id}")
 
 
+def pass_claim(holder: TaskView, follower: TaskView, task: Task) -> Offer:
+    """Move a claim and its charge to a task that runs under it. ``task``: the record that this is to have."""
+    cluster, instance = holder.cluster, holder.instance
+    mutations: list[Mutation] = []
+    expect: list[tuple[bytes, int]] = []
+    passed = holder.task.with_claim_of(follower.id), task.with_claim_of("")
+    for view, record in zip((holder, follower), passed, strict=True):
+        assert view.desired is not None and not view.stopped and not view.task.abandoned
+        key, seen = keys.task(cluster, instance, view.id), view.observed.revision if view.observed else 0
+        mutations.append(Put(key, record.pack()))
+        expect += [(key, view.desired.revision), (keys.status(cluster, instance, view.id), seen)]
+    if holder.task.is_charged:
+        charge = Charge(team=holder.task.team, amounts=charge_of(holder.task.claim))
+        mutations.append(Delete(keys.charge(cluster, instance, holder.id)))
+        mutations.append(Put(keys.charge(cluster, instance, follower.id), charge.pack()))
+    return Offer(tuple(mutations), expect=tuple(expect), label=label_of(f"pass the claim of {holder.id}"))
+
+
+def hand_back(cluster: str, instance: str, task_id: str, task_revision: Revision) -> Offer:
+    """Delete a task of a relay that has no claim, and will not be started here. It waits for room again."""
+    key = keys.task(cluster, instance, task_id)
+    expect = (key, task_revision), (keys.status(cluster, instance, task_id), 0)
+    return Offer((Delete(key),), expect=expect, label=label_of(f"hand back {task_id}"))
+
+
 def report(
     cluster: str,
     instance: str,
@@ -170,7 +195,8 @@ def report(
     status_key, task_key = keys.status(cluster, instance, task_id), keys.task(cluster, instance, task_id)
     mutations: list[Mutation] = [Put(status_key, status.pack())]
     if status.last_status is LastStatus.STOPPED and old is not LastStatus.STOPPED:
-        mutations += give_back(keys.capacity(cluster, instance), task.claim)
+        if not task.claim_of:
+            mutations += give_back(keys.capacity(cluster, instance), task.claim)
         if task.service:
             mutations.append(Delete(keys.service_task(cluster, task.service, task_id)))
         if task.is_charged:

@@ -388,6 +388,8 @@ class Attempt(Record):
     ready_at: float = 0.0
     """It is not placed earlier."""
     placed_at: float | None = None
+    is_ahead: bool | None = None
+    """Whether it was placed in a relay, behind another task. It counts as waiting: it may be handed back."""
     unreachable_at: float | None = None
     """When its instance had been unreachable for the grace period. It may well run on, so it stays open, and
     waits for room for the next attempt."""
@@ -405,6 +407,11 @@ class Attempt(Record):
     """Another instance that has its output."""
     cpu_s: float | None = None
     peak_memory_bytes: int | None = None
+
+    @property
+    def is_placed(self) -> bool:
+        """Say whether it has an instance, and will get an outcome there."""
+        return bool(self.instance) and not self.is_ahead
 
     def problem(self) -> str | None:
         if not 0 <= self.index < index_sets.COUNT_MAX or not 1 <= self.number < ATTEMPT_NUMBERS:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
@@ -25,6 +25,8 @@ NOWHERE = "unplaced"
 """In place of the instance, of a task that waited as PROVISIONING and never had one."""
 CHECKPOINT_EVERY_S = 300.0
 """How often the checkpoint of a running task is saved, unless its step says otherwise."""
+RELAY_S, RELAY_TASKS_MAX = 1.0, 32
+"""For how long an agent starts the tasks of a relay (``schedulers.job.relays``), and how many it has."""
 NO_CREDENTIALS = "NoCredentials"
 """What a container's reason begins with if its task has a role, and got no keys."""
 INTERRUPTED = "DockerInterruptedError"
@@ -60,6 +62,8 @@ class JobTask(Record):
     """As its step has them."""
     files_bytes: int | None = None
     """What its copy of the files takes. That does not count against its claim of disk."""
+    claim_of: str = ""
+    """In a relay, the task whose claim it uses. It then has none of its own."""
 
     def problem(self) -> str | None:
         if not all(map(NAME.fullmatch, (self.job, self.step, *self.inputs, *self.paired_inputs))):
@@ -106,6 +110,7 @@ class Task(Record):
 
     ``cpu``, ``memory``, ``ports``, ``portsUdp`` and ``resources`` are the claim itself, copied from
     the definition, so that what is released is what was claimed whatever becomes of the definition.
+    With ``claim_of`` they are only what it uses of another task's claim.
     """
 
     task_definition: str
@@ -155,7 +160,18 @@ class Task(Record):
     """Why it should stop; what became of it is in its status."""
 
     @property
+    def claim_of(self) -> str:
+        """Return the task whose claim it uses; "" if it has its own."""
+        return self.job.claim_of if self.job else ""
+
+    def with_claim_of(self, holder: str) -> Task:
+        return replace(self, job=replace(self.job, claim_of=holder)) if self.job else self
+
+    @property
     def claim(self) -> Claim:
+        return Claim() if self.claim_of else self._uses()
+
+    def _uses(self) -> Claim:
         return Claim(
             cpu=self.cpu,
             memory=self.memory,
@@ -181,12 +197,12 @@ class Task(Record):
     @property
     def is_charged(self) -> bool:
         """Say whether the report that it has stopped gives something back to its team."""
-        return bool(self.team) and not self.abandoned and self.started_by != TAKEN_IN
+        return bool(self.team) and not (self.abandoned or self.claim_of) and self.started_by != TAKEN_IN
 
     def problem(self) -> str | None:
         if self.team and not NAME.fullmatch(self.team):
             return f"team {self.team[:100]!r} is not a name"
-        return self.claim.problem() or group_problem(self.group)
+        return self._uses().problem() or group_problem(self.group)
 
 
 def group_problem(group: str) -> str | None:

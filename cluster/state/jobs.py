@@ -65,7 +65,7 @@ class JobView:
     def tallies(self) -> dict[str, Tally]:
         """Return each step's tally, in the order of the job's record."""
         running: dict[str, int] = {}
-        for attempt in (at.record for at in self.open.values() if at.record.instance):
+        for attempt in (at.record for at in self.open.values() if at.record.is_placed):
             running[attempt.step] = running.get(attempt.step, 0) | 1 << attempt.index
         return {step.name: self._tally(step, running.get(step.name, 0)) for step in self.job.steps}
 

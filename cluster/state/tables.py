@@ -427,7 +427,7 @@ def _using(view: TaskView | None) -> Task | None:
     """Return a task's record while it counts against its team."""
     if view is None or view.desired is None or view.stopped or view.desired.record.abandoned:
         return None
-    return view.desired.record
+    return None if view.desired.record.claim_of else view.desired.record
 
 
 def _attributes(view: InstanceView) -> Mapping[str, str]:

@@ -112,7 +112,7 @@ class JobController(Controller):
     def _note_turn(self, context: Context, changed: Parsed, backlog: Backlog) -> None:
         """Another copy may have given the turn."""
         view = context.state.job(changed.cluster, changed.job) if changed.kind is Kind.OPEN_ATTEMPT else None
-        if view is not None and (at := view.open.get(changed.task)) and at.record.instance:
+        if view is not None and (at := view.open.get(changed.task)) and at.record.is_placed:
             task = context.state.task(changed.cluster, at.record.task)
             if backlog.is_turn(view.job.owner, task.task.job.lender if task and task.task.job else ""):
                 backlog.serve(view.job.team, view.job.owner)

@@ -8,10 +8,11 @@ from dataclasses import replace
 from functools import cache, cached_property
 from itertools import islice
 from math import ceil
+from typing import NamedTuple
 
 from cluster import keys, offers
 from cluster.batch.sharing import priority_of
-from cluster.fit.demands import GANG_NAMES, JOB_DIRECTORIES, JOB_FILES
+from cluster.fit.demands import GANG_NAMES, JOB_DIRECTORIES, JOB_FILES, RELAYS
 from cluster.fit.feasible import Judge, Need
 from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
@@ -22,7 +23,7 @@ from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
 from cluster.syntax.index_sets import members
 from journal.offers import Offer
-from schedulers.job import avoid, room
+from schedulers.job import avoid, relays, room
 from schedulers.job.pending import (
     PendingRequest,
     Source,
@@ -44,7 +45,7 @@ RETRYING_MAX = 1_000
 """While this many tasks of a step wait for a retry, no other one begins."""
 _STARTING_OPERATIONS = 13
 """The most that starting one task takes."""
-_HOLDING_OPERATIONS = 4
+_HOLDING_OPERATIONS, _FOLLOWING_OPERATIONS = 4, 3
 _ADDRESS_BYTES = 64
 
 
@@ -54,6 +55,14 @@ def is_regrouping(state: ClusterState, cluster: str, claimant: str) -> bool:
     view = state.job(cluster, job) if claimant.startswith(JOB) else None
     attempts = [at.record for at in view.open.values() if at.record.step == step] if view else []
     return any((task := state.task(cluster, each.task)) and task.task.abandoned for each in attempts)
+
+
+class _Leader(NamedTuple):
+    """A task that this round has placed, and that could have followers."""
+
+    task: str
+    instance: str
+    pool: str
 
 
 class JobDraft(Source):
@@ -76,6 +85,9 @@ class JobDraft(Source):
         self._retries: dict[tuple[str, Need], deque[Attempt]] = {}
         self._unreachable: dict[tuple[str, Need], deque[Attempt]] = {}
         self._templates: dict[tuple[str, int | None], tuple[Task, TaskDefinition, int]] = {}
+        self._leaders: dict[str, list[_Leader]] = {}
+        self._started: Counter[str] = Counter()
+        """Both by step."""
         may_start = self.progress.advance()
         self.priorities = self._priorities(inherited)
         for name, step in self.progress.steps.items():
@@ -128,7 +140,7 @@ class JobDraft(Source):
                 counts[need] += 1
         if fresh:
             counts[need_of((), None)] += fresh
-        left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
+        left = max(0, step.parallel - draft.slots) if step.parallel else step.count
         since = max(draft.ready_since, draft.record.placed_at or 0.0)
         if not fresh:
             since = max(since, min(attempt.ready_at for attempt in waiting))
@@ -227,10 +239,7 @@ class JobDraft(Source):
         if request.replaces:
             retries = deque(self._give_up(request, len(plan.placements)))
         attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
-        for index in islice(members(draft.fresh & draft.ready), len(plan.placements) - len(attempts)):
-            number = draft.first_attempt(index)
-            task_id = keys.attempt_task(view.id, request.step, index, number)
-            attempts.append(Attempt(step=request.step, index=index, number=number, task=task_id))
+        attempts += (fresh := self._fresh(draft, len(plan.placements) - len(attempts)))
         # After a restore, an agent may have entered the attempt's task already.
         found = filter(None, (self._state.task(view.cluster, it.task) for it in attempts))
         known = {task.id: task.instance for task in found if task.task.started_by == TAKEN_IN}
@@ -256,6 +265,43 @@ class JobDraft(Source):
         if status.state is JobState.WAITING:
             self.progress.status = replace(status, state=JobState.RUNNING, started_at=now)
         self.progress.did["start"] += len(attempts)
+        self._started[request.step] += len(attempts)
+        if not lender and relays.allows_relays(draft.step, self._template(request.step)[1], request, plan):
+            of_pools = dict(zip(new, pools, strict=False))
+            leaders = (_Leader(it.task, new[it], of_pools.get(it, "")) for it in fresh if it in new)
+            self._leaders.setdefault(request.step, []).extend(leaders)
+
+    def _fresh(self, draft: StepDraft, count: int) -> list[Attempt]:
+        """Return the first attempts of a step's next tasks."""
+        job, name = self._view.id, draft.step.name
+        firsts = ((it, draft.first_attempt(it)) for it in islice(members(draft.fresh & draft.ready), count))
+        return [
+            Attempt(step=name, index=index, number=number, task=keys.attempt_task(job, name, index, number))
+            for index, number in firsts
+        ]
+
+    def _place_followers(self, draft: StepDraft, leaders: list[_Leader]) -> None:
+        """After all turns, so that only tasks follow for which there was no room."""
+        cluster, name = self._view.cluster, draft.step.name
+        waiting = (draft.fresh & draft.ready).bit_count()
+        each = draft.pace.followers(waiting, draft.slots + self._started[name])
+        for leader in leaders if each else ():
+            instance = self._state.instance(cluster, leader.instance)
+            if instance is None or RELAYS not in instance.attributes:
+                continue
+            count = min(each, self.room_for(_FOLLOWING_OPERATIONS, self._template(name)[2]))
+            for attempt in self._fresh(draft, count):
+                if self._state.task(cluster, attempt.task):  # taken in after a restore
+                    break
+                task = self._task(draft, attempt, "", {}, leader.task)
+                task = replace(task, capacity_provider_name=leader.pool) if leader.pool else task
+                ahead = replace(attempt, instance=leader.instance, placed_at=self._now, is_ahead=True)
+                key = keys.task(cluster, leader.instance, attempt.task)
+                self.add(put_if(key, 0, task), self.progress.opening(ahead))
+                draft.begun |= 1 << attempt.index
+                if attempt.number > draft.record.highest_attempt:
+                    draft.record = replace(draft.record, highest_attempt=attempt.number)
+                self.progress.did["place ahead"] += 1
 
     def _of_gang(self, request: PendingRequest, instances: Mapping[Attempt, str]) -> dict[str, str]:
         """Return the variables by which the tasks of a gang find each other."""
@@ -302,7 +348,9 @@ class JobDraft(Source):
         steps = (step for step in self._view.job.steps if step.when is When.SUCCESS)
         return {each.step for step in steps for each in step.after if not each.job}
 
-    def _task(self, draft: StepDraft, attempt: Attempt, lender: str, shared: Mapping[str, str]) -> Task:
+    def _task(
+        self, draft: StepDraft, attempt: Attempt, lender: str, shared: Mapping[str, str], claim_of: str = ""
+    ) -> Task:
         step, (task, definition, _) = draft.step, self._template(draft.step.name, attempt.memory)
         index, number = str(attempt.index), str(attempt.number)
         variables = {
@@ -343,10 +391,14 @@ class JobDraft(Source):
             files=step.files if self._view.job.files else None,
             files_bytes=self._view.job.files.size if self._view.job.files and step.files else None,
             checkpoint_every_s=step.checkpoint_every_s,
+            claim_of=claim_of,
         )
         return replace(task, overrides=replace(overrides, container_overrides=containers), job=link)
 
     def offer(self) -> Offer | None:
+        while self._leaders:
+            name, leaders = self._leaders.popitem()
+            self._place_followers(self.progress.steps[name], leaders)
         view, status, records = self._view, self.progress.status, self.progress.records()
         if (
             not self.parts

@@ -164,7 +164,7 @@ class Ledger:
         self._offered.append((instance, team, claim, by))
 
     def leave(self, task: TaskView) -> None:
-        if not task.task.abandoned:
+        if not (task.task.abandoned or task.task.claim_of):
             self.leaving[task.id] = task
             for ledger in self._both():
                 ledger._changes.setdefault(task.task.team, []).append((charge_of(task.task.claim), -1))

@@ -32,7 +32,7 @@ def peers_of(state: ClusterState, view: JobView, priorities: Mapping[str, int]) 
         if attempt.step not in priorities or attempt.preemptions >= PREEMPTIONS_MAX:
             continue
         task = state.task(view.cluster, attempt.task)
-        if task is None or task.stopped:
+        if task is None or task.stopped or task.task.claim_of:
             continue
         key = attempt.step, task.task.task_definition  # a family may have got a new revision meanwhile
         if key not in groups:

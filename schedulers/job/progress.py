@@ -13,14 +13,14 @@ from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.tasks import abandoning, stopping
 from cluster.query import QueryInvalid
-from cluster.records import DesiredStatus, StopCode, TaskStatus
+from cluster.records import DesiredStatus, LastStatus, StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.records.usage import Usage, by_month
 from cluster.state import ClusterState, JobView, TaskView
 from cluster.syntax.index_sets import below, lowest, unpacked
 from journal.offers import Delete, Offer, Put
-from schedulers.job import avoid, outcomes, room
+from schedulers.job import avoid, outcomes, relays, room
 from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
 from schedulers.losses import UNREACHABLE_S_MAX, Absences
@@ -92,10 +92,12 @@ class Progress:
 
     def _watch(self, step: StepDraft) -> None:
         seen = [(attempt, self._task(attempt)) for attempt in step.running.values()]
+        if step.slots < len(seen):
+            changed = self._follow_relays(step, seen)
+            seen = [(attempt, task) for attempt, task in seen if attempt.task not in changed]
         for group in [seen] if step.step.gang else ([each] for each in seen):
             ends = [self._ending(step, *each) for each in group]
-            if not self._into.room_for(SETTLING_OPERATIONS * len(group)):
-                self._into.wake(self._now)
+            if not self._has_room(len(group)):
                 return
             if all(ends):
                 self._settle(step, [it for it in ends if it], [task for _, task in group if task])
@@ -104,8 +106,47 @@ class Progress:
             for (attempt, task), end in zip(group, ends, strict=True):
                 if task is not None and end is None:
                     self._stop_if_due(step, attempt, task, is_broken)
-                    if task.task.desired_status is DesiredStatus.RUNNING and not is_broken:
+                    if task.task.desired_status is DesiredStatus.RUNNING and not (
+                        is_broken or task.task.claim_of
+                    ):
                         self._note_reach(step, attempt)
+
+    def _follow_relays(self, step: StepDraft, seen: Sequence[tuple[Attempt, TaskView | None]]) -> set[str]:
+        """Take back what agents have handed back, and pass claims on. Return the tasks not to touch now."""
+        cluster, changed = self._view.cluster, set[str]()
+        for attempt, task in seen:
+            if not attempt.is_ahead or self._state.is_set_aside(cluster, attempt.task):
+                continue
+            if task is None and self._absences.away_s(attempt.instance) != inf:  # else it may have run
+                changed.add(attempt.task)
+                if self._has_room():
+                    del step.running[attempt.index]
+                    step.begun &= ~(1 << attempt.index)
+                    self._into.add(self._closing(attempt))
+                    self.did["take back"] += 1
+            holder = self._holder_to_relieve(attempt, task) if task else None
+            if task and holder and holder.id not in changed and self._has_room():
+                step.running[attempt.index] = placed = replace(attempt, is_ahead=None)
+                self._into.add(relays.passing_claim(holder, task, self._now), self.opening(placed))
+                changed |= {holder.id, task.id}
+                self.did["pass claim"] += 1
+        return changed
+
+    def _holder_to_relieve(self, attempt: Attempt, task: TaskView) -> TaskView | None:
+        """Return the task whose claim is due to a follower. Until it has passed, that one is not reported."""
+        if task.last_status is not LastStatus.RUNNING or task.task.abandoned:
+            return None
+        holder = self._state.task(self._view.cluster, task.task.claim_of)
+        if holder is None or holder.stopped or holder.task.abandoned or holder.task.claim_of:
+            return None
+        left_s = (attempt.placed_at or 0.0) + relays.PASS_AFTER_S - self._now
+        return holder if holder.is_to_stop or self._is_due(left_s) else None
+
+    def _has_room(self, attempts: int = 1) -> bool:
+        """Say whether the offer can take the end of so many attempts; otherwise wake up at once."""
+        if not (has_room := bool(self._into.room_for(SETTLING_OPERATIONS * attempts))):
+            self._into.wake(self._now)
+        return has_room
 
     def _task(self, attempt: Attempt) -> TaskView | None:
         task = self._state.task(self._view.cluster, attempt.task)
@@ -186,7 +227,9 @@ class Progress:
             if attempt.outcome is Outcome.SUCCEEDED and not is_success:  # its output must not count
                 attempt = replace(attempt, outcome=Outcome.ABORTED, stopped_reason="Its gang did not succeed")
             key = keys.attempt(view.cluster, view.id, attempt.step, attempt.index, attempt.number)
-            self._into.add(put_if(key, 0, attempt), self._closing(attempt))
+            step.pace.note(attempt, now)
+            ended = replace(attempt, is_ahead=None) if attempt.is_ahead else attempt
+            self._into.add(put_if(key, 0, ended), self._closing(attempt))
             self.did[str(attempt.outcome).lower().replace("_", " ")] += 1
             self._note(step, attempt)
         indexes = sum(1 << each.index for each in group)
@@ -285,7 +328,7 @@ class Progress:
         away_s = self._absences.away_s(attempt.instance)
         if away_s is None or away_s == inf:
             return away_s is not None
-        if task.is_to_stop:  # there is no work to save
+        if task.is_to_stop or task.task.claim_of:  # there is no work to save, or a second's
             return self._is_due(min(self._grace_s(step), self._absences.grace_s) - away_s)
         return (
             attempt.unreachable_at is not None

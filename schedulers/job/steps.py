@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from cluster.records.jobs import Attempt, Step, StepProgress, When
 from cluster.syntax.index_sets import below, lowest, packed, unpacked
+from schedulers.job.relays import Pace
 
 
 class Ended(NamedTuple):
@@ -45,6 +46,12 @@ class StepDraft:
         """The tasks whose dependencies let them run."""
         self.unneeded = 0
         """The tasks that were skipped though nothing before them has failed."""
+        self.pace = Pace()
+
+    @property
+    def slots(self) -> int:
+        """Return how many of its tasks may be running at once."""
+        return sum(attempt.is_placed for attempt in self.running.values())
 
     @property
     def over(self) -> int:

@@ -141,9 +141,8 @@ class Census:
     def work_on(self, member: Member) -> list[TaskView]:
         """Return the tasks that a machine is needed for: all that should run, except daemons."""
         tasks = self.state.live_tasks(self.cluster, member.instance.id) if member.instance else ()
-        work = (
-            it for it in tasks if it.task.desired_status is DesiredStatus.RUNNING and not self.is_daemon(it)
-        )
+        wanted = (it for it in tasks if it.task.desired_status is DesiredStatus.RUNNING)
+        work = (it for it in wanted if not (self.is_daemon(it) or it.task.claim_of))
         return sorted(work, key=lambda it: (-it.task.cpu, -it.task.memory, it.id))
 
     # -- what keeps a machine -----------------------------------------------------------

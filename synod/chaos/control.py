@@ -173,6 +173,9 @@ class Report:
     """Tasks that were moved to another zone."""
     requests_lost: int = 0
     """On connections to a machine whose power or link was cut."""
+    followers: int = 0
+    handed_back: int = 0
+    """Tasks of relays."""
     casualties: int = 0
     """Tasks that ended with a fault of their machine."""
 
@@ -187,6 +190,7 @@ class Report:
             f" {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
             f" {self.requests} requests, all answered by their service{lost};"
             f" {self.casualties} tasks ended by faults of machines; attempts of jobs: {attempts};"
+            f" {self.followers} tasks placed ahead, {self.handed_back} of them handed back;"
             f" {seen.offers} resource offers ({seen.expired} expired), holds at most {seen.late_s_max:.1f} s"
             f" late, {len(seen.placed)} Mesos tasks, {len(seen.removed)} frameworks removed,"
             f" {self.moves} moves to the other master"
@@ -418,6 +422,7 @@ class ControlChaos:
     def _check_jobs(self, commits: Sequence[Commit], casualties: Sequence[TaskView]) -> None:
         history = JobHistory().fold(parse_commit(commit_json(commit)) for commit in commits)
         self.report.attempts = Counter(history.outcomes.values())
+        self.report.followers, self.report.handed_back = history.followers, history.handed_back
         greedy = probes.greedy_jobs(self._outages)
         if wrong := [
             *history.violations,

@@ -21,6 +21,7 @@ from cluster.update import change
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import Offer
+from schedulers.job.relays import ARRAY_TASKS_MIN
 from schedulers.run_task import define_command
 from synod.chaos.background import Background
 from synod.history.jobs import JobHistory
@@ -33,10 +34,11 @@ SHARES = {
 }
 UNFINISHED_MAX = 4
 SCRIPT = (
-    'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file}; sleep 1;'
+    'me="$SYNOD_JOB $SYNOD_STEP $SYNOD_TASK_INDEX $SYNOD_ATTEMPT"; echo "begin $me" >> {file};'
+    " case $SYNOD_TASK_COUNT/$SYNOD_TASK_INDEX in ?/*) sleep 1;; */40) sleep 3;; esac;"
     ' [ "$SYNOD_TASK_INDEX$SYNOD_ATTEMPT" != 11 ] || exit 1; echo "done $me" >> {file}'
 )
-"""The first attempt of each task 1 fails."""
+"""Attempt 1 of each task 1 fails. A large array's tasks are short, but for one that outlasts its relay."""
 
 
 class JobLoad(Background):
@@ -75,7 +77,7 @@ class JobLoad(Background):
             return Step(name=name, run=run, after=needs, attempts=2, retry_delay_s=0.1, gang=gang)
 
         steps = (
-            step("array", self._rng.randint(2, 6)),
+            step("array", ARRAY_TASKS_MIN if self._rng.random() < 0.15 else self._rng.randint(2, 6)),
             step("join", 2, "array", gang=self._rng.random() < 0.5),
         )
         team, priority = self._rng.choice(sorted(SHARES)), self._rng.choice([0, 0, 5])

@@ -54,8 +54,9 @@ from synod.history.tails import filter_fault, shape_fault
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
 """How a leader labels the one kind of offer that is nobody's."""
-FLOOR_LABEL = "above the forgotten clients"
-"""A revision that the leader makes so that new clients are believed (``journal.node.floor``): it is empty."""
+EMPTY_LABELS = ("above the forgotten clients", "etcd")
+"""Of the revisions that change nothing: a leader's, so that new clients are believed
+(``journal.node.floor``), and a node's, so that etcd's clients never see revision 0."""
 DEFAULTS = OfferAsked("bound the history", ({"put": "synod/retention", "value": "{}"},))
 """The first revision of a cluster whose history is bounded (``journal.node.history``)."""
 
@@ -294,10 +295,9 @@ class _Check:
 
     def _leaders_own(self, commit: Commit, actual: dict[str, Change]) -> Effects | None:
         """A commit of no client must be the end of a lease that says so: its keys are deleted, no more; or
-        a revision above the forgotten clients, which changes nothing; or,
-        as the first, the default retention."""
+        one of ``EMPTY_LABELS``; or, as the first, the default retention."""
         words = EXPIRY_LABEL.fullmatch(commit.label)
-        expected: Effects | Failure | None = Effects() if commit.label == FLOOR_LABEL else None
+        expected: Effects | Failure | None = Effects() if commit.label in EMPTY_LABELS else None
         if (commit.revision, commit.label) == (1, DEFAULTS.label):
             expected = effects_of(DEFAULTS, self.model.now)
         elif words is not None:

@@ -3,7 +3,8 @@
 Like ``placements``, it reads the commits alone and shares no code with the scheduler.
 
 * No team is over its maximum, and its quota is its maximum minus its charges (if nobody lowers it).
-* A team's task is charged exactly while it runs (if no agent is of an earlier release).
+* A team's task is charged exactly while it has a claim (if no agent is of an earlier release).
+* A task without one is placed only behind a task that has one.
 * No task of a job has two attempts that count at once, or an attempt after one that succeeded.
 * An attempt has one outcome, and has succeeded only if its task exited with 0.
 * When a job ends, every attempt of it has its outcome.
@@ -18,6 +19,7 @@ from typing import Any
 
 from synod.history.format import Commit
 from synod.history.model import decode
+from synod.history.placements import claim_of
 
 UNLIMITED = 2**52
 Which = tuple[str, str, int]
@@ -36,11 +38,15 @@ class JobHistory:
     """Their whole records."""
     states: dict[str, str] = field(default_factory=dict)
     """By job."""
+    followers: int = 0
+    handed_back: int = 0
+    """How many tasks of relays were placed without a claim, and how many of those were deleted unreported."""
     _records: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Shares, quotas, charges, tasks and statuses: by kind, and the last name in their key."""
     _open: dict[Which, int] = field(default_factory=dict)
     _succeeded: set[Which] = field(default_factory=set)
     _placed: set[str] = field(default_factory=set)
+    _reported: set[str] = field(default_factory=set)
 
     def fold(self, commits: Iterable[Commit]) -> JobHistory:
         for commit in commits:
@@ -48,9 +54,13 @@ class JobHistory:
             ours = [(parts, value) for parts, value in changes if len(parts) > 3 and parts[1] == self.cluster]
             # Outcomes first: the offer that records one may start the next attempt. A job's end comes last.
             ours.sort(key=lambda change: (change[0][0] != "attempt", change[0][2] == "job"))
+            begun = [
+                parts[-1] for parts, value in ours if parts[2] == "task" and parts[-1] not in self._placed
+            ]
             found = [
                 it for parts, value in ours for it in self._change(parts, decode(value) if value else None)
             ]
+            found += self._judge_followers(begun)
             if any(parts[2] in ("share", "quota", "charge", "task", "status") for parts, _ in ours):
                 found += self._judge_quotas()
             self.violations += (f"revision {commit.revision}: {text}" for text in found)
@@ -72,12 +82,31 @@ class JobHistory:
                 )
         elif parts[2] in ("share", "quota", "charge", "task", "status"):
             if record is None:
-                self._of(parts[2]).pop(parts[-1], None)
+                deleted = self._of(parts[2]).pop(parts[-1], None)
+                if parts[2] == "task" and deleted and claim_of(deleted) and parts[-1] not in self._reported:
+                    self._hand_back(parts[-1], deleted["job"])
                 return
+            if parts[2] == "status":
+                self._reported.add(parts[-1])
             self._of(parts[2])[parts[-1]] = record
             if parts[2] == "task" and "job" in record and parts[-1] not in self._placed:
                 self._placed.add(parts[-1])
                 yield from self._begun(record["job"])
+
+    def _hand_back(self, task: str, link: dict[str, Any]) -> None:
+        which = link["job"], link["step"], link["index"]
+        if self._open.get(which) == link["attempt"]:  # else it was given up with its machine
+            del self._open[which]
+            self._placed.remove(task)
+            self.handed_back += 1
+
+    def _judge_followers(self, placed: Iterable[str]) -> Iterable[str]:
+        tasks = self._of("task")
+        for name in placed:
+            if holder := claim_of(tasks.get(name, {})):
+                self.followers += 1
+                if holder not in tasks or claim_of(tasks[holder]) or holder in self._reported:
+                    yield f"task {name} was placed without a claim"
 
     def _begun(self, link: dict[str, Any]) -> Iterable[str]:
         which = link["job"], link["step"], link["index"]
@@ -102,7 +131,8 @@ class JobHistory:
     def _judge_quotas(self) -> Iterable[str]:
         charges, statuses = self._of("charge"), self._of("status")
         for name, task in self._of("task").items():
-            counts = not task.get("abandoned") and statuses.get(name, {}).get("lastStatus") != "STOPPED"
+            has_claim = not task.get("abandoned") and not claim_of(task)
+            counts = has_claim and statuses.get(name, {}).get("lastStatus") != "STOPPED"
             if task.get("team") and counts != (name in charges):
                 yield f"task {name} {'runs without a charge' if counts else 'has ended and is still charged'}"
         for team, share in self._of("share").items():

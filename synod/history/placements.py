@@ -17,6 +17,11 @@ from synod.history.model import decode
 STOPPED = "STOPPED"
 
 
+def claim_of(task: dict[str, Any]) -> str:
+    """Return the task whose claim a task of a relay uses; "" if it has its own."""
+    return str(task.get("job", {}).get("claimOf", ""))
+
+
 @dataclass(slots=True)
 class Instance:
     registered: dict[str, int] = field(default_factory=dict)
@@ -26,7 +31,8 @@ class Instance:
     holds: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def claims(self) -> list[dict[str, Any]]:
-        return [task for task_id, task in self.tasks.items() if task_id not in self.stopped]
+        live = (task for task_id, task in self.tasks.items() if task_id not in self.stopped)
+        return [task for task in live if not claim_of(task)]
 
 
 @dataclass(slots=True)

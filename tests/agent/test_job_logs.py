@@ -1,13 +1,19 @@
 """What an agent keeps of the logs of a job's removed tasks."""
 
 import random
+from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
-from agent.logs.lines import Line, Wanted, page_of
+from agent.features.logs import Logs
+from agent.logs.lines import Batch, Line, Wanted, page_of
 from agent.logs.of_jobs import JobLogs, Origin
 from agent.logs.parcels import parcel_of
+from cluster.records.tasks import JobTask
+from tests.support.agent.log_keeper import STOPPED, Machine
+from tests.support.agent.processes import local_task
 
 
 def parcel(*texts):
@@ -63,3 +69,27 @@ def test_a_damaged_file_is_begun_again(tmp_path):
         put(logs := JobLogs(tmp_path, 3_000), 1)
     put(logs, 2)
     assert texts(logs, 2)
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+async def test_a_read_that_a_removal_overtakes_gets_the_kept_log(tmp_path, is_forgotten):
+    async def source(_task, _container):
+        return lambda cursor: (batch for batch in [Batch([Line(0, 1, 7, b"result")], 1)][cursor or 0 :])
+
+    local = local_task("true", task="t")
+    local = replace(local, task=replace(local.task, job=JobTask(job="j", step="s", index=0, attempt=1)))
+    machine = Machine(tmp_path, local, source)
+    machine.states["t", "main"] = STOPPED
+    agent = Mock(local=machine.tasks, host_of=str, **{"machine.containers": machine.states})
+    context = Mock(agent=agent, **{"folder.path": tmp_path, "options.kept_logs_bytes_max": 1 << 20})
+    async with machine.life() as keeper:
+        logs = Logs(context, keeper)
+
+        async def remove_first(_key):
+            keeper._adopted = machine.adopted
+            await logs.before_removal(local)
+            if is_forgotten:
+                machine.tasks.clear()
+
+        keeper._adopted = remove_first
+        assert [line.data for line in (await logs._read("t", "main", Wanted())).lines] == [b"result"]

@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 import synod.history
 from journal import retention
 from journal.node.history import DEFAULTS_LABEL
+from journal.rpc.etcd.plan import LABEL as ETCD_LABEL
 from synod.history import HistoryInvalid, Recorder, Report, Rule, check, load
 from synod.history.__main__ import main
 from synod.history.format import Change, History, OfferAsked, _asked
@@ -771,6 +772,13 @@ def test_judge_does_not_use_what_it_judges() -> None:
 def test_empty_history_object_has_nothing_to_judge_by() -> None:
     with pytest.raises(HistoryInvalid):
         check(History())
+
+
+@pytest.mark.parametrize("changes", [[], [["etcd/a", "b", 0]]])
+def test_a_node_may_make_an_empty_revision_for_clients_of_etcd(tmp_path, changes):
+    events = [event for event in record(1, steps=0) if event.get("client") in (None, "tail1")]
+    messages(events, "tail1")[-1].update(first=1, last=1, commits=[[1, "", 0, ETCD_LABEL, changes, 0]])
+    assert bool(judged(events, tmp_path).violations) == bool(changes)
 
 
 @pytest.mark.parametrize(
