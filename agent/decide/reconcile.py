@@ -438,6 +438,8 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
         (view.desired is None and is_reachable(local.definition)) or local.id in view.unreadable_reports
     ):
         return
+    elif here.is_untouched and local.task.claim_of and desired is None:
+        pass  # it may have been handed back after a write that failed, but that the redo log has kept
     elif here.is_untouched and (lacks := host.lacks(local)):
         waits_for = {container.name: lacks for container in local.containers}
         plan.wake(view.now + PORT_LOOK_S)
@@ -526,7 +528,8 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
     if unreadable_at := view.unreadable_reports.get(here.local.id):
         if here.left:
             plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
-    elif is_news(before, status, stopping=here.stopping):
+    elif is_news(before, status, stopping=here.stopping) or (before is None and here.uses_claim_of):
+        # The second is news even while it is PENDING: it has outlasted its relay, and needs the claim.
         plan.actions.append(Report(here.local.id, desired, status, here.before))
     elif is_steady:
         plan.steady.append(here.local.id)

@@ -17,7 +17,7 @@ from agent.sessions.frames import Kind, numbered
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
-from cluster.records.jobs import Attempt, Job
+from cluster.records.jobs import Attempt, recent_job
 from journal.client import Journal
 from journal.http import Reply, Request
 from journal.security.audit import Audit
@@ -63,7 +63,7 @@ class ArchiveServer:
         if job is None or attempt is None:
             return why
         reader = Attempt.unpack(attempt.value)
-        step = Job.unpack(job.value).step(reader.step)
+        step = recent_job(job.value).step(reader.step)
         return "" if reader.instance == who.name and step and is_needed(asked, reader, step) else why
 
     async def _serve(self, asked: ArchiveRequest, _caller: Caller, channel: Channel) -> None:

@@ -11,14 +11,14 @@ from agent.directories.model import Source, checkpoints, outputs, place_of, with
 from cluster import keys
 from cluster.batch.jobs import ended_attempts
 from cluster.kinds import Kind
-from cluster.records.jobs import Job, StepProgress, When
+from cluster.records.jobs import StepProgress, When, recent_job
 from cluster.records.tasks import JobTask
 from journal.client import Journal
 
 K = TypeVar("K")
 V = TypeVar("V")
 REMEMBERED_MAX = 16
-"""Jobs, and steps with their outputs."""
+"""Steps with their outputs."""
 PAGE_TASKS = 1_000
 """Their attempts are decoded at a time, while the agent does nothing else."""
 
@@ -38,7 +38,6 @@ class Sources:
 
     def __init__(self, journal: Journal, cluster: str) -> None:
         self._journal, self._cluster = journal, cluster
-        self._jobs: dict[tuple[str, int], Job] = {}
         self._steps: dict[tuple[str, str], _Read] = {}
         self._scanning = trio.Lock()
 
@@ -55,8 +54,7 @@ class Sources:
         stored, *progresses = (await self._journal.get_many(wanted)).records
         if stored is None:
             raise JobGone(f"job {task.job} no longer exists")
-        job = self._jobs.get((task.job, stored.mod)) or Job.unpack(stored.value)
-        remember(self._jobs, (task.job, stored.mod), job)
+        job = recent_job(stored.value)
         own, places = job.step(task.step), {}
         for name, progress in zip(names, progresses, strict=True):
             step = job.step(name)

@@ -83,7 +83,8 @@ class Sampler:
         self.latest = latest
         if (latest and not uses) or not all(self.agent.presence.room):  # it has only just started
             return samples
-        claims = [it.task for task, it in self.agent.local.items() if not self.agent.has_stopped(task)]
+        live = {task: it.task for task, it in self.agent.local.items() if not self.agent.has_stopped(task)}
+        claims = [task for task in live.values() if not (task.job and task.job.claim_of in live)]
         totals = {
             USED: (sum(use.cpu for use in uses), sum(use.memory for use in uses)),
             RESERVED: (sum(claim.cpu for claim in claims), sum(claim.memory for claim in claims)),

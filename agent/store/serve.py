@@ -17,7 +17,7 @@ from agent.volumes.store import VolumeError
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records.bundles import Bundle
-from cluster.records.jobs import Attempt, Job
+from cluster.records.jobs import Attempt, Job, recent_job
 from journal.errors import JournalError
 from journal.http import Reply, Request
 from journal.security.audit import Audit
@@ -50,7 +50,7 @@ class BundleServer:
         wanted = [keys.job(cluster, job), keys.open_attempt(cluster, job, asked.task or "-")]
         wanted += [key] if (key := asked.key.encode()).startswith(self.keeper.prefixes) else []
         stored, attempt, *bundle = (await self.keeper.journal.get_many(wanted)).records
-        work = (Job.unpack(stored.value), Attempt.unpack(attempt.value)) if stored and attempt else None
+        work = (recent_job(stored.value), Attempt.unpack(attempt.value)) if stored and attempt else None
         return Bundle.unpack(bundle[0].value) if bundle and bundle[0] else None, work
 
     async def _serve(self, asked: BundleRequest, caller: Caller, channel: Channel) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -60,14 +61,14 @@ from cluster.records import (
     TaskOverride,
 )
 from cluster.records.bundles import FilesUse
-from cluster.records.jobs import Job, Step
+from cluster.records.jobs import PLAIN_STEPS_MAX, Job, Step
 from cluster.records.shares import Share
 from cluster.state import At, ClusterState
 from cluster.storage.bundles import FRESH_S, files_key, files_of
 from cluster.update import change
 from journal.heartbeats import LEVEL
 from journal.limits import Limits
-from journal.offers import Offer
+from journal.offers import Offer, prefix_range
 from schedulers.job.pending import need_of_run, with_memory
 
 T = TypeVar("T")
@@ -160,6 +161,9 @@ async def store(
     The offer may have 10 conditions and mutations. Raises ``Misused`` and what ``change`` raises.
     """
     cluster, team = prepared.cluster, prepared.job.team
+    if prepared.job.is_large:
+        _check_size(prepared.job)
+        prepared = replace(prepared, definitions=await _registered(session, prepared.definitions))
 
     def next_offer(state: ClusterState) -> tuple[Offer, list[T]]:
         check_cluster(session, state, cluster)
@@ -168,8 +172,10 @@ async def store(
             replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
         )
         job = replace(prepared.job, steps=tuple(steps))
-        if (size := len(job.pack())) > JOB_BYTES_MAX:
-            raise Misused(f"the job takes {size >> 10} KiB, and at most {JOB_BYTES_MAX >> 10} can be stored")
+        _check_size(job)
+        conditions = Offer((), expect=tuple(unchanged))
+        if len(unchanged) > _CONDITIONS_MAX:
+            conditions, unchanged = _families_unchanged(state, prepared.definitions), []
         batch = list(_first_batch(state, writes))
         is_small = sum(len(at.record.pack()) for at in writes[: len(batch)]) <= BATCH_BYTES
         if len(batch) < len(writes) or not is_small or 2 * len(batch) + len(unchanged) > _CONDITIONS_MAX:
@@ -181,7 +187,7 @@ async def store(
             batch.append(set_share(state, cluster, team, Share()))
         if active := state.cluster(cluster):
             batch.append(Offer((), expect=((keys.cluster(cluster), active.revision),)))
-        return offers.together(offer, *batch, Offer((), expect=tuple(unchanged))), [value]
+        return offers.together(offer, *batch, conditions), [value]
 
     feed = await session.feed()
     while not (done := await change(session.journal, feed, next_offer)):
@@ -190,6 +196,42 @@ async def store(
         how = "its members can now run tasks there; see `synod quota set`"
         session.note(f"synod: team {team} had no share of cluster {cluster}, and got a default one: {how}")
     return done[0]
+
+
+def _check_size(job: Job) -> None:
+    if (size := len(job.pack())) > JOB_BYTES_MAX:
+        raise Misused(f"the job takes {size >> 10} KiB, and at most {JOB_BYTES_MAX >> 10} can be stored")
+
+
+async def _registered(session: Session, wanted: Mapping[str, TaskDefinition]) -> dict[str, TaskDefinition]:
+    """Return the stored definition of each step. In parts, so that each is compared only twice."""
+
+    def next_offer(
+        part: Mapping[str, TaskDefinition], state: ClusterState
+    ) -> tuple[Offer | None, dict[str, TaskDefinition]]:
+        names, writes, _ = _resolve(state, part)
+        if writes:
+            return offers.together(
+                *_first_batch(state, writes), label="register the definitions of a job"
+            ), {}
+        return None, {step: at.record for step, name in names.items() if (at := state.definition(name))}
+
+    feed, items, stored = await session.feed(), list(wanted.items()), dict[str, TaskDefinition]()
+    for start in range(0, len(items), BATCH_DEFINITIONS):
+        decide = partial(next_offer, dict(items[start : start + BATCH_DEFINITIONS]))
+        while not (done := await change(session.journal, feed, decide)):
+            pass
+        stored |= done
+        await trio.lowlevel.checkpoint()
+    return stored
+
+
+def _families_unchanged(state: ClusterState, definitions: Mapping[str, TaskDefinition]) -> Offer:
+    """One offer cannot have a condition for each of so many definitions."""
+    families = sorted({each.family for each in definitions.values()})
+    if len(families) > PLAIN_STEPS_MAX:
+        raise Misused(f"a job uses at most {PLAIN_STEPS_MAX} families of task definitions")
+    return Offer((), ranges=tuple(prefix_range(keys.family(it)) for it in families), at=state.revision)
 
 
 # -- checking -------------------------------------------------------------------------

@@ -135,6 +135,8 @@ def _tasks(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iter
             names.update((one.cluster, view.id) for view in state.tasks(one.cluster, instance=one.instance))
     for cluster, task in sorted(names):
         view = any_task(state, cluster, task)
+        if view and view.desired and view.task.claim_of and view.status is None:
+            continue  # it may be handed back, and be placed anew under the same name
         if view and present.task_version(view, state.instance(cluster, view.instance)) == state.revision:
             try:
                 shown = present.task(call, view, with_tags=True)

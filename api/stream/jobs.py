@@ -51,12 +51,12 @@ def before(state: ClusterState, changed: Sequence[Parsed]) -> list[Before]:
 def changes(view: JobView, was: Before, arns: Arns) -> Iterator[tuple[Type, dict[str, Any]]]:
     """Yield the details of a job's events. A job starts before its steps, and ends after them."""
     job, status = view.job, view.status
-    moved = [name for name, state in was.steps.items() if state != _step_state(view.progress(name))]
+    moved = {name for name, state in was.steps.items() if state != _step_state(view.progress(name))}
     if len(job.steps) == 1:  # the job's event says it all
-        moved = []
+        moved = set()
     if not moved and status.state is was.state:
         return
-    tallies = view.tallies()
+    tallies = view.tallies(filter(None, map(job.step, moved)) if status.state is was.state else None)
     whose = {
         "clusterArn": arns.arn("ecs", f"cluster/{view.cluster}"),
         "jobId": view.id,

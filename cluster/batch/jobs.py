@@ -11,7 +11,7 @@ from cluster.codec import RecordInvalid
 from cluster.feed import Feed
 from cluster.ops import ClusterError, near
 from cluster.records.bundles import FilesUse
-from cluster.records.jobs import Attempt, Dependency, Job
+from cluster.records.jobs import PLAIN_DEPENDENCIES_MAX, PLAIN_STEPS_MAX, Attempt, Dependency, Job
 from cluster.state import ClusterState, JobView
 from journal.client import Journal
 from journal.offers import prefix_range
@@ -113,6 +113,7 @@ def newer_keys(job: Job) -> list[str]:
         "files": any(it.files is FilesUse.ASKED for it in job.steps),
         "max_memory": any(it.max_memory for it in job.steps),
         "max_wait": any(it.max_wait_s for it in job.steps),
+        f"more than {PLAIN_STEPS_MAX} tasks or {PLAIN_DEPENDENCIES_MAX} dependencies": job.is_large,
         "stop_after_failures": job.stop_after_failures or any(it.stop_after_failures for it in job.steps),
         "values": any(it.values or it.numbers for it in job.steps),
     }

@@ -6,14 +6,20 @@ not begun have no record: they are the indexes that are missing from ``StepProgr
 
 from __future__ import annotations
 
+import base64
 import heapq
+import weakref
+import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
-from typing import Any
+from typing import Any, Self
 
-from cluster.codec import Record, empty_map
+import msgpack
+
+from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
 from cluster.records.bundles import FilesUse, JobFiles
@@ -21,9 +27,15 @@ from cluster.records.clusters import QueuedRun
 from cluster.records.usage import MONTH, Usage
 from cluster.syntax import index_sets, numbers
 
-STEPS_MAX = 1_000
-DEPENDENCIES_MAX = 10_000
-"""Of all steps of a job together."""
+STEPS_MAX, DEPENDENCIES_MAX = 10_000, 100_000
+"""The second is of all steps of a job together."""
+PLAIN_STEPS_MAX, PLAIN_DEPENDENCIES_MAX = 1_000, 10_000
+"""The limits of earlier releases. A larger job stores its steps compressed, which those cannot read."""
+STEPS_BYTES_MAX = 16 << 20
+"""Before they are compressed."""
+_INDEXED_FROM_STEPS = 50
+_INDEXES: dict[int, dict[str, Step]] = {}
+"""By the ``id`` of a job in memory: a record has no room for what is derived from it."""
 GANG_TASKS_MAX = 64
 GANG_BYTES_MAX = 300_000
 """A gang starts in one offer, and the journal limits the size of an offer."""
@@ -229,7 +241,31 @@ class Job(Record):
     dialect: Mapping[str, Any] = empty_map()
     """What the protocol that it came by shows again. The scheduler does not read it."""
 
+    @property
+    def is_large(self) -> bool:
+        dependencies = sum(len(step.after) for step in self.steps)
+        return len(self.steps) > PLAIN_STEPS_MAX or dependencies > PLAIN_DEPENDENCIES_MAX
+
+    def to_map(self) -> dict[str, Any]:
+        fields = Record.to_map(self)
+        # Too many bytes stay as they are, so that whoever stores the job refuses it for its size.
+        if self.is_large and len(steps := msgpack.packb(fields["steps"])) <= STEPS_BYTES_MAX:
+            fields["steps"] = base64.b64encode(zlib.compress(steps)).decode()
+        return fields
+
+    @classmethod
+    def from_map(cls, value: object, where: str = "") -> Self:
+        if isinstance(value, dict) and isinstance(value.get("steps"), str):
+            try:
+                packed = zlib.decompressobj().decompress(base64.b64decode(value["steps"]), STEPS_BYTES_MAX)
+                value = {**value, "steps": msgpack.unpackb(packed)}
+            except (ValueError, TypeError, zlib.error, msgpack.UnpackException):
+                raise RecordInvalid(where, "steps: expected a list, or one that is compressed") from None
+        return super(Job, cls).from_map(value, where)  # ``slots`` makes another class
+
     def step(self, name: str) -> Step | None:
+        if len(self.steps) >= _INDEXED_FROM_STEPS:
+            return self._index().get(name)
         return next((step for step in self.steps if step.name == name), None)
 
     def ordered_steps(self) -> list[Step]:
@@ -237,6 +273,15 @@ class Job(Record):
 
         Raises ``graphlib.CycleError``.
         """
+        return [*self._index().values()] if len(self.steps) >= _INDEXED_FROM_STEPS else self._sorted()
+
+    def _index(self) -> dict[str, Step]:
+        if id(self) not in _INDEXES:
+            _INDEXES[id(self)] = {step.name: step for step in self._sorted()}
+            weakref.finalize(self, _INDEXES.pop, id(self), None)
+        return _INDEXES[id(self)]
+
+    def _sorted(self) -> list[Step]:
         places = {step.name: place for place, step in enumerate(self.steps)}
         graph = {step.name: [it.step for it in step.after if not it.job] for step in self.steps}
         sorter, ready, ordered = TopologicalSorter(graph), list[int](), list[Step]()
@@ -277,6 +322,12 @@ class Job(Record):
         except CycleError as error:
             return f"its steps form a cycle: {' -> '.join(error.args[1])}"
         return None
+
+
+@lru_cache(maxsize=16)
+def recent_job(packed: bytes) -> Job:
+    """``Job.unpack`` for an agent, which reads a job for each task. A large one takes a second to decode."""
+    return Job.unpack(packed)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -62,12 +62,13 @@ class JobView:
         at = self.steps.get(step)
         return at.record if at else _NOT_BEGUN
 
-    def tallies(self) -> dict[str, Tally]:
-        """Return each step's tally, in the order of the job's record."""
+    def tallies(self, steps: Iterable[Step] | None = None) -> dict[str, Tally]:
+        """Return the tally of these steps, or of all in the order of the job's record."""
         running: dict[str, int] = {}
         for attempt in (at.record for at in self.open.values() if at.record.is_placed):
             running[attempt.step] = running.get(attempt.step, 0) | 1 << attempt.index
-        return {step.name: self._tally(step, running.get(step.name, 0)) for step in self.job.steps}
+        steps = self.job.steps if steps is None else steps
+        return {step.name: self._tally(step, running.get(step.name, 0)) for step in steps}
 
     def _tally(self, step: Step, running: int) -> Tally:
         progress = self.progress(step.name)

@@ -9,7 +9,7 @@ What waits (all PURE):
 * ``pending``: requests for tasks that could start now, whoever they belong to.
 * ``draft``: the next move of one job. ``progress``: its outcomes, stops and end. ``steps``: which tasks are
   ready. ``outcomes``: how an attempt ended, and what follows. ``avoid``: bad machines. ``collect``: expiry.
-  ``relays``: short tasks that share a claim.
+  ``frontier``: the steps of a large job that matter now. ``relays``: short tasks that share a claim.
 * ``runs``: queued runs. ``services``: tasks that services lack, for which room is left or made.
 * ``frameworks``: Mesos frameworks. ``appetite``: what each seems to want.
 * ``backlog``: all requests of a cluster, kept up to date at the cost of what has changed.

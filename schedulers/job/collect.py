@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import pairwise
+from itertools import accumulate, pairwise
 
 from cluster import keys
 from cluster.keys import Kind
 from cluster.offers.common import label_of
+from cluster.records.jobs import PLAIN_STEPS_MAX
 from cluster.state import ClusterState, JobView
 from cluster.storage.bundles import team_id
 from journal.offers import Adjust, Delete, DeleteRange, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
 
-KEYS_AT_ONCE = 8_000
+KEYS_AT_ONCE, RANGES_AT_ONCE = 8_000, 500
 
 
 def collecting(state: ClusterState, view: JobView) -> Offer:
@@ -27,8 +28,15 @@ def collecting(state: ClusterState, view: JobView) -> Offer:
         (status_key, view.observed.revision),
     )
     if status.collected < len(parts):
+        left = parts[status.collected :][:RANGES_AT_ONCE]
+        fitting = sum(total <= KEYS_AT_ONCE for total in accumulate(size for _, size in left)) or 1
+        counted = replace(status, collected=status.collected + fitting)
+        mutations = (*(DeleteRange(*span) for span, _ in left[:fitting]), Put(status_key, counted.pack()))
+    elif len(view.steps) > PLAIN_STEPS_MAX:  # fewer records make fewer parts, so none comes back
+        names = sorted(view.steps)[:-PLAIN_STEPS_MAX][:KEYS_AT_ONCE]
+        first, last = (Kind.STEP.key(view.cluster, view.id, name) for name in (names[0], names[-1]))
         counted = replace(status, collected=status.collected + 1)
-        mutations = (DeleteRange(*parts[status.collected]), Put(status_key, counted.pack()))
+        mutations = (DeleteRange(first, last + b"\0"), Put(status_key, counted.pack()))
     else:
         rest = prefix_range(Kind.ATTEMPT.key(view.cluster, view.id))
         mutations = (DeleteRange(*rest), DeleteRange(*prefix_range(job + b"/")), Delete(job))
@@ -46,14 +54,14 @@ def collecting(state: ClusterState, view: JobView) -> Offer:
     return Offer(mutations, expect=expect, label=label_of(f"job {view.id}: expired"))
 
 
-def _parts(view: JobView) -> list[tuple[bytes, bytes]]:
-    """Return the ranges of its attempts' keys; none if they can all go with the job."""
+def _parts(view: JobView) -> list[tuple[tuple[bytes, bytes], int]]:
+    """Return the ranges of its attempts' keys, each with its size; none if they can all go with the job."""
     highest = {step.name: view.progress(step.name).highest_attempt for step in view.job.steps}
     if sum(step.count * highest[step.name] for step in view.job.steps) <= KEYS_AT_ONCE:
         return []
-    parts: list[tuple[bytes, bytes]] = []
+    parts: list[tuple[tuple[bytes, bytes], int]] = []
     for step in filter(lambda step: highest[step.name], view.job.steps):
         where, width = (view.cluster, view.id, step.name), max(1, KEYS_AT_ONCE // highest[step.name])
         edges = [keys.attempts_of_task(*where, index) for index in range(0, step.count + width, width)]
-        parts += pairwise(edges)
+        parts += ((span, min(width, step.count) * highest[step.name]) for span in pairwise(edges))
     return parts

@@ -18,7 +18,7 @@ from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
 from cluster.records import ContainerOverride, InstanceStatus, KeyValue, Task, TaskDefinition, TaskOverride
 from cluster.records.bundles import FilesUse
-from cluster.records.jobs import Attempt, JobState, Step, When
+from cluster.records.jobs import Attempt, JobState, JobStatus, Step, When
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
 from cluster.syntax.index_sets import members
@@ -111,7 +111,7 @@ class JobDraft(Source):
         for name, step in reversed(steps.items()):
             for each in step.step.after:
                 if not each.job and not step.has_ended:
-                    found[each.step] = max(found[each.step], found[name])
+                    found[each.step] = max(found.get(each.step, 0), found[name])
         return found
 
     def _requests(self, draft: StepDraft) -> Iterator[PendingRequest]:
@@ -400,10 +400,11 @@ class JobDraft(Source):
             name, leaders = self._leaders.popitem()
             self._place_followers(self.progress.steps[name], leaders)
         view, status, records = self._view, self.progress.status, self.progress.records()
+        stored = view.observed.record if view.observed else JobStatus()
         if (
             not self.parts
             and not records
-            and status.retries == (view.observed.record.retries if view.observed else 0)
+            and (status.retries, status.state) == (stored.retries, stored.state)
         ):
             return None
         did = [f"{what} {number}" for what, number in self.progress.did.items()]

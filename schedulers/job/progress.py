@@ -13,14 +13,24 @@ from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.tasks import abandoning, stopping
 from cluster.query import QueryInvalid
-from cluster.records import DesiredStatus, LastStatus, StopCode, TaskStatus
-from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
+from cluster.records import DesiredStatus, StopCode, TaskStatus
+from cluster.records.jobs import (
+    PLAIN_STEPS_MAX,
+    Attempt,
+    Dependency,
+    JobData,
+    JobState,
+    JobStatus,
+    Outcome,
+    When,
+)
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.records.usage import Usage, by_month
 from cluster.state import ClusterState, JobView, TaskView
 from cluster.syntax.index_sets import below, lowest, unpacked
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, relays, room
+from schedulers.job.frontier import steps_to_decide
 from schedulers.job.pending import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
 from schedulers.losses import UNREACHABLE_S_MAX, Absences
@@ -38,7 +48,7 @@ class Progress:
     ) -> None:
         self._state, self._view, self._now, self._absences, self._into = state, view, now, absences, into
         self.status = view.observed.record if view.observed else JobStatus()
-        self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in view.job.ordered_steps()}
+        self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in steps_to_decide(view)}
         self.did: Counter[str] = Counter()
         self._data: dict[str, JobData] = {}
         self._failures = sum(step.failures for step in self.steps.values())
@@ -62,7 +72,7 @@ class Progress:
             if not self._into.room_for(3):
                 return False
             self._decide(step)
-        if all(step.has_ended for step in self.steps.values()):
+        if len(self.steps) == len(job.steps) and all(step.has_ended for step in self.steps.values()):
             self._end()
         return job.cancellation is None and job.held_at is None
 
@@ -84,9 +94,14 @@ class Progress:
                 reason = step.record.reason if step.failed | step.cancelled else ""
                 step.record = replace(step.record, reason=reason, suspects=())
             step.record = replace(step.record, earlier_failures=step.failed.bit_count() or None)
+        self.did["retry"] = 1
+        changed = [name for name, step in self.steps.items() if step.progress() != step.stored]
+        if len(changed) > PLAIN_STEPS_MAX:
+            # Several offers, the last steps first: what is to be redone follows from the steps before.
+            self.steps = {name: self.steps[name] for name in changed[-PLAIN_STEPS_MAX:]}
+            return
         status = JobStatus(usage=self.status.usage) if self.status.state.has_ended else self.status
         self.status = replace(status, retries=job.retries)
-        self.did["retry"] = 1
 
     # -- attempts that run ----------------------------------------------------------------
 
@@ -134,7 +149,7 @@ class Progress:
 
     def _holder_to_relieve(self, attempt: Attempt, task: TaskView) -> TaskView | None:
         """Return the task whose claim is due to a follower. Until it has passed, that one is not reported."""
-        if task.last_status is not LastStatus.RUNNING or task.task.abandoned:
+        if task.status is None or task.stopped or task.task.abandoned:
             return None
         holder = self._state.task(self._view.cluster, task.task.claim_of)
         if holder is None or holder.stopped or holder.task.abandoned or holder.task.claim_of:
@@ -328,8 +343,12 @@ class Progress:
         away_s = self._absences.away_s(attempt.instance)
         if away_s is None or away_s == inf:
             return away_s is not None
-        if task.is_to_stop or task.task.claim_of:  # there is no work to save, or a second's
+        if task.is_to_stop:  # there is no work to save
             return self._is_due(min(self._grace_s(step), self._absences.grace_s) - away_s)
+        if task.task.claim_of:  # it has no room to trade for a replacement, so it goes with the claim
+            holder = self._state.task(self._view.cluster, task.task.claim_of)
+            is_alone = holder is None or holder.stopped or holder.task.abandoned
+            return is_alone and self._is_due(self._grace_s(step) - away_s)
         return (
             attempt.unreachable_at is not None
             and self._is_due(self._grace_s(step) - away_s)

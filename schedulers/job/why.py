@@ -184,7 +184,7 @@ def _why_not_ready(step: StepDraft, draft: JobDraft, now: float) -> str:
         others = [
             f"job {it.job}" if it.job else it.step
             for it in step.step.after
-            if it.job or not steps[it.step].has_ended
+            if it.job or it.step not in steps or not steps[it.step].has_ended
         ]
         if others and not (step.step.sequential and step.ready):
             return shortened(f"after {', '.join(dict.fromkeys(others))}")

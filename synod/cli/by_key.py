@@ -81,6 +81,7 @@ def _request(
 ) -> Iterator[httpx.Response]:
     """Send a signed request. If its response is cut off, the block ends without an error."""
     path, headers = _signed(api, method, path, query, body)
+    headers["x-synod-operation"] = path.partition("?")[0].rpartition("/")[2]  # some may have larger bodies
     headers["accept-encoding"] = "identity"  # gzip would hold lines back
     timeout = httpx.Timeout(api.timeout_s, read=silent_s)
     try:

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from agent.decide.model import Phase
+from agent.runtime import MemoryRuntime
 from cluster import keys, offers
 from cluster.batch.jobs import attempt_pages
 from cluster.fit.demands import RELAYS
@@ -42,7 +43,9 @@ class Array:
         """Start an agent, or start it again."""
         runtime = self.machines[name][1] if name in self.machines else memory_runtime()
         runtime.on_start = lambda local, container: self._started(name, runtime, local, container)
-        agent = await self.here.start_agent(runtime, name, cpu=slots * SLOT, attrs=dict.fromkeys(attrs, ""))
+        agent = await self.here.start_agent(
+            runtime, name, cpu=int(slots * SLOT), attrs=dict.fromkeys(attrs, "")
+        )
         self.machines[name] = agent, runtime
 
     def _started(self, machine, runtime, local, container):
@@ -221,7 +224,7 @@ async def test_a_follower_that_is_stopped_does_not_start(tmp_path, autojump_cloc
 
 
 async def test_another_team_gets_its_turn_within_a_second(tmp_path, autojump_clock):
-    async with array(tmp_path, slots=1) as made:
+    async with array(tmp_path) as made:
         for team in ("red", "blue"):
             await made.here.journal.offer(offers.set_share((await made.here.now()), CLUSTER, team, Share()))
         await made.submit(team="red", step={"preemptible": False})
@@ -286,3 +289,35 @@ async def test_storm(tmp_path, autojump_clock, seed):
         history = await made.judged(*jobs)
     assert history.followers and set(history.states.values()) <= {"SUCCEEDED", "CANCELLED"}
     assert max(made.most["a"], made.most["b"]) <= 2
+
+
+async def test_a_follower_that_is_slow_to_start_gets_the_claim(tmp_path, autojump_clock, monkeypatch):
+    async with array(tmp_path, slots=1) as made:
+        await made.submit()
+        index = await made.follower()
+        start, pulled = MemoryRuntime.start, trio.Event()
+
+        async def after_a_pull(runtime, local, *others):
+            if local.task.job.index == index:
+                await pulled.wait()
+            await start(runtime, local, *others)
+
+        monkeypatch.setattr(MemoryRuntime, "start", after_a_pull)
+        await made.here.until(lambda _: made.job().tallies()["s"].succeeded.bit_count() == index, 3)
+        assert made.task(index).task.claim.cpu == SLOT and made.task(index).last_status == "PENDING"
+        pulled.set()
+        await made.judged()
+
+
+async def test_a_relay_on_an_unreachable_machine_is_given_up_only_for_a_replacement(tmp_path, autojump_clock):
+    async with array(tmp_path, slots=1) as made:
+        await made.machine("no-room", slots=0.5)
+        await made.submit()
+        await made.follower()
+        await made.machines["a"][0].kill()
+        await trio.sleep(5 * GRACE_S)
+        assert any(at.record.is_ahead for at in made.job().open.values())
+        await made.machine("b")
+        await made.here.until(lambda _: made.job().state.has_ended)
+        await made.machine("a", slots=1)
+        assert Counter((await made.judged()).outcomes.values())["LOST"] > 1

@@ -19,7 +19,7 @@ from api.ecs.sweep import Sweep
 from cluster import keys
 from cluster.containers import sandbox
 from cluster.records import DefinitionStatus
-from cluster.records.jobs import STEPS_MAX
+from cluster.records.jobs import PLAIN_STEPS_MAX
 from journal.client import OfferRejected
 from journal.offers import prefix_range
 from synod.jobs.file import read_job
@@ -106,12 +106,14 @@ async def test_a_definition_with_every_key_is_reused_and_can_be_described(tmp_pa
 
 
 @pytest.mark.slow
-async def test_a_job_of_the_most_steps_that_all_differ(tmp_path, autojump_clock):
+async def test_a_large_job_of_steps_that_all_differ(tmp_path, autojump_clock):
     async with operator(tmp_path) as it:
-        tasks = {f"t{n}": {"command": f"echo {n}"} for n in range(STEPS_MAX)}
+        tasks = {f"t{n}": {"command": f"echo {n}"} for n in range(PLAIN_STEPS_MAX + 1)}
         _, names = await it.submit(tasks)
         commands = [it.state.definition(name).record.container_definitions[0].command[0] for name in names]
-        assert [command.rpartition(" ")[2] for command in commands] == [str(n) for n in range(STEPS_MAX)]
+        assert [command.rpartition(" ")[2] for command in commands] == [
+            str(n) for n in range(PLAIN_STEPS_MAX + 1)
+        ]
         changed = tasks | {f"t{n}": {"command": f"other {n}"} for n in range(100)}
         assert (await it.submit(changed, team="data"))[1][0] == "data-job-j:1"
         assert (await it.submit(changed))[1][100:] == names[100:]

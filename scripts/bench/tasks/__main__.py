@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from scripts.bench.tasks import rows
-from scripts.bench.tasks.sides import SIDES, Figures, synod
+from scripts.bench.tasks.sides import SIDES, Figures, synod, synod_up
 from synod.chaos.network import enclosed
 
-FEW, MANY, IDLE = 2, 32, 4
-"""Task slots. Rows with the same number share a side's processes."""
+FEW, MANY, IDLE, UP = 2, 32, 4, 0
+"""Task slots. Rows with the same number share a side's processes. ``UP``: `synod up`; a peer has ``FEW``."""
 
 
 class Row(NamedTuple):
@@ -46,6 +46,10 @@ ROWS = {
     "few": Row(f"1,000 tasks, {FEW} slots", FEW, partial(rows.many, count=1000), "HyperQueue"),
     "many": Row(f"1,000 tasks, {MANY} slots", MANY, partial(rows.many, count=1000), "HyperQueue"),
     "large": Row(f"10,000 tasks, {MANY} slots", MANY, partial(rows.many, count=10_000), "HyperQueue"),
+    "up": Row(
+        "1,000 tasks by `synod run` under `synod up`", UP, partial(rows.many, count=1000), "HyperQueue"
+    ),
+    "logs": Row("`job logs` of 10,000 tasks ÷ their run", UP, partial(rows.logs, count=10_000), "", "{:.2f}"),
 }
 
 
@@ -61,7 +65,9 @@ def inside(side: str, folder: Path, names: Sequence[str], peers: Path) -> Figure
 
     if side == "Synod" and "idle" in names:
         return synod(folder, IDLE, peers, measure, is_whole=True)
-    return SIDES[side](folder, ROWS[names[0]].slots, peers, measure)
+    if side == "Synod" and ROWS[names[0]].slots == UP:
+        return synod_up(folder, measure)
+    return SIDES[side](folder, ROWS[names[0]].slots or FEW, peers, measure)
 
 
 def enclose(side: str, names: Sequence[str], peers: Path) -> Figures:
@@ -102,7 +108,7 @@ def table(names: Sequence[str], rounds: Mapping[str, Mapping[str, Sequence[float
 def _takes_part(side: str, name: str) -> bool:
     """Nomad has no dependencies, and two helper processes for each task: thousands take too long.
     HyperQueue's client has hung in the row of memory, where tasks block."""
-    return side in ("Synod", ROWS[name].peer) or (side != "Nomad" and name not in ("memory", "idle"))
+    return side in ("Synod", ROWS[name].peer) or (side != "Nomad" and name not in ("memory", "idle", "logs"))
 
 
 def main() -> int:
@@ -128,7 +134,7 @@ def main() -> int:
     rounds: dict[str, dict[str, list[float]]] = {
         side: {} for side in SIDES if side in (options.only or SIDES)
     }
-    for slots in [MANY, FEW, IDLE] * options.rounds:
+    for slots in [MANY, FEW, IDLE, UP] * options.rounds:
         for side, figures in rounds.items():
             own = [it for it in names if ROWS[it].slots == slots and _takes_part(side, it)]
             if not own:

@@ -30,6 +30,8 @@ class Work:
     """Whether each task waits for the one before."""
     measured: trio.Event | None = None
     """Set when the clock has stopped. A client that would block the measuring process waits for it."""
+    reads_logs: bool = False
+    """Run nothing: read a line from the log of each task of the last work."""
 
 
 Run = Callable[[Work], Awaitable[None]]
@@ -45,7 +47,7 @@ async def _until_lines(file: Path, count: int) -> None:
         await trio.sleep(POLL_S)
 
 
-async def many(run: Run, folder: Path, count: int, *, is_chain: bool = False) -> float:
+async def many(run: Run, folder: Path, count: int, *, is_chain: bool = False, first: str = "") -> float:
     """Return the seconds from the call until the last task has written. Each must write once."""
     file = folder / "lines"
     file.write_bytes(b"")
@@ -53,7 +55,7 @@ async def many(run: Run, folder: Path, count: int, *, is_chain: bool = False) ->
     with trio.fail_after(ROW_S_MAX):
         async with trio.open_nursery() as nursery:
             began = time.perf_counter()
-            nursery.start_soon(run, Work(_append(file), count, is_chain, measured := trio.Event()))
+            nursery.start_soon(run, Work(first + _append(file), count, is_chain, measured := trio.Event()))
             await _until_lines(file, count)
             seconds = time.perf_counter() - began
             measured.set()
@@ -63,6 +65,14 @@ async def many(run: Run, folder: Path, count: int, *, is_chain: bool = False) ->
     shares = ", ".join(f"{name} {each:.2f}" for name, each in used.items() if each >= 0.005)
     print(f"  {count} tasks in {seconds:.2f} s; ms of CPU each: {shares}", file=sys.stderr)
     return seconds
+
+
+async def logs(run: Run, folder: Path, count: int) -> float:
+    """Return the time to read the logs of ended tasks, as a part of the time that they took to run."""
+    ran_s = await many(run, folder, count, first="echo result; ")
+    began = time.perf_counter()
+    await run(Work("", count, reads_logs=True))
+    return (time.perf_counter() - began) / ran_s
 
 
 async def one(run: Run, folder: Path, times: int) -> float:

@@ -76,6 +76,30 @@ def synod(folder: Path, slots: int, _peers: Path, measure: Measure, *, is_whole:
         cluster.stop()
 
 
+def synod_up(folder: Path, measure: Measure) -> Figures:
+    """``synod up`` with its defaults, and a new ``synod`` command for each call."""
+    environment = {**os.environ, "SYNOD_DIR": str(folder / "synod")}
+    program, jobs = [sys.executable, "-m", "synod"], list[str]()
+
+    async def output(*words: str) -> bytes:
+        return (await trio.run_process([*program, *words], capture_stdout=True, env=environment)).stdout
+
+    async def run(work: Work) -> None:
+        if work.reads_logs:
+            if (lines := (await output("job", "logs", jobs[-1])).count(b"result\n")) != work.count:
+                raise RuntimeError(f"the logs of {work.count} tasks have {lines} lines")
+            return
+        options = "--count", str(work.count), "--cpu", "128", "--wait-for-capacity", "--json"
+        jobs.append(json.loads(await output("run", *options, "--", "sh", "-c", work.script))["job"])
+        await output("job", "wait", jobs[-1])
+
+    try:
+        subprocess.run([*program, "up", "--detach", "--no-detect"], env=environment, check=True)
+        return trio.run(measure, run)
+    finally:
+        subprocess.run([*program, "down"], env=environment, check=False)
+
+
 def hyperqueue(folder: Path, slots: int, peers: Path, measure: Measure) -> Figures:
     """Its server and a worker, as its Python package runs them: in this process, and in memory only."""
     sys.path.append(str(peers / "python"))

@@ -8,7 +8,7 @@ import pytest
 from cluster import keys, offers
 from cluster.offers.tasks import stopping
 from cluster.records import ContainerOverride, KeyValue, StopCode, TaskOverride
-from cluster.records.jobs import GANG_TASKS_MAX, STEPS_MAX, Dependency, Outcome, RetryRule, When
+from cluster.records.jobs import GANG_TASKS_MAX, PLAIN_STEPS_MAX, Dependency, Outcome, RetryRule, When
 from cluster.records.transitions import IllegalTransition
 from cluster.syntax import index_sets
 from journal.offers import Offer, Put
@@ -234,7 +234,7 @@ def test_the_largest_jobs_fit_into_offers():
     world = World(*[1] * GANG_TASKS_MAX, 600)
     world.share("a")
     world.script = failing(("s0", 0), ("gang", 0))
-    chain = [world.step(f"s{n}", after=["s0"] * bool(n)) for n in range(STEPS_MAX)]
+    chain = [world.step(f"s{n}", after=["s0"] * bool(n)) for n in range(PLAIN_STEPS_MAX)]
     world.submit("steps", *chain, team="a")
     world.submit("gang", world.step("gang", GANG_TASKS_MAX, gang=True, attempts=2), team="a")
     assert world.complete("steps") == world.complete("gang") == "FAILED"

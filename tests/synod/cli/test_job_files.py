@@ -16,7 +16,7 @@ from agent.disk.leavings import places_of
 from api.files.json_text import InputInvalid
 from cluster.batch.submission import Submission
 from cluster.records import Sandbox
-from cluster.records.jobs import DEPENDENCIES_MAX, STEPS_MAX, Dependency, Outcome, RetryRule, When
+from cluster.records.jobs import STEPS_MAX, Dependency, Outcome, RetryRule, When
 from synod.jobs.file import read_job
 from synod.jobs.script import SCRIPT_BYTES_MAX
 
@@ -224,7 +224,7 @@ def test_json_has_lines_too():
             read(text % key, "job.json")
 
 
-def test_the_limits_of_a_graph():
+def test_the_limits_of_a_graph(monkeypatch):
     def tasks(count, after):
         return json.dumps(
             {
@@ -238,7 +238,8 @@ def test_the_limits_of_a_graph():
     assert len(read(tasks(STEPS_MAX, 1)).steps) == STEPS_MAX
     with pytest.raises(InputInvalid, match=f"expected 1 to {STEPS_MAX} tasks"):
         read(tasks(STEPS_MAX + 1, 1))
-    with pytest.raises(InputInvalid, match=f"at most {DEPENDENCIES_MAX} dependencies"):
+    monkeypatch.setattr("synod.jobs.file.DEPENDENCIES_MAX", 10_000)
+    with pytest.raises(InputInvalid, match="at most 10000 dependencies"):
         read(tasks(150, 150))
 
 
