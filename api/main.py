@@ -239,6 +239,8 @@ def limits_of(settings: ApiSettings) -> Limits:
             ("x-amz-target", "AmazonSQS.SendMessage", settings.send_message_bytes_max),
             ("x-amz-target", "AmazonSQS.SendMessageBatch", settings.send_message_bytes_max),
             ("x-synod-operation", "SubmitJob", settings.job_bytes_max),
+            ("x-synod-operation", "PutTemplate", settings.job_bytes_max),
+            ("x-synod-operation", "PutJobSchedule", settings.job_bytes_max),
         ),
         request_timeout_s=settings.request_timeout_s,
         keep_alive_s=settings.keep_alive_s,

@@ -161,13 +161,15 @@ async def store(
     The offer may have 10 conditions and mutations. Raises ``Misused`` and what ``change`` raises.
     """
     cluster, team = prepared.cluster, prepared.job.team
-    if prepared.job.is_large:
+    wanted, is_large = prepared.definitions, prepared.job.is_large
+    if is_large:
         _check_size(prepared.job)
-        prepared = replace(prepared, definitions=await _registered(session, prepared.definitions))
 
-    def next_offer(state: ClusterState) -> tuple[Offer, list[T]]:
+    def next_offer(state: ClusterState) -> tuple[Offer | None, list[T]]:
         check_cluster(session, state, cluster)
-        names, writes, unchanged = _resolve(state, prepared.definitions)
+        names, writes, unchanged = _resolve(state, wanted)
+        if is_large and writes:  # a sweep has marked them as unused meanwhile
+            return None, []
         steps = (
             replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
         )
@@ -175,7 +177,7 @@ async def store(
         _check_size(job)
         conditions = Offer((), expect=tuple(unchanged))
         if len(unchanged) > _CONDITIONS_MAX:
-            conditions, unchanged = _families_unchanged(state, prepared.definitions), []
+            conditions, unchanged = _families_unchanged(state, wanted), []
         batch = list(_first_batch(state, writes))
         is_small = sum(len(at.record.pack()) for at in writes[: len(batch)]) <= BATCH_BYTES
         if len(batch) < len(writes) or not is_small or 2 * len(batch) + len(unchanged) > _CONDITIONS_MAX:
@@ -189,9 +191,10 @@ async def store(
             batch.append(Offer((), expect=((keys.cluster(cluster), active.revision),)))
         return offers.together(offer, *batch, conditions), [value]
 
-    feed = await session.feed()
-    while not (done := await change(session.journal, feed, next_offer)):
-        pass
+    feed, done = await session.feed(), list[T]()
+    while not done:
+        wanted = await _registered(session, wanted) if is_large else wanted
+        done = await change(session.journal, feed, next_offer)
     if prepared.needs_share:
         how = "its members can now run tasks there; see `synod quota set`"
         session.note(f"synod: team {team} had no share of cluster {cluster}, and got a default one: {how}")

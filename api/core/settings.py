@@ -53,7 +53,7 @@ class ApiSettings:
     send_message_bytes_max: int = 4 * 1024 * 1024
     """The same for SendMessage and its batch."""
     job_bytes_max: int = 16 * 1024 * 1024
-    """The body that submits a job."""
+    """The body of a command that brings a job."""
     connections_max: int = 1_024
     """Open at once. A further one replaces an idle one; if all are busy its request gets 503."""
     event_readers_max: int = 10_000

@@ -54,7 +54,7 @@ def changes(view: JobView, was: Before, arns: Arns) -> Iterator[tuple[Type, dict
     moved = {name for name, state in was.steps.items() if state != _step_state(view.progress(name))}
     if len(job.steps) == 1:  # the job's event says it all
         moved = set()
-    if not moved and status.state is was.state:
+    if status.collected or (not moved and status.state is was.state):  # deleted steps seem to wait
         return
     tallies = view.tallies(filter(None, map(job.step, moved)) if status.state is was.state else None)
     whose = {

@@ -335,9 +335,8 @@ class JobDraft(Source):
             variables += _ADDRESS_BYTES * (step.count + 2) * step.gang
             variables += 4 * max(map(len, step.values), default=0)
             variables += sum(len(f"{name}{it}".encode()) + 30 for name, it in view.job.environment.items())
-            size = (
-                len(task.pack()) + variables * len(definition.container_definitions) + 300 * len(step.after)
-            )
+            size = len(task.pack()) + variables * len(definition.container_definitions)
+            size += sum(len(each.step) + 5 for each in step.after)
             self._templates[name, memory] = task, definition, size + 1_000
             self.spend(1)
         return self._templates[name, memory]

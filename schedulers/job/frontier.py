@@ -24,7 +24,7 @@ def steps_to_decide(view: JobView) -> list[Step]:
     if not unended:  # the job's outcome depends on all
         return ordered
     begun = {at.record.step for at in view.open.values()}
-    chosen, waiting = set[str](), Counter[bool]()
+    chosen, waiting = set[str](), Counter[tuple[bool, bool]]()
     for step in unended:
         if step.name in begun or step.name in job.cancelled:
             chosen.add(step.name)
@@ -36,8 +36,9 @@ def steps_to_decide(view: JobView) -> list[Step]:
                     break
                 is_ready = is_ready and each.each and each.step in view.steps
         else:
-            if waiting[is_ready] < WAITING_MAX:
-                waiting[is_ready] += 1
+            kind = is_ready, any(each.job or each.each for each in step.after)  # those may not be ready yet
+            if waiting[kind] < WAITING_MAX:
+                waiting[kind] += 1
                 chosen.add(step.name)
     if job.stop_after_failures:
         chosen.update(name for name, at in view.steps.items() if at.record.failed)

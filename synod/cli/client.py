@@ -24,6 +24,9 @@ RECONNECT_PAUSE_S = 0.5
 STABLE_S = 30.0
 """A connection that lasted this long has ended an outage: the API gives up on the journal sooner."""
 
+STEPS_IN_TIME_MAX = 500
+"""Of a job. Checking and storing more may take longer than a command's timeout."""
+
 
 def call(
     target: AnyTarget,
@@ -41,6 +44,7 @@ def call(
     It must end within the target's timeout, unless it ``waits`` for something or ``prints`` its parts; then
     it ends when nobody reads standard output any more.
     """
+    waits = waits or len(params.get("submission", {}).get("steps", ())) > STEPS_IN_TIME_MAX
     receive = _Receiver(on_part, quiet=target.as_json)
     while True:
         plain = {name: list(value) if isinstance(value, tuple) else value for name, value in params.items()}

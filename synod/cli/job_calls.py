@@ -24,9 +24,6 @@ index_option = option(
 step_option = option("--step", default="", help="Only this step.")
 wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
 
-STEPS_IN_TIME_MAX = 500
-"""Checking and storing more may take longer than a command's timeout."""
-
 
 def those_given(**params: Any) -> Json:
     """An older API refuses a parameter that it does not know, so it gets none that is not used."""
@@ -38,7 +35,6 @@ def run_operation(
 ) -> int:
     """Call an operation that changes a job, waits for it, or both."""
     waits, job_id = params.get("wait", operation == "WaitJob"), params.get("job", "")
-    is_slow = waits or len(params.get("submission", {}).get("steps", ())) > STEPS_IN_TIME_MAX
     progress = job_text.Progress(is_quiet=target.as_json)
 
     def on_part(part: Json) -> None:
@@ -56,7 +52,7 @@ def run_operation(
     try:
         with progress:
             result = call(
-                target, "synod", operation, {"cluster": cluster, **params}, waits=is_slow, on_part=on_part
+                target, "synod", operation, {"cluster": cluster, **params}, waits=waits, on_part=on_part
             )
     except BaseException as error:
         if not isinstance(unwrap(error), KeyboardInterrupt):

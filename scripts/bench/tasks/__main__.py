@@ -139,7 +139,7 @@ def main() -> int:
             own = [it for it in names if ROWS[it].slots == slots and _takes_part(side, it)]
             if not own:
                 continue
-            print(f"measuring {side} with {slots} slots", file=sys.stderr)
+            print(f"measuring {side}: {', '.join(own)}", file=sys.stderr)
             try:
                 for name, figure in enclose(side, own, peers).items():
                     figures.setdefault(name, []).append(figure)

@@ -94,7 +94,12 @@ def synod_up(folder: Path, measure: Measure) -> Figures:
         await output("job", "wait", jobs[-1])
 
     try:
-        subprocess.run([*program, "up", "--detach", "--no-detect"], env=environment, check=True)
+        subprocess.run(
+            [*program, "up", "--detach", "--no-detect"],
+            env=environment,
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         return trio.run(measure, run)
     finally:
         subprocess.run([*program, "down"], env=environment, check=False)

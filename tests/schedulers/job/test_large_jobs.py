@@ -2,9 +2,11 @@
 
 import random
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from api.stream import jobs as events
 from cluster import keys, offers
 from cluster.batch.jobs import newer_keys
 from cluster.codec import RecordInvalid
@@ -83,3 +85,30 @@ def test_only_a_job_that_earlier_releases_refuse_is_compressed():
     for damaged in ("", "!", large.to_map()["steps"][:100]):
         with pytest.raises(RecordInvalid, match="steps: expected"):
             Job.from_map({"name": "j", "steps": damaged})
+
+
+def test_steps_that_wait_for_another_job_keep_no_other_back(shrink):
+    shrink()
+    world = World(2)
+    world.submit("other", world.step())
+    blocked = (world.step(f"s{n}", after=[Dependency(job="other", step="")]) for n in range(5))
+    world.submit("j", *blocked, world.step("free"))
+    world.run(1)
+    assert world.starts("j", "free")
+
+
+def test_deleting_steps_makes_no_events(shrink):
+    shrink()
+    world = World(2)
+    world.script = lambda _task: (1, 0)
+    world.submit("j", *(world.step(f"s{n}") for n in range(5)), keep_s=100)
+    world.complete("j")
+    state, first = world.state.fork(), len(world.commits)
+    world.run(200)
+    for commit in world.commits[first:]:
+        was = events.before(state, [keys.parse(change.key) for change in commit.changes])
+        state.apply(commit)
+        assert not [
+            it for job in was if (view := state.job(C, "j")) for it in events.changes(view, job, Mock())
+        ]
+    assert state.job(C, "j") is None
