@@ -106,7 +106,7 @@ def test_deleting_steps_makes_no_events(shrink):
     state, first = world.state.fork(), len(world.commits)
     world.run(200)
     for commit in world.commits[first:]:
-        was = events.before(state, [keys.parse(change.key) for change in commit.changes])
+        was = events.before(state, [it for change in commit.changes if (it := keys.parse(change.key))])
         state.apply(commit)
         assert not [
             it for job in was if (view := state.job(C, "j")) for it in events.changes(view, job, Mock())
