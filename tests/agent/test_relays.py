@@ -211,6 +211,7 @@ async def test_a_failure_ends_its_relay(tmp_path, autojump_clock):
         await made.submit(step={"stop_after_failures": 1})
         await made.judged()
     assert made.starts[-1][1] == failed[0] and made.job().state == "FAILED"
+    assert made.job().status.ended_at < made.started_at(failed[0].index) + RELAY_S / 2
 
 
 async def test_a_follower_that_is_stopped_does_not_start(tmp_path, autojump_clock):
@@ -311,11 +312,14 @@ async def test_a_follower_that_is_slow_to_start_gets_the_claim(tmp_path, autojum
 
 async def test_a_relay_on_an_unreachable_machine_is_given_up_only_for_a_replacement(tmp_path, autojump_clock):
     async with array(tmp_path, slots=1) as made:
-        await made.machine("no-room", slots=0.5)
+        for name in "yz":  # they have no room, and show that the cluster as a whole is reachable
+            await made.machine(name, slots=0.5)
+        await made.here.until_connected(3)
         await made.submit()
         await made.follower()
         await made.machines["a"][0].kill()
         await trio.sleep(5 * GRACE_S)
+        await made.here.now()
         assert any(at.record.is_ahead for at in made.job().open.values())
         await made.machine("b")
         await made.here.until(lambda _: made.job().state.has_ended)
