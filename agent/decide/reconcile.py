@@ -307,17 +307,15 @@ class _Plan:
 
 def reconcile(view: View) -> Decision:
     """Return what to do now, in order."""
-    plan = _Plan()
     if view.deregistered and view.desired is not None:
         desired = {task_id: _to_stop(desired, view.wall) for task_id, desired in view.desired.items()}
         view = replace(view, desired=desired)
     tasks = {*view.local, *(view.desired or ())} if view.unsettled is None else view.unsettled
-    if view.resting:
-        plan.settled += tasks & view.resting
-        tasks = tasks - view.resting
+    if resting := tasks & view.resting:
+        tasks = tasks - resting
     written = (view.local[task_id] for task_id in tasks if task_id in view.local)
     here = [_here(view, local) for local in sorted(written, key=lambda each: (each.task.created_at, each.id))]
-    plan.lent = {item.uses_claim_of for item in here}
+    plan = _Plan(settled=[*resting], lent={item.uses_claim_of for item in here})
     host = Host(view.room)
     if any(item.is_untouched for item in here):  # only those ask for room
         for local in view.steady:

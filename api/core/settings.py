@@ -52,7 +52,7 @@ class ApiSettings:
     """The body of PutLogEvents: JSON's escapes make it larger than its batch."""
     send_message_bytes_max: int = 4 * 1024 * 1024
     """The same for SendMessage and its batch."""
-    job_bytes_max: int = 16 * 1024 * 1024
+    job_bytes_max: int = 4 * 1024 * 1024
     """The body of a command that brings a job."""
     connections_max: int = 1_024
     """Open at once. A further one replaces an idle one; if all are busy its request gets 503."""
