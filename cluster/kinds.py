@@ -189,6 +189,10 @@ class Kind(StrEnum):
     CHECKPOINT = "checkpoint", Declaration(
         "cluster/<cluster>/checkpoint/<instance>/<task>", "records.bundles.Bundle",
         "the same for the checkpoint of a running task", agent="put", agent_reads="cluster/*/checkpoint/**")
+    RESULTS = "results", Declaration(
+        "cluster/<cluster>/results/<job>/<results>", "records.bundles.Bundle",
+        "the same for the results of a step that one agent saved and one other copied; named by a hash",
+        scheduler="put", agent_reads="cluster/*/results/**")
     SHARE = "share", Declaration(
         "cluster/<cluster>/share/<team>", "records.shares.Share", "a team's weight, guarantee and maximum",
         agent_reads="cluster/*/share/*")

@@ -8,7 +8,7 @@ data never passes through it. An archive is one file: it is durable after one sy
 * ``archives``: what a directory may contain; packs and unpacks it;
 * ``store``: the archives on this machine, and on the shared file system; ``shared``: if that hangs;
 * ``serve`` and ``client``: their transfer from an agent, to another or to ``synod job fetch``;
-* ``copies``: results on a second machine;
+* ``copies``: results on a second machine; ``results``: on a third, when one of the two is lost;
 * ``fetcher``: gets archives from wherever they are, once for all tasks;
 * ``keeper``: fills a task's directories before its start, and saves them after its end;
 * ``files``: a task's copy of its job's files; ``running``: its checkpoints while it runs;

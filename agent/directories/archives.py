@@ -17,6 +17,7 @@ from typing import IO
 
 from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
+from agent.store.tars import TarReader
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
 from journal.files import sync_path
@@ -95,13 +96,18 @@ def pack(directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], No
 
 
 def _checksum(file: IO[bytes], size: int, tick: Callable[[], None]) -> bytes:
-    """Tar's own checksums do not cover contents, and ``tarfile`` takes a damaged header for the end."""
+    """Tar's own checksums do not cover contents."""
     file.seek(0)
     crc = 0
     for start in range(0, size, MIB):
         tick()
         crc = zlib.crc32(file.read(min(MIB, size - start)), crc)
     return crc.to_bytes(CHECKSUM_BYTES)
+
+
+def is_intact(archive: Path, tick: Callable[[], None] = lambda: None) -> bool:
+    with archive.open("rb") as file:
+        return _checksum(file, archive.stat().st_size - CHECKSUM_BYTES, tick) == file.read()
 
 
 def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lambda: None) -> None:
@@ -122,10 +128,9 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
     staging = Path(tempfile.mkdtemp(prefix=".unpack-", dir=target.parent))
     try:
         with archive.open("rb") as file, _as_invalid("is damaged"):
-            if _checksum(file, size - CHECKSUM_BYTES, tick) != file.read():
+            if not is_intact(archive, tick):
                 raise Invalid("is damaged: its checksum is wrong")
-            file.seek(0)
-            extract(staging, file, check)
+            extract(staging, TarReader(file, length=size - CHECKSUM_BYTES), check)
         # The task's agent saves a checkpoint again after a power loss, in place of the intact one.
         for name in written:
             tick()

@@ -61,6 +61,7 @@ class Collector:
                         await self._collect_in(job, left[job])
                         self._collected[job] = record.mod
             self._collected = {job: self._collected[job] for job in left if job in self._collected}
+            self._teams = {job: self._teams[job] for job in left if job in self._teams}
             self._store.collected()
             return left
 
@@ -91,6 +92,8 @@ class Collector:
 
     async def team_of(self, job: str) -> str:
         """Raises ``JournalError``."""
+        if job in self._teams:
+            return self._teams[job]
         async with self._turn:
             return (await self._teams_of([*{job, *self._teams}]))[job]
 

@@ -22,13 +22,14 @@ from agent.directories.room import NEARLY_FULL
 from agent.directories.store import Full, LocalStore
 from agent.sessions.frames import Kind, numbered
 from agent.store import transfer
-from agent.store.bundles import hashed
+from agent.store.blobs import Owner, hashed
 from agent.store.client import Away, put
 from agent.store.keeper import RETRY_S, BundleKeeper
 from agent.store.manifest import Entry, Manifest, StoreError
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
+from cluster.codec import RecordInvalid
 from cluster.records.jobs import Attempt
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
@@ -116,33 +117,38 @@ class CopyServer:
     async def _serve(self, asked: ArchiveRequest, _caller: Caller, channel: Channel) -> None:
         [(archive, size)] = asked.archives()
 
-        def add(entries: Sequence[Entry], source: IO[bytes]) -> None:
+        @asynccontextmanager
+        async def arriving(manifest: Manifest) -> AsyncIterator[list[Entry]]:
+            if [entry.size for entry in manifest.blobs] != [size]:
+                raise StoreError(f"expected one archive of {size} bytes")
+            async with self.room_for(archive.job, size):
+                yield [*manifest.blobs]
+
+        def add(owner: Owner, entries: Sequence[Entry], source: IO[bytes]) -> None:
             def write(file: IO[bytes]) -> int:
                 transfer.copy_checked(source, file, entries[0])
                 return size
 
-            self.store.save(archive, write)
+            self.store.save(archive, write, owner)
 
         try:
-            await transfer.receive(
-                transfer.End(channel, Kind.OUTPUT), partial(self._room_for, archive, size), add
-            )
+            owner = await self.keeper.owner(await self.collector.team_of(archive.job))
+            await transfer.receive(transfer.End(channel, Kind.OUTPUT), arriving, partial(add, owner))
             await channel.send_frames(numbered(Kind.EXIT, 0))
-        except (StoreError, Full, VolumeError, JournalError, OSError) as error:
+        except (StoreError, Full, VolumeError, JournalError, RecordInvalid, OSError) as error:
             await channel.fail(error)
 
     @asynccontextmanager
-    async def _room_for(self, archive: Archive, size: int, manifest: Manifest) -> AsyncIterator[list[Entry]]:
-        if [entry.size for entry in manifest.blobs] != [size]:
-            raise StoreError(f"expected one archive of {size} bytes")
+    async def room_for(self, job: str, size: int) -> AsyncIterator[None]:
+        """Raises ``StoreError``, ``Full`` and ``JournalError``."""
         if self.store.shortage(self._arriving + size) > 0:  # it would have to give way at once
             raise StoreError(NEARLY_FULL)
         self._arriving += size
         try:
             if self.store.used + size > self.store.bytes_max:
-                team = await self.collector.team_of(archive.job)
+                team = await self.collector.team_of(job)
                 if not await self.collector.make_room(size, team):
                     raise Full(size, self.store.bytes_max)
-            yield [*manifest.blobs]
+            yield
         finally:
             self._arriving -= size

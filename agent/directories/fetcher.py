@@ -164,7 +164,7 @@ class Fetcher:
                 failures[MOUNT] = failure
             if pending and instance != self.instance:
                 try:
-                    why = await self._download(instance, list(pending), reader, take) or why
+                    why = await self.download(instance, list(pending), reader, take) or why
                     self._outages.pop(instance, None)
                 except AgentAway as away:
                     failures[instance] = str(away)
@@ -196,7 +196,7 @@ class Fetcher:
         self._outages.pop(MOUNT, None)
         return ""
 
-    async def _download(
+    async def download(
         self, instance: str, batch: list[Source], reader: str, take: Callable[[Source, Path], None]
     ) -> str:
         """Take what an instance has; return why it never will answer, if so. Raises ``AgentAway``."""

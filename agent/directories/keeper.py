@@ -46,6 +46,7 @@ from agent.host.job_directories import (
     is_of_this_boot,
 )
 from agent.host.trees import remove
+from agent.store.blobs import OverQuota, Owner
 from agent.store.manifest import StoreError
 from agent.supervisor import write_json
 from cluster.codec import RecordInvalid
@@ -85,6 +86,10 @@ class DirectoryKeeper:
     is_stopping: Callable[[str], bool]
     make_room: Callable[[int, str], Awaitable[bool]]
     """For N bytes of a team; says whether they fit now."""
+    owner: Callable[[str], Awaitable[Owner]]
+    """Looks up a team's quota."""
+    drop_unused: Callable[[], Awaitable[None]]
+    """Deletes what counts against quotas, and is only cached or obsolete."""
     tell: Callable[[LocalTask, str], None]
     """Puts a line at the start of a task's log."""
     finished: Callable[[str], None]
@@ -288,7 +293,7 @@ class DirectoryKeeper:
             why = f"is over the task's disk limit of {BYTES.shown(claim)}" if is_claim_less else str(error)
         except Invalid as error:
             why = str(error)
-        except (Full, OSError) as error:
+        except (Full, OverQuota, OSError) as error:
             why = f"cannot be saved: {_text(error)}"
         else:
             is_output = content is Content.OUTPUT
@@ -303,9 +308,14 @@ class DirectoryKeeper:
                 return await self.shared.call(partial(self.shared.save, archive, write), self.bytes_max)
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
-        save = partial(self.store.save, archive, partial(self._pack_if_room, directory, bytes_max))
+        write = partial(self._pack_if_room, directory, bytes_max)
+        save = partial(self.store.save, archive, write, await self.owner(team))
         try:
-            return await self._in_thread(save)
+            try:
+                return await self._in_thread(save)
+            except OverQuota:
+                await self.drop_unused()
+                return await self._in_thread(save)
         except Full as full:
             refusal = full
         async with self._making_room:  # or all that wait would count on the same room

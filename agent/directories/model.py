@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from cluster.codec import Record
 from cluster.kinds import NAME
+from cluster.records.bundles import Bundle
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step, StepProgress
 from cluster.syntax.index_sets import COUNT_MAX, unpacked
 
@@ -56,7 +57,7 @@ class ArchiveRequest(Record):
     numbers: tuple[int, ...]
     sizes: tuple[int, ...]
     reader: str = ""
-    """The task for which an agent asks, or whose output it sends."""
+    """The task for which an agent asks or whose output it sends, or the name of results that it keeps."""
 
     @classmethod
     def of(cls, cluster: str, sources: Sequence[Source], reader: str = "") -> ArchiveRequest:
@@ -131,6 +132,11 @@ def is_needed(request: ArchiveRequest, reader: Attempt, step: Step) -> bool:
     if request.content is Content.CHECKPOINT:
         return request.step == step.name and is_own_index
     return any(it.step == request.step and not it.job and (is_own_index or not it.each) for it in step.after)
+
+
+def is_kept_by(instance: str, request: ArchiveRequest, results: Bundle) -> bool:
+    """Say whether an instance was chosen to keep a copy of what it requests."""
+    return instance in results.homes and (request.step, request.content) == (results.step, Content.OUTPUT)
 
 
 def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:

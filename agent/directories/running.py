@@ -23,7 +23,7 @@ from agent.decide.model import LocalTask
 from agent.directories.archives import Invalid, Use, pack, unpack
 from agent.directories.room import NEARLY_FULL, check_room
 from agent.host.job_directories import CHECKPOINT, home_of
-from agent.store.bundles import hashed
+from agent.store.blobs import hashed
 from agent.store.keeper import BundleKeeper
 from agent.store.manifest import ENTRIES_MAX, Entry, Manifest, StoreError, on_disk
 from agent.store.request import Name
@@ -107,9 +107,9 @@ class RunningCheckpoints:
             return True
         if not is_settled:
             return False
-        if not bundles.has_room(min(size, self.bytes_max)):
+        if not keeper.blobs.has_room(min(size, self.bytes_max)):
             raise StoreError(NEARLY_FULL)
-        with tempfile.TemporaryDirectory(dir=bundles.scratch) as staging:
+        with tempfile.TemporaryDirectory(dir=keeper.blobs.scratch) as staging:
             archive = Path(staging, "checkpoint.tar")
             entry = await trio.to_thread.run_sync(self._pack, directory, archive, before)
             if entry is None:
@@ -122,7 +122,7 @@ class RunningCheckpoints:
             )
             await keeper.before_adding(name)
             async with bundles.arriving(name, manifest, is_kept=True):
-                await trio.to_thread.run_sync(bundles.install, name.team, [(entry, archive)])
+                await trio.to_thread.run_sync(keeper.blobs.install, name.team, [(entry, archive)])
         with bundles.using(name):
             copies = (keeper.instance, *await keeper.pass_on(name, manifest, task.job, local.id))
             record = Bundle(
@@ -184,7 +184,7 @@ class RunningCheckpoints:
             if len(manifest.blobs) != 1:
                 raise StoreError("it is not one archive")
             check_room(target.parent, manifest.blobs[0].size)
-            archive = self.keeper.bundles.blob(name.team, manifest.blobs[0])
+            archive = self.keeper.blobs.path(name.team, manifest.blobs[0])
             await trio.to_thread.run_sync(
                 partial(unpack, archive, target, Use.CHECKPOINT, trio.from_thread.check_cancelled)
             )

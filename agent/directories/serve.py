@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from agent.directories.model import Archive, ArchiveRequest, is_needed
+from agent.directories.model import Archive, ArchiveRequest, is_kept_by, is_needed
 from agent.directories.store import Store
 from agent.sessions.frames import Kind, numbered
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
+from cluster.records.bundles import Bundle
 from cluster.records.jobs import Attempt, recent_job
 from journal.client import Journal
 from journal.http import Reply, Request
@@ -59,7 +60,10 @@ class ArchiveServer:
         if not asked.reader:
             return why
         wanted = [keys.job(self.cluster, asked.job), keys.open_attempt(self.cluster, asked.job, asked.reader)]
-        job, attempt = (await self.journal.get_many(wanted)).records
+        wanted.append(keys.Kind.RESULTS.key(self.cluster, asked.job, asked.reader))
+        job, attempt, results = (await self.journal.get_many(wanted)).records
+        if results is not None and is_kept_by(who.name, asked, Bundle.unpack(results.value)):
+            return ""
         if job is None or attempt is None:
             return why
         reader = Attempt.unpack(attempt.value)

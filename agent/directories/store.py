@@ -19,6 +19,7 @@ from agent.directories.archives import MIB
 from agent.directories.model import Archive, Content
 from agent.directories.room import NEARLY_FULL, growth_max, spare_bytes
 from agent.host.trees import remove
+from agent.store.blobs import Blobs, Owner
 from agent.volumes.archive import PIECE_BYTES
 from cluster.kinds import NAME
 from journal.files import sync_path
@@ -26,6 +27,7 @@ from journal.files import sync_path
 T = TypeVar("T")
 _FILE = re.compile(r"([0-9]{1,6})\.([0-9]{1,4})\.(checkpoint|output)\.tar")
 _PARTIAL = ".partial-"
+OPERATOR = Owner()
 
 
 class Full(Exception):
@@ -65,7 +67,7 @@ class Store:
             return path if path.stat().st_size == size else None
         return None
 
-    def save(self, archive: Archive, write: Callable[[IO[bytes]], int]) -> int:
+    def save(self, archive: Archive, write: Callable[[IO[bytes]], int], owner: Owner = OPERATOR) -> int:
         """Store durably what ``write`` writes; return the size that it returns."""
         path = self._path(archive)
         for directory in (self._root(), path.parent.parent, path.parent):
@@ -76,14 +78,14 @@ class Store:
                 size = write(file)
                 file.flush()
                 os.fsync(handle)
-            self._install(Path(name), archive, size)
+            self._install(Path(name), archive, size, owner)
         finally:
             Path(name).unlink(missing_ok=True)
         for directory in path.parents[:4]:  # whoever created one may not have synced it yet
             sync_path(directory)
         return size
 
-    def _install(self, written: Path, archive: Archive, size: int) -> None:
+    def _install(self, written: Path, archive: Archive, size: int, owner: Owner) -> None:
         written.replace(self._path(archive))
 
     def jobs(self) -> list[str]:
@@ -110,18 +112,19 @@ class Store:
 
 
 class LocalStore(Store):
-    """An agent's own, which has a limit."""
+    """An agent's own, which has a limit. Its files are links to ``blobs``. A save may raise ``OverQuota``."""
 
-    def __init__(self, root: Path, bytes_max: int) -> None:
+    def __init__(self, root: Path, bytes_max: int, blobs: Blobs) -> None:
         super().__init__(lambda: root)
         root.mkdir(0o700, exist_ok=True)
-        self.bytes_max = bytes_max
+        self.bytes_max, self._blobs = bytes_max, blobs
         self.used = 0
         self._by_job: Counter[str] = Counter()
         self._counting = threading.Lock()
         for path in root.glob("*/*/*"):
             if path.name.startswith(_PARTIAL):  # its agent was killed
-                path.unlink()
+                with blobs.releasing(path):
+                    path.unlink()
             else:
                 self._count(path.parent.parent.name, _size(path))
         self._used_while_roomy = self.used
@@ -164,7 +167,15 @@ class LocalStore(Store):
         if not self._by_job[job]:
             del self._by_job[job]
 
-    def _install(self, written: Path, archive: Archive, size: int) -> None:
+    def _install(self, written: Path, archive: Archive, size: int, owner: Owner) -> None:
+        self._blobs.link(owner, written)
+        try:
+            self._name(written, archive, size)
+        finally:
+            with self._blobs.releasing(written):
+                written.unlink(missing_ok=True)
+
+    def _name(self, written: Path, archive: Archive, size: int) -> None:
         path = self._path(archive)
         with self._counting:
             more = size - _size(path)
@@ -173,7 +184,8 @@ class LocalStore(Store):
             # Both the archive and the files that it was made from are on the disk at this moment.
             if self.used + more > self.limit(2 * size):
                 raise Full(size, self.used, NEARLY_FULL)
-            written.replace(path)
+            with self._blobs.releasing(path):
+                written.replace(path)
             self._count(archive.job, more)
             if spare_bytes(*self._disk(size)) >= 0:
                 self._used_while_roomy = self.used
@@ -181,7 +193,8 @@ class LocalStore(Store):
     def delete(self, archive: Archive) -> None:
         with self._counting:
             size = _size(self._path(archive))
-            super().delete(archive)
+            with self._blobs.releasing(self._path(archive)):
+                super().delete(archive)
             self._count(archive.job, -size)
 
     def shrink(self, job: str, size: int) -> None:

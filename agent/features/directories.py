@@ -17,6 +17,7 @@ from agent.directories.collector import COLLECT_S, Collector
 from agent.directories.fetcher import Fetcher
 from agent.directories.files import FileProvider
 from agent.directories.keeper import DirectoryKeeper
+from agent.directories.results import ResultServer
 from agent.directories.running import RunningCheckpoints
 from agent.directories.serve import PATH, ArchiveServer
 from agent.directories.shared import SharedStore
@@ -31,7 +32,10 @@ from agent.logs.lines import notice
 from agent.options import RuntimeKind
 from agent.repeat import repeat
 from agent.serve.listener import Route
+from agent.store.blobs import Blobs, Owner
+from agent.store.request import RESULTS_PATH
 from agent.supervision.output import SPOOL, Log, Spool
+from cluster.codec import RecordInvalid
 from cluster.kinds import NAME, digest
 from cluster.records import DesiredStatus, TaskStatus
 from cluster.records.logs import group_of
@@ -65,6 +69,7 @@ class JobDirectories(Feature):
         self._copies = copies.CopyServer(
             keeper=bundles, store=of_others, collector=self._collectors[1], audit=context.audit, log=log
         )
+        self._results = ResultServer(fetcher=fetcher, copies=self._copies, audit=context.audit, log=log)
         self._files = FileProvider(bundles, folder.path, lambda: options.confine, options.job_data_wait_s)
         self._running = RunningCheckpoints(
             keeper=bundles,
@@ -87,6 +92,8 @@ class JobDirectories(Feature):
             links_inputs=options.runtime is RuntimeKind.DOCKER or options.confine,
             is_stopping=partial(_is_stopping, agent),
             make_room=self._make_room,
+            owner=self._owner,
+            drop_unused=self._drop_unused,
             tell=partial(_tell, folder.path),
             finished=agent.look_at,
             nursery=context.nursery,
@@ -102,7 +109,8 @@ class JobDirectories(Feature):
     @classmethod
     async def open(cls, context: Context) -> Self:
         bytes_max = context.options.kept_job_bytes_max
-        return cls(context, *await trio.to_thread.run_sync(_open_stores, context.folder.path, bytes_max))
+        stores = partial(_open_stores, context.folder.path, bytes_max, context.feature(Store).keeper.blobs)
+        return cls(context, *await trio.to_thread.run_sync(stores))
 
     async def run(self) -> None:
         failed = partial(self.context.log.warning, "job.data_not_collected")
@@ -124,6 +132,18 @@ class JobDirectories(Feature):
             await self._copies.give_way(size)
         return await self._collectors[0].make_room(size, team)
 
+    async def _owner(self, team: str) -> Owner:
+        """An output is saved even while its team's quota cannot be read."""
+        with trio.move_on_after(COLLECT_WAIT_S), suppress(JournalError, RecordInvalid):
+            return await self._bundles.owner(team)
+        return Owner(team)
+
+    async def _drop_unused(self) -> None:
+        with suppress(JournalError, OSError):
+            await self._bundles.collect(is_urgent=True)
+            for collector in self._collectors[:2]:
+                await collector.collect()
+
     def is_fetching_for(self, task: str) -> bool:
         return self._keeper.is_fetching_for(task)
 
@@ -131,6 +151,7 @@ class JobDirectories(Feature):
         return {
             PATH: Route(self._server.respond, roles=None),
             copies.PATH: Route(self._copies.respond, roles=None),
+            RESULTS_PATH: Route(self._results.respond, roles=None),
         }
 
     def before_write(self, local: LocalTask) -> None:
@@ -150,11 +171,11 @@ class JobDirectories(Feature):
         await self._keeper.leave(local)
 
 
-def _open_stores(folder: Path, bytes_max: int) -> tuple[LocalStore, LocalStore]:
+def _open_stores(folder: Path, bytes_max: int, blobs: Blobs) -> tuple[LocalStore, LocalStore]:
     try:
         remove(folder / SCRATCH)
         (folder / SCRATCH).mkdir(0o700, exist_ok=True)
-        return LocalStore(folder / ARCHIVES, bytes_max), LocalStore(folder / COPIES, bytes_max)
+        return LocalStore(folder / ARCHIVES, bytes_max, blobs), LocalStore(folder / COPIES, bytes_max, blobs)
     except OSError as error:
         raise FolderError(f"agent directory {folder} cannot be used: {error.strerror}") from error
 

@@ -8,6 +8,7 @@ from typing import Self
 
 from agent.docker.api import DockerApi, DockerError
 from agent.features import Context, Feature
+from agent.features.store import Store
 from agent.repeat import repeat
 from agent.serve.listener import Route
 from cluster.containers.images import KEEPS_IMAGES
@@ -18,13 +19,15 @@ COLLECT_S = 600.0
 class BuiltImages(Feature):
     def __init__(self, context: Context, engine: DockerApi) -> None:
         from agent.images.fetcher import Fetcher
+        from agent.images.layers import Layers
         from agent.images.serve import PATH, ImageServer
         from agent.images.store import ImageStore
 
         super().__init__(context)
         store, agent, access = ImageStore(engine, context.folder.path), context.agent, context.access
-        self.fetcher = Fetcher(store, context.journal, agent.cluster, agent.instance, access, context.log)
-        server = ImageServer(store, agent.instance, context.audit, secure=access is not None)
+        layers = Layers(store, context.feature(Store).keeper.bundles)
+        self.fetcher = Fetcher(layers, context.journal, agent.cluster, agent.instance, access, context.log)
+        server = ImageServer(layers, agent.instance, context.audit, secure=access is not None)
         self._routes = {PATH: Route(server.respond, roles=None)}
 
     @classmethod
@@ -33,7 +36,7 @@ class BuiltImages(Feature):
 
     async def run(self) -> None:
         failed = partial(self.context.log.warning, "images.not_collected")
-        await repeat(self.fetcher.store.collect, COLLECT_S, DockerError, failed)
+        await repeat(self.fetcher.layers.images.collect, COLLECT_S, DockerError, failed)
 
     def attributes(self) -> Mapping[str, str]:
         return {KEEPS_IMAGES: ""}

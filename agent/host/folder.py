@@ -9,6 +9,7 @@
 ``redo/``                               recent writes, for after a power loss
 ``trash/``                              large directories of removed tasks, until they are deleted
 ``ballast/``                            room set aside for the journal (``agent.decide.ballast``)
+``store/``                              content by team and SHA-256 (``agent.store``)
 ``jobs/``, ``fetched/``                 jobs' outputs and checkpoints (``agent.directories``)
 ``job-copies/``                        the results of other machines
 ``fetcher/``                            what fetches a container's files (``agent.mesos.kit``)

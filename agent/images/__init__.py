@@ -2,6 +2,7 @@
 
 * ``archive``: checks an image that was received, before the engine sees it.
 * ``store``: the images in this machine's engine.
+* ``layers``: their way through ``agent.store``.
 * ``serve``, ``client``: the agent's port.
 * ``fetcher``: gets what a task needs from other agents.
 """

@@ -1,4 +1,4 @@
-"""Checks what `docker save` wrote against the name that it is said to have.
+"""Checks an image against the name that it is said to have.
 
 Agents do not trust each other, and an engine that loads an archive takes every image in it, under whatever
 names it gives: ``postgres:17``, say. So the engine gets a new archive, with one image and one name. Its
@@ -15,15 +15,18 @@ import json
 import posixpath
 import tarfile
 import zlib
-from collections.abc import Iterator, Mapping
-from typing import IO, Any, cast
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import IO, Any, NamedTuple
 
+from agent.store.blobs import hashed
+from agent.store.manifest import Entry, Manifest
+from agent.store.tars import TarReader
+from agent.store.transfer import copy_checked
 from cluster.containers.images import content_digest, how_it_runs
 
 JSON_BYTES_MAX = 4 << 20
 ENTRIES_MAX = 10_000
-HEADERS_BYTES_MAX = 16 << 20
-"""Of all entries together. ``tarfile`` reads a header into memory, however long it claims to be."""
 LAYERS_MAX = 128
 """The engine's own limit."""
 IMAGE_BYTES_MAX = 64 << 30
@@ -49,31 +52,68 @@ class ImageError(Exception):
     """An image cannot be sent, received or kept; the text says why."""
 
 
-def checked(file: IO[bytes], image: str) -> Iterator[bytes]:
+class Parts(NamedTuple):
+    """An image as files. Functions that read them block, and raise ``ImageError`` and ``OSError``."""
+
+    config: IO[bytes]
+    layers: Sequence[IO[bytes]]
+
+    def manifest(self) -> Manifest:
+        """Return it as a bundle of the store: the configuration, then each layer."""
+        with _as_invalid():
+            files = enumerate((self.config, *self.layers))
+            return Manifest.of([hashed(file, b"%d" % number) for number, file in files])
+
+    def open(self, entry: Entry) -> IO[bytes]:
+        file = (self.config, *self.layers)[int(entry.path)]
+        file.seek(0)
+        return file
+
+    def copy(self, entry: Entry, target: IO[bytes]) -> None:
+        copy_checked(self.open(entry), target, entry)
+
+
+def parts_of(saved: IO[bytes]) -> Parts:
+    """Find them in what `docker save` wrote."""
+    with _as_invalid():
+        saved.seek(0)
+        tar = TarReader(saved, entries_max=ENTRIES_MAX, seeks=True)
+        members = {posixpath.normpath(member.name): member for member in tar}
+
+        def opened(name: str) -> IO[bytes]:
+            return tar.content(_regular(members, name))
+
+        [manifest] = json.loads(opened("manifest.json").read(JSON_BYTES_MAX))
+        check_layers(len(paths := manifest["Layers"] or ()))
+        return Parts(opened(manifest["Config"]), [opened(path) for path in paths])
+
+
+def check_layers(count: int) -> None:
+    if count > LAYERS_MAX:
+        raise ImageError(f"it has more than {LAYERS_MAX} layers")
+
+
+def checked(parts: Parts, image: str) -> Iterator[bytes]:
     """Yield the pieces of an archive that has only this image. Raises ``ImageError`` before the first."""
+    with _as_invalid():
+        config = _covered(json.loads(parts.config.read(JSON_BYTES_MAX)))
+        platform, digests = f"{config['os']}/{config['architecture']}", config["rootfs"]["diff_ids"]
+        is_named_so = content_digest(platform, digests, config["config"]) == image.rpartition(":")[2]
+        if not is_named_so or list(_digests(parts.layers)) != digests:
+            raise ImageError("its content does not match its name")
+        names = [f"{index}.tar" for index in range(len(parts.layers))]
+        listed = [{"Config": "config.json", "RepoTags": [image], "Layers": names}]
+        yield from _entry("manifest.json", io.BytesIO(json.dumps(listed).encode()))
+        yield from _entry("config.json", io.BytesIO(json.dumps(config).encode()))
+        for name, layer in zip(names, parts.layers, strict=True):
+            yield from _entry(name, layer)
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+@contextmanager
+def _as_invalid() -> Iterator[None]:
     try:
-        members = _members(file)
-        with tarfile.open(fileobj=file, mode="r:") as tar:
-
-            def opened(name: str) -> IO[bytes]:
-                return cast("IO[bytes]", tar.extractfile(_regular(members, name)))
-
-            [manifest] = json.loads(opened("manifest.json").read(JSON_BYTES_MAX))
-            config = _covered(json.loads(opened(manifest["Config"]).read(JSON_BYTES_MAX)))
-            platform, digests = f"{config['os']}/{config['architecture']}", config["rootfs"]["diff_ids"]
-            if len(paths := manifest["Layers"] or ()) > LAYERS_MAX:
-                raise ImageError(f"it has more than {LAYERS_MAX} layers")
-            layers = [opened(path) for path in paths]
-            is_named_so = content_digest(platform, digests, config["config"]) == image.rpartition(":")[2]
-            if not is_named_so or list(_digests(layers)) != digests:
-                raise ImageError("its content does not match its name")
-            names = [f"{index}.tar" for index in range(len(layers))]
-            listed = [{"Config": "config.json", "RepoTags": [image], "Layers": names}]
-            yield from _entry("manifest.json", io.BytesIO(json.dumps(listed).encode()))
-            yield from _entry("config.json", io.BytesIO(json.dumps(config).encode()))
-            for name, layer in zip(names, layers, strict=True):
-                yield from _entry(name, layer)
-            yield bytes(2 * tarfile.BLOCKSIZE)
+        yield
     except _INVALID as error:
         raise ImageError(f"its archive is invalid: {str(error)[:200]}") from None
 
@@ -89,31 +129,6 @@ def _covered(config: Any) -> dict[str, Any]:
     }
 
 
-class _Headers:
-    """A file of which only so much may be read."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file, self._left = file, HEADERS_BYTES_MAX
-        self.seek, self.tell = file.seek, file.tell
-
-    def read(self, size: int) -> bytes:
-        if not 0 <= size <= self._left:
-            raise ImageError(f"its archive has more than {HEADERS_BYTES_MAX >> 20} MiB of headers")
-        self._left -= size
-        return self._file.read(size)
-
-
-def _members(file: IO[bytes]) -> dict[str, tarfile.TarInfo]:
-    members = {}
-    with tarfile.open(fileobj=cast("IO[bytes]", _Headers(file)), mode="r:") as tar:
-        for index, member in enumerate(tar):
-            if index >= ENTRIES_MAX:
-                raise ImageError(f"its archive has more than {ENTRIES_MAX} entries")
-            members[posixpath.normpath(member.name)] = member
-    file.seek(0)
-    return members
-
-
 def _regular(members: Mapping[str, tarfile.TarInfo], name: str) -> tarfile.TarInfo:
     """Return the entry that a name leads to. The engine writes a layer that is there twice as a link."""
     path = name
@@ -127,7 +142,7 @@ def _regular(members: Mapping[str, tarfile.TarInfo], name: str) -> tarfile.TarIn
     return member
 
 
-def _digests(layers: list[IO[bytes]]) -> Iterator[str]:
+def _digests(layers: Sequence[IO[bytes]]) -> Iterator[str]:
     """Yield those of the uncompressed layers."""
     size = 0
     for layer in layers:

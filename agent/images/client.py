@@ -14,6 +14,9 @@ from agent.images.archive import ImageError
 from agent.images.serve import PATH, ImageRequest, Operation
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import Kind
+from agent.store.client import asking
+from agent.store.manifest import StoreError
+from agent.store.transfer import End
 from agent.volumes.channel import Channel
 from agent.volumes.store import Receive, Send, VolumeError
 from journal.security.access import Access
@@ -36,6 +39,16 @@ class Keeper(Remote):
             if frame.kind is Kind.FAILED:
                 raise VolumeError(frame.data.decode("utf-8", "replace"))
         return frame.data == b"true"
+
+    @asynccontextmanager
+    async def transfer(self, operation: Operation, image: str) -> AsyncIterator[End]:
+        """For ``GET`` and ``PUT``."""
+        request = ImageRequest(operation=operation, instance=self.instance, image=image)
+        try:
+            async with asking(self, request, SILENT_S_MAX) as end:
+                yield end
+        except StoreError as error:
+            raise ImageError(str(error)) from None
 
     async def download(self, image: str, send: Send) -> None:
         async with self._open(Operation.EXPORT, image, SILENT_S_MAX) as (channel, timeout):

@@ -14,7 +14,8 @@ from agent.docker.api import DockerError
 from agent.docker.failures import Failed
 from agent.images.archive import ImageError
 from agent.images.client import Keeper, at_agent
-from agent.images.store import ImageStore
+from agent.images.layers import Layers
+from agent.images.serve import Operation
 from cluster.containers.images import keepers
 from journal.client import Journal
 from journal.errors import JournalError
@@ -27,7 +28,7 @@ ASKED_AT_ONCE = 16
 class Fetcher:
     """Of one agent."""
 
-    store: ImageStore
+    layers: Layers
     journal: Journal
     cluster: str
     instance: str
@@ -38,7 +39,7 @@ class Fetcher:
     async def fetch(self, image: str) -> None:
         """Have an image here. Raises ``Failed``, and ``DockerError`` if this machine's engine is away."""
         async with self._turns.setdefault(image, trio.Lock()):
-            if await self.store.has(image):
+            if await self.layers.images.has(image):
                 return
             failures: list[str] = []
             try:
@@ -47,7 +48,7 @@ class Fetcher:
                 raise Failed(f"CannotPullContainerError: the journal is unavailable: {error}") from None
             while keeper := await _first_with(image, others, failures):
                 try:
-                    await self.store.add(image, partial(keeper.download, image))
+                    await self._download(image, keeper)
                 except (ImageError, DockerError, OSError) as error:
                     failures.insert(0, f"from instance {keeper.instance}: {error}")
                 else:
@@ -58,6 +59,14 @@ class Fetcher:
             f"CannotPullContainerError: no reachable agent has the built image {image}{why};"
             " `synod apply` builds and sends it again"
         )
+
+    async def _download(self, image: str, keeper: Keeper) -> None:
+        try:
+            async with keeper.transfer(Operation.GET, image) as end:
+                await self.layers.receive(end, image)
+        except ImageError as error:
+            self.log.info("image.fetching_whole", image=image, source=keeper.instance, reason=str(error))
+            await self.layers.images.add(image, partial(keeper.download, image))
 
     async def _others(self, image: str) -> list[Keeper]:
         instances = await registered(self.journal, self.cluster)

@@ -12,8 +12,10 @@ from functools import partial
 
 from agent.docker.api import DockerError
 from agent.images.archive import ImageError
-from agent.images.store import ImageStore
+from agent.images.layers import Layers
 from agent.sessions.frames import Kind, numbered
+from agent.store.manifest import StoreError
+from agent.store.transfer import End
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster.codec import Record
@@ -28,12 +30,16 @@ PATH = "/image"
 
 class Operation(StrEnum):
     FIND = "find"
-    EXPORT = "export"
     RENEW = "renew"
+    GET = "get"
+    PUT = "put"
+    """These two go on as in ``agent.store.transfer``."""
+    EXPORT = "export"
     IMPORT = "import"
+    """These two pass all that `docker save` writes: for releases up to 735d3f7d, and past a full store."""
 
 
-_OF_AGENTS = (Operation.FIND, Operation.EXPORT)
+_OF_AGENTS = (Operation.FIND, Operation.GET, Operation.EXPORT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +65,7 @@ def why_not(role: Role | None, operation: Operation) -> str:
 class ImageServer:
     """Of one agent. ``secure``: it has an identity, and checks that of its callers."""
 
-    store: ImageStore
+    layers: Layers
     instance: str
     audit: Audit
     secure: bool
@@ -75,17 +81,22 @@ class ImageServer:
             raise Misdirected(f"this is the agent of instance {self.instance}")
 
     async def _serve(self, asked: ImageRequest, caller: Caller, channel: Channel) -> None:
-        image = asked.image
+        image, store, end = asked.image, self.layers.images, End(channel, Kind.OUTPUT)
         try:
             if asked.operation in (Operation.FIND, Operation.RENEW):
-                look = self.store.has if asked.operation is Operation.FIND else self.store.renew
+                look = store.has if asked.operation is Operation.FIND else store.renew
                 await channel.send(Kind.OUTPUT, json.dumps(await look(image)).encode())
             else:
                 self.audit.write(f"image.{asked.operation}", caller, image=image)
-                if asked.operation is Operation.EXPORT:
-                    await self.store.export(image, partial(channel.send, Kind.OUTPUT))
-                else:
-                    await self.store.add(image, channel.read_input)
+                match asked.operation:
+                    case Operation.GET:
+                        await self.layers.send(end, image)
+                    case Operation.PUT:
+                        await self.layers.receive(end, image)
+                    case Operation.EXPORT:
+                        await store.export(image, partial(channel.send, Kind.OUTPUT))
+                    case _:
+                        await store.add(image, channel.read_input)
             await channel.send_frames(numbered(Kind.EXIT, 0))
-        except (VolumeError, ImageError, DockerError, OSError) as error:
+        except (VolumeError, ImageError, StoreError, DockerError, OSError) as error:
             await channel.fail(error)

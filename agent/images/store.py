@@ -6,7 +6,7 @@ import shutil
 import tempfile
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import quote
@@ -14,7 +14,7 @@ from urllib.parse import quote
 import trio
 
 from agent.docker.api import DockerApi, DockerRefused
-from agent.images.archive import ImageError, checked
+from agent.images.archive import ImageError, Parts, checked, parts_of
 from agent.volumes.store import Send
 from cluster.containers.images import is_built
 
@@ -55,8 +55,9 @@ class ImageStore:
     async def export(self, image: str, send: Send) -> None:
         await self._api.save_image(image, send)
 
-    async def add(self, image: str, download: Callable[[Send], Awaitable[None]]) -> None:
-        """Load what ``download`` sends, if it is that image. Also raises ``ImageError`` and ``OSError``."""
+    @asynccontextmanager
+    async def spooled(self, download: Callable[[Send], Awaitable[None]]) -> AsyncIterator[Parts]:
+        """Enter with the parts of what ``download`` sends. Also raises ``ImageError`` and ``OSError``."""
         with tempfile.TemporaryFile(dir=self._folder) as file:
 
             def write(piece: bytes) -> None:
@@ -65,16 +66,24 @@ class ImageStore:
                 file.write(piece)
 
             await download(lambda piece: trio.to_thread.run_sync(write, piece))
-            file.seek(0)
-            archive = checked(file, image)
-            first = await trio.to_thread.run_sync(next, archive, b"")
+            yield await trio.to_thread.run_sync(parts_of, file)
 
-            async def pieces() -> AsyncIterator[bytes]:
-                yield first
-                while piece := await trio.to_thread.run_sync(next, archive, b""):
-                    yield piece
+    async def add(self, image: str, download: Callable[[Send], Awaitable[None]]) -> None:
+        """Load what ``download`` sends, which `docker save` wrote. Raises the same."""
+        async with self.spooled(download) as parts:
+            await self.load(image, parts)
 
-            await self._api.load_image(pieces())
+    async def load(self, image: str, parts: Parts) -> None:
+        """Give parts to the engine, if they are that image. Raises the same."""
+        archive = checked(parts, image)
+        first = await trio.to_thread.run_sync(next, archive, b"")
+
+        async def pieces() -> AsyncIterator[bytes]:
+            yield first
+            while piece := await trio.to_thread.run_sync(next, archive, b""):
+                yield piece
+
+        await self._api.load_image(pieces())
         if not await self.renew(image):
             raise ImageError("the engine did not load it")
 

@@ -6,29 +6,30 @@ Python's own filters are not in every 3.11, and resolve absolute paths, which a 
 
 from __future__ import annotations
 
+import bz2
 import gzip
+import lzma
 import os
 import stat
-import tarfile
 import zipfile
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import Protocol
+from typing import Any
+
+from agent.store.tars import Readable, TarReader
 
 TARS = (".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz2", ".tar.xz", ".txz")
 PIECE_BYTES = 1 << 16
 UNSYNCED_BYTES_MAX = 4 << 20
 """Pages that are not on disk yet count against the task's memory, and the kernel cannot always drop them."""
 LINK_BYTES_MAX = 4096
+_OPENERS: dict[bytes, Any] = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ": lzma.open, b"": open}
+"""By how a file begins: a tar's suffix is often wrong."""
 
 
 class Unfetchable(Exception):
     """The text says why, and never quotes a URI."""
-
-
-class Readable(Protocol):
-    def read(self, size: int, /) -> bytes: ...
 
 
 @dataclass(slots=True)
@@ -68,17 +69,18 @@ class Writer:
                 self.file(str(archive)[: -len(".gz")], source)
 
     def _tar(self, archive: Path) -> None:
-        with tarfile.open(archive) as tar:
-            while (entry := tar.next()) is not None:
-                tar.members.clear()  # type: ignore[attr-defined]  # or it keeps every entry in memory
+        with archive.open("rb") as file:
+            start = file.read(8)
+        with next(it for magic, it in _OPENERS.items() if start.startswith(magic))(archive, "rb") as file:
+            for entry in (tar := TarReader(file)):
                 if entry.isdir():
                     self._directory(entry.name)
                 elif entry.issym():
                     self._cleared(entry.name).symlink_to(entry.linkname)
                 elif entry.islnk():
                     os.link(self._inside(entry.linkname), self._cleared(entry.name), follow_symlinks=False)
-                elif entry.isreg() and (source := tar.extractfile(entry)):
-                    self.file(entry.name, source, entry.mode, entry.mtime)
+                elif entry.isreg():
+                    self.file(entry.name, tar.content(entry), entry.mode, entry.mtime)
                 else:
                     raise Unfetchable(f"{entry.name[:100]!r} is not a file, a directory or a link")
 

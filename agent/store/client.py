@@ -13,6 +13,7 @@ from agent.sessions.command import CannotRun
 from agent.sessions.frames import Kind
 from agent.store import transfer
 from agent.store.manifest import Entry, Manifest, StoreError
+from agent.volumes.channel import STALL_S_MAX
 from agent.volumes.store import VolumeError
 from cluster.codec import Record
 
@@ -22,11 +23,13 @@ class Away(StoreError):
 
 
 @asynccontextmanager
-async def asking(remote: Remote, request: Record) -> AsyncIterator[transfer.End]:
+async def asking(
+    remote: Remote, request: Record, silent_s_max: float = STALL_S_MAX
+) -> AsyncIterator[transfer.End]:
     """At the end, wait for the agent to say that it has succeeded."""
     try:
         async with remote.channel(request) as channel:
-            yield transfer.End(channel, Kind.INPUT)
+            yield transfer.End(channel, Kind.INPUT, silent_s_max)
             try:
                 await read_output(channel, None)
             except VolumeError as error:

@@ -17,15 +17,16 @@ import trio
 from agent.client.bulk import Remote
 from agent.client.instances import registered
 from agent.store import transfer
+from agent.store.blobs import Owner
 from agent.store.bundles import Bundles
 from agent.store.client import Away, asking, put
 from agent.store.manifest import Manifest, StoreError
-from agent.store.request import PATH, Name, Operation
+from agent.store.request import IMAGES, PATH, Name, Operation
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.kinds import Kind
 from cluster.records import ContainerInstance, InstanceStatus
-from cluster.records.bundles import BYTES_MAX_DEFAULT, Bundle
+from cluster.records.bundles import Bundle
 from cluster.records.shares import Share
 from cluster.storage.bundles import TRIED_MAX, ranked
 from journal.client import Journal
@@ -34,6 +35,8 @@ from journal.security.access import Access
 RETRY_S = 0.5
 CACHED_S = 86_400.0
 """How long files stay that no job needs, so that the next job need not send them again."""
+LAYERS_CACHED_S = 30 * CACHED_S
+"""The same for a service's last built image."""
 UNRECORDED_S = 120.0
 """How long a checkpoint waits for its record."""
 READ_KEYS_MAX = 500
@@ -50,7 +53,8 @@ class BundleKeeper:
         self, root: Path, journal: Journal, cluster: str, instance: str, access: Access | None
     ) -> None:
         self.journal, self.cluster, self.instance, self.access = journal, cluster, instance, access
-        self.bundles = Bundles(root, self._quota, partial(self.collect, is_urgent=True))
+        self.bundles = Bundles(root, self.owner, partial(self.collect, is_urgent=True))
+        self.blobs = self.bundles.blobs
         self.prefixes = Kind.BUNDLE.key(cluster), Kind.CHECKPOINT.key(cluster)
         self._turns: WeakValueDictionary[Name, trio.Lock] = WeakValueDictionary()
         self._failed_at: dict[str, float] = {}
@@ -59,16 +63,15 @@ class BundleKeeper:
         self._others: dict[str, ContainerInstance] = {}
         self._listed_at, self._listing = float("-inf"), trio.Lock()
 
-    async def _quota(self, team: str) -> int:
+    async def owner(self, team: str) -> Owner:
         record = await self.journal.get(Kind.SHARE.key(self.cluster, team)) if team else None
-        most = Share.unpack(record.value).files_bytes_max if record else None
-        return BYTES_MAX_DEFAULT if most is None else most
+        return Owner(team, Share.unpack(record.value).files_bytes_max if record else None)
 
     # -- transfers ------------------------------------------------------------------------
 
     async def receive(self, end: transfer.End, name: Name, *, is_kept: bool) -> Manifest:
         arriving = partial(self.bundles.arriving, name, is_kept=is_kept)
-        return await transfer.receive(end, arriving, partial(self.bundles.add, name.team))
+        return await transfer.receive(end, arriving, partial(self.blobs.add, name.team))
 
     async def fetch(
         self, name: Name, *, is_kept: bool = False, job: str = "", task: str = "", wait_s: float = 0.0
@@ -94,22 +97,23 @@ class BundleKeeper:
         records = (await self.journal.get_many(wanted)).records if wanted else ()
         known = {it: ContainerInstance.unpack(at.value) for it, at in zip(others, records, strict=True) if at}
         failure = StoreError("no machine has them any more")
-        for instance in self._likeliest(
-            it for it in known if known[it].status is not InstanceStatus.INACTIVE
-        ):
+        for instance in self.likeliest(it for it in known if known[it].status is not InstanceStatus.INACTIVE):
             remote = Remote.at(self.access, instance, known[instance].logs, PATH)
             try:
                 async with asking(remote, name.request(Operation.GET, instance, job, task)) as end:
                     manifest = await self.receive(end, name, is_kept=is_kept)
             except StoreError as error:
-                self._failed_at[instance] = trio.current_time()
+                self.note_failure(instance)
                 failure = failure if isinstance(failure, Away) else error
             else:
                 self._failed_at.pop(instance, None)
                 return manifest
         raise failure
 
-    def _likeliest(self, instances: Iterable[str]) -> list[str]:
+    def note_failure(self, instance: str) -> None:
+        self._failed_at[instance] = trio.current_time()
+
+    def likeliest(self, instances: Iterable[str]) -> list[str]:
         return sorted(instances, key=lambda instance: self._failed_at.get(instance, float("-inf")))
 
     async def pass_on(self, name: Name, manifest: Manifest, job: str, task: str) -> list[str]:
@@ -118,7 +122,7 @@ class BundleKeeper:
         async def send(instance: str, address: str) -> None:
             remote = Remote.at(self.access, instance, address, PATH)
             request = name.request(Operation.PUT, instance, job, task)
-            await put(remote, request, manifest, partial(self.bundles.copy, name.team))
+            await put(remote, request, manifest, partial(self.blobs.copy, name.team))
 
         # By task: the team's first machines are for its jobs' files.
         other = await self.to_another(task, send, pools_too=True)
@@ -135,7 +139,7 @@ class BundleKeeper:
                 self._listed_at = trio.current_time()
         others = self._others
         failure: StoreError | None = None
-        for instance in self._likeliest(ranked(rank_by, others.items(), pools_too=pools_too))[:TRIED_MAX]:
+        for instance in self.likeliest(ranked(rank_by, others.items(), pools_too=pools_too))[:TRIED_MAX]:
             began = trio.current_time()
             if began < self._shunned_until.get(instance, began):
                 failure = failure or Away(f"instance {instance} has not answered lately")
@@ -169,13 +173,14 @@ class BundleKeeper:
             if bundle is not None and _is_of(bundle, name) and self.instance in bundle.homes:
                 continue
             is_checkpoint = name.key.startswith(self.prefixes[1])
-            if not 0 <= now - used_at < (UNRECORDED_S if is_checkpoint else 0 if is_urgent else CACHED_S):
+            cached_s = 0 if is_urgent else LAYERS_CACHED_S if name.key.startswith(IMAGES) else CACHED_S
+            if not 0 <= now - used_at < (UNRECORDED_S if is_checkpoint else cached_s):
                 doomed[name] = used_at
         await self.bundles.drop(doomed)
 
     async def repair(self) -> None:
         """Fetch the damaged blobs of the bundles that this machine keeps."""
-        teams, self.bundles.damaged = self.bundles.damaged, set()
+        teams = self.blobs.take_damaged()
         try:
             names = [name for name in self.bundles.used_at if name.team in teams]
             for name, bundle in zip(names, await self._records(names), strict=True):
@@ -183,15 +188,18 @@ class BundleKeeper:
                     with self.bundles.using(name):
                         await self.fetch(name)
         except BaseException:
-            self.bundles.damaged |= teams
+            self.blobs.note_damage(teams)
             raise
 
     async def _records(self, names: Sequence[Name]) -> list[Bundle | None]:
         bundles: list[Bundle | None] = []
         for start in range(0, len(names), READ_KEYS_MAX):
             page = names[start : start + READ_KEYS_MAX]
-            records = (await self.journal.get_many([name.key for name in page])).records
-            for name, record in zip(page, records, strict=True):
+            wanted = [name.key for name in page if not name.key.startswith(IMAGES)]
+            records = (await self.journal.get_many(wanted)).records if wanted else ()
+            by_key = dict(zip(wanted, records, strict=True))
+            for name in page:
+                record = by_key.get(name.key)
                 try:
                     bundles.append(Bundle.unpack(record.value) if record else None)
                 except RecordInvalid:  # in doubt, it stays

@@ -12,6 +12,10 @@ from cluster.records.bundles import DIGEST, Bundle
 from cluster.records.jobs import Attempt, Job
 
 PATH = "/bundle"
+RESULTS_PATH = "/job-results"
+"""Takes ``COPY`` for a key of ``Kind.RESULTS``."""
+IMAGES = b"image:"
+"""Before the name of a built image, in place of a key: the engine keeps it, so its bundle has no record."""
 KEY_BYTES_MAX = 1024
 
 

@@ -65,7 +65,7 @@ class BundleServer:
                 elif asked.operation is Operation.COPY:
                     await self.keeper.fetch(name, is_kept=True)
                 elif manifest := await trio.to_thread.run_sync(bundles.whole, name):
-                    await transfer.send(end, manifest, partial(bundles.copy, name.team))
+                    await transfer.send(end, manifest, partial(bundles.blobs.copy, name.team))
                 else:
                     raise StoreError("it does not have them")
             await channel.send_frames(numbered(Kind.EXIT, 0))

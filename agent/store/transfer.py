@@ -36,13 +36,14 @@ class End(NamedTuple):
 
     channel: Channel
     kind: Kind
+    silent_s_max: float = STALL_S_MAX
 
     async def finish(self, data: bytes = b"") -> None:
         await self.channel.send(self.kind, data)
         await self.channel.send_frames(Frame(self.kind))
 
     async def piece(self) -> bytes:
-        frame = await self.channel.receive_within(STALL_S_MAX)
+        frame = await self.channel.receive_within(self.silent_s_max)
         if frame.kind is Kind.FAILED:
             raise StoreError(frame.data.decode(errors="replace"))
         return b"" if frame.kind is Kind.EXIT else frame.data

@@ -10,13 +10,14 @@ import os
 import stat
 import tarfile
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, NamedTuple, TypeVar, cast
 
 import trio
 
 from agent.host.folder import VOLUME_DATA
+from agent.store.tars import TarReader
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from journal.program.process import leaves
 
@@ -27,7 +28,7 @@ TOP = VOLUME_DATA
 PIECE_BYTES = 1024 * 1024
 """What passes between trio and the thread at a time: each passage waits for both to be scheduled."""
 TAR_BUFFER_BYTES = 32 * 1024
-"""Small, because ``tarfile`` copies its whole buffer at every read and write."""
+"""Small, because ``tarfile`` copies its whole buffer at every write."""
 DEPTH_MAX = 256
 """Directories within one another. Each takes an open file while it is packed."""
 
@@ -98,15 +99,12 @@ def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
 
 async def unpack(parent: Path, receive: Receive) -> None:
     """Unpack a stream into ``parent/data``, with owners and modes, and nothing outside of it."""
-    await _in_thread(lambda: extract(parent, cast(IO[bytes], Reader(receive)), lambda _member: None))
+    await _in_thread(lambda: extract(parent, TarReader(Reader(receive)), lambda _member: None))
 
 
-def extract(parent: Path, file: IO[bytes], check: Callable[[tarfile.TarInfo], None]) -> None:
+def extract(parent: Path, tar: TarReader, check: Callable[[tarfile.TarInfo], None]) -> None:
     """Do what ``unpack`` does, from a file. ``check`` may change an entry, or raise. Blocks."""
-    with tarfile.open(fileobj=file, mode="r|", bufsize=TAR_BUFFER_BYTES) as tar:
-        # The standard filters drop what a volume must keep; ``_confined`` checks the paths.
-        cast(Any, tar).extraction_filter = lambda member, _path: member
-        tar.extractall(parent, _confined(tar, parent.resolve(), check), numeric_owner=True)
+    tar.extract(str(parent), _confined(tar, parent.resolve(), check))
 
 
 async def checksum(receive: Receive) -> Checksum:
@@ -114,24 +112,15 @@ async def checksum(receive: Receive) -> Checksum:
 
     def run() -> Checksum:
         total = entries = size = 0
-        with _reading(receive) as tar:
-            while (member := tar.next()) is not None:
-                what = (
-                    member.name,
-                    member.type,
-                    member.uid,
-                    member.gid,
-                    member.mode & 0o7777,
-                    member.linkname,
-                )
-                modified = int(member.mtime) if member.isreg() else 0
-                digest = hashlib.sha256(ascii((what, modified, member.devmajor, member.devminor)).encode())
-                content = tar.extractfile(member) if member.isreg() else None
-                while content is not None and (piece := content.read(TAR_BUFFER_BYTES)):
-                    digest.update(piece)
-                total += int.from_bytes(digest.digest(), "big")
-                entries, size = entries + 1, size + member.size
-                cast(Any, tar).members.clear()  # it would remember every entry
+        for member in (tar := TarReader(Reader(receive))):
+            what = (member.name, member.type, member.uid, member.gid, member.mode & 0o7777, member.linkname)
+            modified = int(member.mtime) if member.isreg() else 0
+            digest = hashlib.sha256(ascii((what, modified, member.devmajor, member.devminor)).encode())
+            content = tar.content(member) if member.isreg() else None
+            while content is not None and (piece := content.read(TAR_BUFFER_BYTES)):
+                digest.update(piece)
+            total += int.from_bytes(digest.digest(), "big")
+            entries, size = entries + 1, size + member.size
         return Checksum(f"{total % (1 << 256):064x}", entries, size)
 
     return await _in_thread(run)
@@ -164,9 +153,12 @@ async def piped(export: Export, consume: Callable[[Receive], Awaitable[T]]) -> T
 
 
 def _confined(
-    tar: tarfile.TarFile, parent: Path, check: Callable[[tarfile.TarInfo], None]
+    tar: TarReader, parent: Path, check: Callable[[tarfile.TarInfo], None]
 ) -> Iterator[tarfile.TarInfo]:
-    """Yield the entries of a stream; raise ``VolumeError`` at one that would touch anything outside."""
+    """Yield the entries of a stream; raise ``VolumeError`` at one that would touch anything outside.
+
+    Links are made here. Where ``tarfile`` cannot make one, as on a full disk, it goes on without.
+    """
 
     def place(name: str) -> Path:
         parts = name.split("/")
@@ -181,17 +173,16 @@ def _confined(
         if os.path.lexists(path) and not (member.name == TOP and member.isdir()):
             raise VolumeError(f"the archive names {member.name[:200]!r} twice")
         if member.islnk():
-            source = place(member.linkname)
-            if source.is_symlink():  # tarfile would give the owner and mode to what it points at
-                os.link(source, path, follow_symlinks=False)
-                continue
-            if not source.exists():
+            if not os.path.lexists(source := place(member.linkname)):
                 raise VolumeError(f"the archive links to {member.linkname[:200]!r}, which it does not have")
-        yield member
-
-
-def _reading(receive: Receive) -> tarfile.TarFile:
-    return tarfile.open(fileobj=cast(IO[bytes], Reader(receive)), mode="r|", bufsize=TAR_BUFFER_BYTES)
+            os.link(source, path, follow_symlinks=False)
+        elif member.issym():
+            path.symlink_to(member.linkname)
+            if os.geteuid() == 0:
+                with suppress(OSError):  # as for files: a user namespace may lack the owner
+                    os.lchown(path, member.uid, member.gid)
+        else:
+            yield member
 
 
 async def _in_thread(run: Callable[[], T]) -> T:

@@ -10,7 +10,7 @@ import trio
 from agent.client.bulk import Remote
 from agent.store.client import Away, asking
 from agent.store.manifest import StoreError
-from agent.store.request import PATH, Name, Operation
+from agent.store.request import PATH, RESULTS_PATH, Name, Operation
 from cluster.records.bundles import Bundle
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.bundles import COPIES, TRIED_MAX, candidates, staying
@@ -81,7 +81,8 @@ async def is_lost(
 async def _copy(access: Access | None, view: InstanceView, key: bytes, bundle: Bundle) -> None:
     request = Name(key, bundle.team, bundle.digest).request(Operation.COPY, view.id)
     with trio.move_on_after(COPY_S_MAX):
-        async with asking(Remote.at(access, view.id, view.record.logs, PATH), request):
+        path = RESULTS_PATH if bundle.saved_on else PATH
+        async with asking(Remote.at(access, view.id, view.record.logs, path), request):
             return
     raise Away(f"instance {view.id} took too long")
 

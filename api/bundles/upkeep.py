@@ -51,7 +51,7 @@ class BundleUpkeep(Calling):
         in_use, expired = bundles.in_use(state, cluster) | bundles.resumable(state, cluster), {}
         for name, at in every.items():
             bundle = at.record
-            if name in in_use:
+            if name in in_use or (bundle.saved_on and bundle.job in state.jobs(cluster)):
                 if self._is_short(state, cluster, bundle):
                     self.runner.add((cluster, name.decode()), bundle.team)
             elif bundle.job or bundles.has_expired(bundle, context.now):

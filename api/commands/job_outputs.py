@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated
 
 from agent.client.reach import AgentAway
@@ -17,6 +17,7 @@ from api.commands.session import Json, Misused, Session
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
+from cluster.storage.bundles import results_name, results_of
 from cluster.syntax import index_sets
 
 PART_BYTES = 192 * 1024
@@ -81,7 +82,8 @@ class _Transfer:
 
     async def send(self, batch: Sequence[Source]) -> None:
         owner = self._registered(batch[0].instance)
-        copies = map(self._registered, dict.fromkeys(each.copy for each in batch if each.copy))
+        keepers = {copy: self._keepers(batch[0], copy) for copy in dict.fromkeys(it.copy for it in batch)}
+        copies = map(self._registered, dict.fromkeys(chain(*keepers.values())))
         holders = filter(None, (owner, *copies, *self._stand_ins(batch[0].instance)))
         for instance in sorted(holders, key=lambda it: not it.connected):
             pending = [each for each in batch if each not in self._sent]
@@ -93,9 +95,15 @@ class _Transfer:
                     self.away[instance.id] = str(error)
         gone = f"instance {batch[0].instance} {'no longer has it' if owner else 'was deregistered'}"
         for source in (each for each in batch if each not in self._sent):
-            unreachable = self.away.get(source.instance) or self.away.get(source.copy)
+            unreachable = next(filter(None, map(self.away.get, (source.instance, *keepers[source.copy]))), "")
             place = place_of(source.archive, self.count)
             await self.session.send({"place": place, "trouble": unreachable or gone, "lost": not unreachable})
+
+    def _keepers(self, source: Source, copy: str) -> list[str]:
+        """Return the instances that took the copies of its step which went to ``copy``, or came later."""
+        name = results_name(source.archive.step, source.instance, copy)
+        results = results_of(self.state, self.cluster, source.archive.job, name)
+        return [it for it in (copy, *(results.homes if results else ())) if it and it != source.instance]
 
     def _registered(self, instance: str) -> InstanceView | None:
         view = self.state.instance(self.cluster, instance)

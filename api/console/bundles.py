@@ -7,6 +7,7 @@ checks the files against their digest and the team's quota; nothing is stored he
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 
 import trio
@@ -25,7 +26,7 @@ from api.console import wire
 from api.console.inside import access_of
 from api.core.routes import Route, Visit
 from api.core.settings import FILES_PATH
-from cluster.codec import RecordInvalid
+from cluster.codec import Record, RecordInvalid
 from cluster.storage.bundles import files_key, files_of
 from journal.http import Reply
 
@@ -61,23 +62,33 @@ class Uploads:
             wire.require_room(self._open, user, OPEN_OF_USER_MAX, OPEN_MAX, "uploads of files")
             self._open[user] += 1
             try:
-                async with remote.channel(request) as agent:
-                    await _pass_frames(caller, agent)
+                await pass_transfer(caller, remote, request)
             finally:
                 self._open -= Counter([user])
         except (ApiError, AgentAway, CannotRun, VolumeError) as error:
             await caller.fail(error)
 
 
-async def _pass_frames(caller: Channel, agent: Channel) -> None:
-    """The two take turns (``agent.store.transfer``): an empty frame hands over."""
-    source, target = caller, agent
-    while True:
-        frame = await source.receive_within(STALL_S_MAX)
-        if frame.kind is Kind.FAILED:
-            raise VolumeError(frame.data.decode(errors="replace"))
-        await target.send_frames(frame)
-        if frame.kind is Kind.EXIT:
-            return
-        if not frame.data:
-            source, target = target, source
+async def pass_transfer(
+    caller: Channel,
+    remote: Remote,
+    request: Record,
+    count: Callable[[bytes], None] = lambda _data: None,
+    agent_silent_s_max: float = STALL_S_MAX,
+) -> None:
+    """The two take turns (``agent.store.transfer``): an empty frame hands over.
+
+    ``count`` gets all that is passed, and may raise. Raises ``AgentAway``, ``CannotRun`` and ``VolumeError``.
+    """
+    async with remote.channel(request) as agent:
+        source, target = caller, agent
+        while True:
+            frame = await source.receive_within(agent_silent_s_max if source is agent else STALL_S_MAX)
+            if frame.kind is Kind.FAILED:
+                raise VolumeError(frame.data.decode(errors="replace"))
+            count(frame.data)
+            await target.send_frames(frame)
+            if frame.kind is Kind.EXIT:
+                return
+            if not frame.data:
+                source, target = target, source

@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 
 import trio
 
+from agent.client.reach import AgentAway
 from agent.images.archive import IMAGE_BYTES_MAX, ImageError
-from agent.images.client import Keeper, at_agent
+from agent.images.client import SILENT_S_MAX, Keeper, at_agent
 from agent.images.serve import ImageRequest, Operation
 from agent.net.keepalive import notice_loss
+from agent.sessions.command import CannotRun
 from agent.sessions.frames import TO_AGENT, Kind, numbered
 from agent.volumes.archive import piped
 from agent.volumes.channel import Channel
@@ -25,6 +28,7 @@ from api.auth.policy.charging import denied
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, translate
 from api.console import wire
+from api.console.bundles import pass_transfer
 from api.console.inside import access_of
 from api.core.routes import Route, Visit
 from api.core.settings import IMAGE_PATH
@@ -59,8 +63,8 @@ class Images:
             return wire.answer({"instances": list(addresses)})
         with translate(RecordInvalid, invalid):
             asked = ImageRequest.unpack(request.body)
-        if asked.operation not in (Operation.RENEW, Operation.IMPORT):
-            raise invalid(f"operation: expected {Operation.RENEW} or {Operation.IMPORT}.")
+        if asked.operation not in (Operation.RENEW, Operation.PUT, Operation.IMPORT):
+            raise invalid(f"operation: expected {Operation.RENEW}, {Operation.PUT} or {Operation.IMPORT}.")
         if asked.image.partition(":")[0] != repository_of(family):
             raise invalid(f"An image of {family} is named {repository_of(family)}:DIGEST.")
         if asked.instance not in addresses:
@@ -78,6 +82,8 @@ class Images:
             wire.require_room(self._open, user, OPEN_OF_USER_MAX, OPEN_MAX, "images are being sent")
             self._open[user] += 1
             try:
+                if asked.operation is Operation.PUT:  # the agent's own last frame ends it
+                    return await pass_transfer(channel, keeper, asked, _counter(bytes_max), SILENT_S_MAX)
                 if asked.operation is Operation.RENEW:
                     await channel.send(
                         Kind.OUTPUT, json.dumps(await keeper.has(asked.image, renew=True)).encode()
@@ -87,18 +93,27 @@ class Images:
             finally:
                 self._open -= Counter([user])
             await channel.send_frames(numbered(Kind.EXIT, 0))
-        except (ApiError, ImageError, VolumeError) as error:
+        except (ApiError, ImageError, VolumeError, AgentAway, CannotRun) as error:
             await channel.fail(error)
 
 
 async def read_up_to(channel: Channel, bytes_max: int, send: Send) -> None:
     """Pass an upload on. Raises ``ImageError`` once it is too large."""
-    size = 0
+    count = _counter(bytes_max)
 
     async def counted(piece: bytes) -> None:
-        nonlocal size
-        if (size := size + len(piece)) > bytes_max:
-            raise ImageError(f"it is larger than {bytes_max >> 30} GiB: push it to a registry")
+        count(piece)
         await send(piece)
 
     await channel.read_input(counted)
+
+
+def _counter(bytes_max: int) -> Callable[[bytes], None]:
+    size = 0
+
+    def count(piece: bytes) -> None:
+        nonlocal size
+        if (size := size + len(piece)) > bytes_max:
+            raise ImageError(f"it is larger than {bytes_max >> 30} GiB: push it to a registry")
+
+    return count

@@ -11,7 +11,7 @@ from cluster.kinds import NAME
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 BYTES_MAX_DEFAULT = 10 << 30
-"""Of one team's bundles on one machine."""
+"""Of one team's bundles on one machine, unless it has a quota."""
 
 
 class FilesUse(StrEnum):
@@ -43,10 +43,10 @@ class JobFiles(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bundle(Record):
-    """A job's files, or the checkpoint that a running task was last seen with."""
+    """A job's files, the checkpoint that a running task was last seen with, or some of a step's results."""
 
     digest: str
-    """Of its manifest."""
+    """Of its manifest. That of results changes whenever there are more."""
     team: str = ""
     homes: tuple[str, ...] = ()
     """The instances that may be sent it."""
@@ -59,7 +59,9 @@ class Bundle(Record):
     step: str = ""
     index: int = 0
     attempt: int = 0
-    """These four are of a checkpoint's task."""
+    """These four are of a checkpoint's task. Results have the first two."""
+    saved_on: tuple[str, ...] = ()
+    """Of results: the ``instance`` and the ``output_copy`` of their attempts."""
 
     def problem(self) -> str | None:
         if not all(map(NAME.fullmatch, (self.team or "-", *self.homes, *self.copies))) or self.index < 0:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from cluster.kinds import Kind, digest
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.bundles import Bundle
-from cluster.records.jobs import Job, JobState
+from cluster.records.jobs import Attempt, Job, JobState
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import At, ClusterState
 from cluster.state.jobs import status_of
@@ -37,6 +37,31 @@ def files_of(state: ClusterState, cluster: str, team: str, manifest: str) -> At[
     return state.records(Kind.BUNDLE, cluster, team_id(team)).get(manifest)
 
 
+def results_name(step: str, instance: str, copy: str) -> str:
+    return digest(f"{step} {instance} {copy}")[:32]
+
+
+def results_of(state: ClusterState, cluster: str, job: str, name: str) -> Bundle | None:
+    at = state.records(Kind.RESULTS, cluster, job).get(name)
+    return at.record if at else None
+
+
+def with_result(known: Bundle | None, job: str, team: str, attempt: Attempt) -> Bundle:
+    """Return the record that also stands for an attempt's output. Only its two machines have that."""
+    saved_on = attempt.instance, attempt.output_copy
+    copies = tuple(filter(None, saved_on))
+    homes = tuple(dict.fromkeys((*copies, *(known.homes if known else ()))))
+    return Bundle(
+        digest=digest(attempt.task),
+        team=team,
+        homes=homes,
+        copies=copies,
+        job=job,
+        step=attempt.step,
+        saved_on=saved_on,
+    )
+
+
 def ranked(team: str, instances: Iterable[tuple[str, ContainerInstance]], *, pools_too: bool) -> list[str]:
     """Return the instances that can keep a team's bundles, the best first.
 
@@ -54,7 +79,8 @@ def ranked(team: str, instances: Iterable[tuple[str, ContainerInstance]], *, poo
 def candidates(state: ClusterState, cluster: str, bundle: Bundle) -> list[str]:
     """Return the connected instances that can keep a bundle, the best first."""
     views = (view for view in state.instances_with(cluster, KEEPS_FILES) if view.connected)
-    return ranked(bundle.team, ((view.id, view.record) for view in views), pools_too=bool(bundle.job))
+    is_checkpoint = bool(bundle.job) and not bundle.saved_on
+    return ranked(bundle.team, ((view.id, view.record) for view in views), pools_too=is_checkpoint)
 
 
 def staying(state: ClusterState, cluster: str, bundle: Bundle, excused: Collection[str] = ()) -> list[str]:
@@ -66,7 +92,7 @@ def staying(state: ClusterState, cluster: str, bundle: Bundle, excused: Collecti
 
 def all_of(state: ClusterState, cluster: str) -> Iterator[tuple[bytes, At[Bundle]]]:
     """Yield a cluster's bundles, each after its key."""
-    for kind in (Kind.BUNDLE, Kind.CHECKPOINT):
+    for kind in (Kind.BUNDLE, Kind.CHECKPOINT, Kind.RESULTS):
         for names, at in state.records_below(kind, cluster):
             yield kind.key(*names), at
 

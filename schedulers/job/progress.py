@@ -27,6 +27,7 @@ from cluster.records.jobs import (
 from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.records.usage import Usage, by_month
 from cluster.state import ClusterState, JobView, TaskView
+from cluster.storage.bundles import KEEPS_FILES, results_name, results_of, with_result
 from cluster.syntax.index_sets import below, lowest, unpacked
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, relays, room
@@ -36,7 +37,7 @@ from schedulers.job.steps import Ended, StepDraft
 from schedulers.losses import UNREACHABLE_S_MAX, Absences
 
 GPU = "GPU"
-SETTLING_OPERATIONS = 13
+SETTLING_OPERATIONS = 14
 """The most that the end of one attempt takes."""
 
 
@@ -51,6 +52,8 @@ class Progress:
         self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in steps_to_decide(view)}
         self.did: Counter[str] = Counter()
         self._data: dict[str, JobData] = {}
+        self._results: dict[tuple[str, str, str], Attempt] = {}
+        """The last of this round for each step and pair of machines."""
         self._failures = sum(step.failures for step in self.steps.values())
         for attempt in (at.record for at in view.open.values()):
             if (step := self.steps.get(attempt.step)) and attempt.index < step.step.count:
@@ -301,8 +304,20 @@ class Progress:
             step.record = replace(step.record, suspects=avoid.noted(step.record.suspects, attempt, self._now))
         if attempt.outcome is Outcome.SUCCEEDED and attempt.output_bytes:
             step.record = replace(step.record, outputs=step.record.outputs + 1)
+            if task is not None and task.task.job is not None and task.task.job.is_result:
+                self._note_result(attempt)
         if attempt.output_bytes or attempt.checkpoint_bytes:
             self._note_data(attempt)
+
+    def _note_result(self, attempt: Attempt) -> None:
+        """Have a record say where it is, so that a lost copy is replaced."""
+        instance = self._state.instance(self._view.cluster, attempt.instance)
+        about = instance.attributes if instance else {}
+        is_on_its_disk = KEEPS_FILES in about and about.get(JOB_DIRECTORIES.attribute) != SHARED_DIRECTORIES
+        if attempt.output_copy or is_on_its_disk:
+            place = attempt.step, attempt.instance, attempt.output_copy
+            self._into.spend(place not in self._results)
+            self._results[place] = attempt
 
     def _note_data(self, attempt: Attempt) -> None:
         """Keep a pool from giving up the machine."""
@@ -486,13 +501,20 @@ class Progress:
         self.status = replace(self.status, state=state, ended_at=self._now, reason=reason)
 
     def records(self) -> list[Offer]:
-        """Return the offers that write the steps that have changed."""
+        """Return the offers that write the steps that have changed, and where new results are."""
         view, changed = self._view, ((name, step, step.progress()) for name, step in self.steps.items())
-        return [
+        steps = [
             Offer((Put(Kind.STEP.key(view.cluster, view.id, name), progress.pack()),))
             for name, step, progress in changed
             if progress is not step.stored and progress != step.stored
         ]
+        return steps + [self._with_result(results_name(*at), it) for at, it in self._results.items()]
+
+    def _with_result(self, name: str, attempt: Attempt) -> Offer:
+        view = self._view
+        known = results_of(self._state, view.cluster, view.id, name)
+        results = with_result(known, view.id, view.job.team, attempt)
+        return Offer((Put(Kind.RESULTS.key(view.cluster, view.id, name), results.pack()),))
 
 
 def _failures(count: int) -> str:

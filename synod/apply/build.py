@@ -10,14 +10,20 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import uuid
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 
 import trio
 
-from agent.images.archive import PIECE_BYTES, ImageError
+from agent.decide.disk import BYTES
+from agent.images.archive import PIECE_BYTES, ImageError, Parts, parts_of
 from agent.images.client import Keeper
+from agent.images.serve import Operation
+from agent.store import transfer
+from agent.store.manifest import Entry, Manifest
 from agent.volumes.archive import piped
 from agent.volumes.store import Send
 from api.compose.builds import Build
@@ -79,22 +85,59 @@ async def send_image(image: str, keepers: Sequence[Keeper], say: Callable[[str],
     Raises ``ImageError`` if there is none.
     """
     copies, failures = 0, []
-    for keeper in keepers:
-        try:
-            if not await keeper.has(image, renew=True):
-                say(
-                    f"sending {image.partition(':')[0].removeprefix(BUILT)} to instance {keeper.instance[:8]}"
-                )
-                await piped(partial(_save, image), partial(keeper.upload, image))
-        except ImageError as error:
-            failures.append(str(error))
-        else:
-            copies += 1
-        if copies == COPIES:
-            return []
+    with ExitStack() as files:
+        upload = _Upload(image, files, say)
+        for keeper in keepers:
+            try:
+                if not await keeper.has(image, renew=True):
+                    await upload.send_to(keeper)
+            except ImageError as error:
+                failures.append(str(error))
+            else:
+                copies += 1
+            if copies == COPIES:
+                return []
     if not copies:
         raise ImageError(f"no agent took the image: {failures[0]}")
     return failures
+
+
+class _Upload:
+    """Of one image."""
+
+    def __init__(self, image: str, files: ExitStack, say: Callable[[str], None]) -> None:
+        self._image, self._files, self._say = image, files, say
+        self._saved: tuple[Parts, Manifest] | None = None
+
+    async def send_to(self, keeper: Keeper) -> None:
+        """Send the layers that an agent lacks; failing that, as to an earlier release, the whole image."""
+        image = self._image
+        what = f"sending {image.partition(':')[0].removeprefix(BUILT)} to instance {keeper.instance[:8]}"
+        try:
+            parts, manifest = self._saved = self._saved or await self._save()
+
+            def announce(missing: Sequence[Entry]) -> None:
+                sent, whole = (BYTES.shown(sum(it.size for it in some)) for some in (missing, manifest.blobs))
+                self._say(f"{what}: {whole}" if sent == whole else f"{what}: {sent} of {whole}")
+
+            async with keeper.transfer(Operation.PUT, image) as end:
+                await transfer.send(end, manifest, parts.copy, announce)
+        except (ImageError, OSError):  # or there is no room for a temporary file
+            self._say(f"{what}, in one piece")
+            await piped(partial(_save, image), partial(keeper.upload, image))
+
+    async def _save(self) -> tuple[Parts, Manifest]:
+        with ExitStack() as files:
+            file = files.enter_context(tempfile.TemporaryFile())
+
+            async def write(piece: bytes) -> None:
+                await trio.lowlevel.checkpoint()
+                file.write(piece)
+
+            await _save(self._image, write)
+            saved = (parts := parts_of(file)), parts.manifest()
+            self._files.push(files.pop_all())
+        return saved
 
 
 async def _save(image: str, send: Send) -> None:

@@ -154,7 +154,8 @@ ASSIGNABLE = {
     *("self._retention.rules", "queue.given_up_at", "self._absences[-1].until"),
     *("self._earlier.totals", "left.amounts", "tally.kept_at", "gauge.owed"),
     *("self._last.kept_at", "known.counted", "known.volume", "known.size"),
-    *("watched.saved", "watched.due_at", "used.peak_bytes", "self.bundles.damaged"),
+    *("watched.saved", "watched.due_at", "used.peak_bytes"),
+    *("pax_headers", "self._file.header_left"),
 }
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 import pytest
 import trio.testing
 
-from agent.images.archive import LAYERS_MAX, ImageError, checked
+from agent.images.archive import LAYERS_MAX, ImageError, checked, parts_of
 from agent.images.serve import Operation, why_not
 from agent.images.store import BUILDS_KEPT, outdated
 from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
@@ -84,7 +84,7 @@ def linked(target, kind=tarfile.SYMTYPE):
     ],
 )
 def test_the_engine_gets_one_image_under_one_name_and_only_what_that_covers(changed):
-    with tarfile.open(fileobj=io.BytesIO(b"".join(checked(archive(**changed), IMAGE)))) as tar:
+    with tarfile.open(fileobj=io.BytesIO(b"".join(checked(parts_of(archive(**changed)), IMAGE)))) as tar:
         assert all(entry.isreg() for entry in tar)
         files = {entry.name: tar.extractfile(entry).read() for entry in tar}
     assert json.loads(files.pop("manifest.json")) == [
@@ -117,21 +117,20 @@ def test_the_engine_gets_one_image_under_one_name_and_only_what_that_covers(chan
 )
 def test_another_content_is_refused_before_the_first_piece(changed, error):
     with pytest.raises(ImageError, match=error):
-        next(checked(archive(**changed), IMAGE))
+        next(checked(parts_of(archive(**changed)), IMAGE))
 
 
 @pytest.mark.parametrize(
     ("limit", "value", "error"),
     [
         ("IMAGE_BYTES_MAX", 4, "larger than"),
-        ("HEADERS_BYTES_MAX", 5000, "headers"),
         ("ENTRIES_MAX", 3, "entries"),
     ],
 )
 def test_an_archive_past_a_limit_is_refused(limit, value, error, monkeypatch):
     monkeypatch.setattr(f"agent.images.archive.{limit}", value)
     with pytest.raises(ImageError, match=error):
-        next(checked(archive(headers={"comment": "x" * 5000}), IMAGE))
+        next(checked(parts_of(archive()), IMAGE))
 
 
 def test_a_damaged_archive_is_passed_on_or_refused():
@@ -140,7 +139,7 @@ def test_a_damaged_archive_is_passed_on_or_refused():
         data = bytearray(whole[: rng.choice([len(whole), rng.randrange(1, 4096)])])
         data[rng.randrange(min(len(data), 4096))] = rng.randrange(256)
         with suppress(ImageError):
-            assert b"postgres" not in b"".join(checked(io.BytesIO(data), IMAGE))
+            assert b"postgres" not in b"".join(checked(parts_of(io.BytesIO(data)), IMAGE))
 
 
 def test_a_name_ignores_what_engines_write_differently():
@@ -168,7 +167,9 @@ def test_only_operators_and_the_api_add_images_and_agents_read_them():
     allowed = {(role, each) for role in (*Role, None) for each in Operation if not why_not(role, each)}
     assert allowed == {(Role.OPERATOR, each) for each in Operation} | {
         (Role.API, Operation.RENEW),
+        (Role.API, Operation.PUT),
         (Role.API, Operation.IMPORT),
+        (Role.AGENT, Operation.GET),
         (Role.AGENT, Operation.FIND),
         (Role.AGENT, Operation.EXPORT),
     }

@@ -23,7 +23,7 @@ from agent.directories.client import download
 from agent.directories.model import Archive, ArchiveRequest, Content, Source
 from agent.logs.lines import Lines
 from agent.main import AgentOptions, registration_of
-from agent.store.bundles import hashed
+from agent.store.blobs import hashed
 from agent.store.client import put
 from agent.store.manifest import Manifest, StoreError
 from cluster import keys

@@ -17,8 +17,9 @@ import pytest
 from agent.directories import archives
 from agent.directories.archives import Invalid, Use, pack, unpack
 from agent.directories.model import Archive, Content
-from agent.directories.store import Full, LocalStore
+from agent.directories.store import Full
 from agent.host.trees import remove
+from tests.support.agent.stores import local_store
 
 
 def packed(directory, bytes_max=1 << 20):
@@ -135,7 +136,7 @@ def test_a_tree_of_any_depth_is_removed(source):
 
 def test_an_archive_is_synced_before_it_has_its_name_and_counts_against_the_limit(tmp_path, monkeypatch):
     first, second = (Archive("job", "step", index, 1, Content.OUTPUT) for index in (0, 1))
-    store, synced = LocalStore(tmp_path, 10), []
+    store, synced = local_store(tmp_path, 10), []
     monkeypatch.setattr(
         os, "fsync", lambda handle: synced.append(os.path.realpath(f"/proc/self/fd/{handle}"))
     )
@@ -143,7 +144,7 @@ def test_an_archive_is_synced_before_it_has_its_name_and_counts_against_the_limi
     assert ".partial-" in synced[0]
     assert synced[1:4] == [str(tmp_path / "job/step"), str(tmp_path / "job"), str(tmp_path)]
     (tmp_path / "job/step/.partial-x").write_bytes(b"1")
-    store = LocalStore(tmp_path, 10)
+    store = local_store(tmp_path, 10)
     store.save(first, lambda file: file.write(b"123456"))
     with pytest.raises(Full):
         store.save(second, lambda file: file.write(b"12345"))

@@ -7,7 +7,7 @@ import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -24,8 +24,8 @@ from agent.directories.room import spare_bytes
 from agent.directories.serve import ArchiveServer
 from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
-from agent.directories.store import LocalStore
 from agent.host import job_directories
+from agent.store.blobs import Owner
 from agent.store.client import Away
 from agent.store.keeper import SHUNNED_S, BundleKeeper
 from agent.volumes.channel import Channel
@@ -46,6 +46,7 @@ from tests.agent.directories.driven import CLUSTER
 from tests.agent.directories.test_records import record, submit
 from tests.agent.world import world
 from tests.support.agent.processes import local_task
+from tests.support.agent.stores import local_store
 from tests.support.waiting import DEADLINE_S, eventually
 
 ARCHIVE = Archive("j", "a", 0, 1, Content.OUTPUT)
@@ -74,7 +75,7 @@ def mount(tmp_path):
 @asynccontextmanager
 async def keeping(folder, shared=None, *, wait_s=0.0, kept_max=100 * MIB):
     async with world(folder) as here, trio.open_nursery() as nursery:
-        store, log = LocalStore(folder / "jobs", kept_max), get_logger()
+        store, log = local_store(folder / "jobs", kept_max), get_logger()
         (scratch := folder / "scratch").mkdir()
         await submit(here.journal)
         yield (
@@ -91,6 +92,8 @@ async def keeping(folder, shared=None, *, wait_s=0.0, kept_max=100 * MIB):
                 links_inputs=True,
                 is_stopping=lambda _task: False,
                 make_room=Collector(here.journal, CLUSTER, store, log).make_room,
+                owner=AsyncMock(side_effect=Owner),
+                drop_unused=AsyncMock(),
                 tell=Mock(),
                 finished=Mock(),
                 nursery=nursery,
@@ -162,7 +165,7 @@ async def test_a_hung_mount_takes_few_threads_and_is_used_again_when_it_answers(
     assert mount.blocked <= 2 * THREADS
 
     # Another agent is not told that the archive is missing.
-    server = ArchiveServer(Mock(), CLUSTER, [LocalStore(tmp_path, 1)], shared, Mock(), secure=False)
+    server = ArchiveServer(Mock(), CLUSTER, [local_store(tmp_path, 1)], shared, Mock(), secure=False)
     ours, theirs = memory_stream_pair()
     asked = ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)])
     await server._serve(asked, Mock(), Channel(theirs, frozenset()))
@@ -272,7 +275,7 @@ async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, mo
 
 
 async def test_copies_of_results_give_way_only_as_far_as_the_disk_is_short(tmp_path, monkeypatch):
-    store = LocalStore(tmp_path / "copies", 100 * MIB)
+    store = local_store(tmp_path / "copies", 100 * MIB)
     for job, index in (("large", 0), ("large", 1), ("large", 2), ("small", 0)):
         store.save(ARCHIVE._replace(job=job, task_index=index), lambda file: file.write(bytes(MIB)))
     server = CopyServer(keeper=Mock(), store=store, collector=Mock(), audit=Mock(), log=get_logger())

@@ -9,7 +9,6 @@ import pytest
 from agent.directories.collector import Collector
 from agent.directories.model import Archive, ArchiveRequest, Content, is_needed
 from agent.directories.sources import Sources
-from agent.directories.store import LocalStore
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.kinds import Kind
@@ -18,6 +17,7 @@ from cluster.records.tasks import JobTask
 from journal.program.logs import get_logger
 from tests.agent.directories.driven import CLUSTER, step
 from tests.agent.world import world
+from tests.support.agent.stores import local_store
 
 OUTPUT, CHECKPOINT = Content.OUTPUT, Content.CHECKPOINT
 
@@ -63,7 +63,7 @@ async def test_inputs_are_those_of_the_newest_success(tmp_path, autojump_clock):
 
 async def test_only_what_can_never_count_again_is_deleted(tmp_path):
     async with world(tmp_path) as here:
-        journal, store = here.journal, LocalStore(tmp_path / "jobs", 100)
+        journal, store = here.journal, local_store(tmp_path / "jobs", 100)
         collector = Collector(journal, CLUSTER, store, get_logger())
         await submit(journal)
         await record(journal, 0, 1, Outcome.FAILED, checkpoint_bytes=1)
@@ -87,7 +87,7 @@ async def test_only_what_can_never_count_again_is_deleted(tmp_path):
 
 async def test_room_is_made_from_the_jobs_that_ended_first(tmp_path):
     async with world(tmp_path) as here:
-        store = LocalStore(tmp_path / "jobs", 3)
+        store = local_store(tmp_path / "jobs", 3)
         collector = Collector(here.journal, CLUSTER, store, get_logger())
         await submit(here.journal, "a-runs", state=JobState.RUNNING)
         await submit(here.journal, "b-late", state=JobState.FAILED, ended_at=2.0)
@@ -101,13 +101,13 @@ async def test_room_is_made_from_the_jobs_that_ended_first(tmp_path):
 
 async def test_room_is_made_by_the_team_that_holds_most(tmp_path):
     async with world(tmp_path) as here:
-        store = LocalStore(tmp_path / "jobs", 8)
+        store = local_store(tmp_path / "jobs", 8)
         await submit(here.journal, "modest", "a", state=JobState.SUCCEEDED, ended_at=1.0)
         await submit(here.journal, "ended", "b", state=JobState.SUCCEEDED, ended_at=2.0)
         await submit(here.journal, "runs", "b", state=JobState.RUNNING)
         for job, count in (("modest", 1), ("ended", 1), ("runs", 6)):
             save(store, *((index, 1, OUTPUT) for index in range(count)), job=job)
-        store = LocalStore(tmp_path / "jobs", 8)
+        store = local_store(tmp_path / "jobs", 8)
         collector = Collector(here.journal, CLUSTER, store, get_logger())
         for team, size, left in [
             ("b", 2, {"ended": 1, "runs": 6}),

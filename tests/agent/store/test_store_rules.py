@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agent.directories.files import is_real
+from agent.store.blobs import Owner
 from agent.store.bundles import Bundles
 from agent.store.keeper import CACHED_S, BundleKeeper
 from agent.store.manifest import Entry, Manifest, StoreError, Type
@@ -110,12 +111,12 @@ async def store(bundles, *contents, sent=None):
     name = Name(files_key("c", "lab", manifest.digest), "lab", manifest.digest)
     async with bundles.arriving(name, manifest, is_kept=True) as missing:
         whole = b"".join(contents[int(entry.path)] for entry in missing)
-        bundles.add("lab", missing, io.BytesIO(whole if sent is None else sent))
+        bundles.blobs.add("lab", missing, io.BytesIO(whole if sent is None else sent))
     return name, len(missing)
 
 
 def opened(root):
-    return Bundles(root / "store", AsyncMock(return_value=1 << 20), AsyncMock())
+    return Bundles(root / "store", AsyncMock(return_value=Owner("lab", 1 << 20)), AsyncMock())
 
 
 async def test_a_transfer_that_broke_off_goes_on_after_a_restart(tmp_path):

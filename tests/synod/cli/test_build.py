@@ -133,7 +133,7 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
         assert refused.code == 64 and "is not authorized" in refused.err and "a registry" in refused.err
 
     keeper = image_keepers(api_target(None, site.folder, None, "ann", 30), "default", "default-web")[0]
-    with pytest.raises(ImageError, match="expected renew or import"):
+    with pytest.raises(ImageError, match="expected renew, put or import"):
         trio.run(keeper.has, image)
     with pytest.raises(ImageError, match="An image of default-web is named"):
         trio.run(partial(keeper.has, image.replace("default", "shop"), renew=True))
