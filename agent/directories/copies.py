@@ -29,7 +29,6 @@ from agent.store.manifest import Entry, Manifest, StoreError
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
-from cluster.codec import RecordInvalid
 from cluster.records.jobs import Attempt
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
@@ -40,6 +39,11 @@ from journal.security.policy import Caller
 PATH = "/job-copies"
 SENDING_S_MIN, BYTES_PER_S_MIN = 15.0, 1 << 20
 """A slower machine is given up: the task's end waits for it."""
+
+
+def owner_of_copies(team: str) -> Owner:
+    """They are apart from the team's own content here, or they would take the quota that its tasks need."""
+    return Owner(f"{team}/copies")
 
 
 @dataclass(kw_only=True)
@@ -121,7 +125,7 @@ class CopyServer:
         async def arriving(manifest: Manifest) -> AsyncIterator[list[Entry]]:
             if [entry.size for entry in manifest.blobs] != [size]:
                 raise StoreError(f"expected one archive of {size} bytes")
-            async with self.room_for(archive.job, size):
+            async with self.room_for(size, evicting_for=archive.job):
                 yield [*manifest.blobs]
 
         def add(owner: Owner, entries: Sequence[Entry], source: IO[bytes]) -> None:
@@ -132,22 +136,25 @@ class CopyServer:
             self.store.save(archive, write, owner)
 
         try:
-            owner = await self.keeper.owner(await self.collector.team_of(archive.job))
+            owner = owner_of_copies(await self.collector.team_of(archive.job))
             await transfer.receive(transfer.End(channel, Kind.OUTPUT), arriving, partial(add, owner))
             await channel.send_frames(numbered(Kind.EXIT, 0))
-        except (StoreError, Full, VolumeError, JournalError, RecordInvalid, OSError) as error:
+        except (StoreError, Full, VolumeError, JournalError, OSError) as error:
             await channel.fail(error)
 
     @asynccontextmanager
-    async def room_for(self, job: str, size: int) -> AsyncIterator[None]:
-        """Raises ``StoreError``, ``Full`` and ``JournalError``."""
+    async def room_for(self, size: int, *, evicting_for: str = "") -> AsyncIterator[None]:
+        """``evicting_for``: a job for which others' copies may be deleted.
+
+        Raises ``StoreError``, ``Full`` and ``JournalError``.
+        """
         if self.store.shortage(self._arriving + size) > 0:  # it would have to give way at once
             raise StoreError(NEARLY_FULL)
         self._arriving += size
         try:
             if self.store.used + size > self.store.bytes_max:
-                team = await self.collector.team_of(job)
-                if not await self.collector.make_room(size, team):
+                team = await self.collector.team_of(evicting_for) if evicting_for else None
+                if team is None or not await self.collector.make_room(size, team):
                     raise Full(size, self.store.bytes_max)
             yield
         finally:

@@ -135,8 +135,12 @@ def is_needed(request: ArchiveRequest, reader: Attempt, step: Step) -> bool:
 
 
 def is_kept_by(instance: str, request: ArchiveRequest, results: Bundle) -> bool:
-    """Say whether an instance was chosen to keep a copy of what it requests."""
-    return instance in results.homes and (request.step, request.content) == (results.step, Content.OUTPUT)
+    """Say whether an instance was chosen to replace a lost copy of what it requests.
+
+    The two that had it first were not: an agent names them.
+    """
+    is_chosen = instance in results.homes and instance not in results.saved_on
+    return is_chosen and (request.step, request.content) == (results.step, Content.OUTPUT)
 
 
 def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:

@@ -15,10 +15,10 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.client.reach import AgentAway
 from agent.directories.archives import is_intact
-from agent.directories.copies import CopyServer
+from agent.directories.copies import CopyServer, owner_of_copies
 from agent.directories.fetcher import Fetcher
 from agent.directories.model import Source, batches
-from agent.directories.sources import step_outputs
+from agent.directories.sources import Sources
 from agent.directories.store import Full
 from agent.sessions.frames import Kind, numbered
 from agent.store.manifest import StoreError
@@ -28,7 +28,6 @@ from agent.volumes.store import VolumeError
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records.bundles import Bundle
-from cluster.records.jobs import recent_job
 from journal.errors import JournalError
 from journal.http import Reply, Request
 from journal.security.audit import Audit
@@ -41,6 +40,7 @@ class ResultServer:
     """Of one agent."""
 
     fetcher: Fetcher
+    sources: Sources
     copies: CopyServer
     audit: Audit
     log: FilteringBoundLogger
@@ -70,17 +70,14 @@ class ResultServer:
     async def _copy(self, name: str, results: Bundle) -> None:
         """Succeed once all are here that any machine may still have."""
         fetcher, keeper, stores = self.fetcher, self.copies.keeper, (self.fetcher.store, self.copies.store)
-        job = await fetcher.journal.get(keys.job(fetcher.cluster, results.job))
-        step = recent_job(job.value).step(results.step) if job else None
-        indexes = range(step.count if step else 0)
-        outputs = await step_outputs(fetcher.journal, fetcher.cluster, results.job, results.step, indexes)
+        outputs = await self.sources.outputs(results.job, results.step)
         sources = [it for it in outputs if (it.instance, it.copy) == results.saved_on]
         pending = await fetcher.in_thread(
             lambda: dict.fromkeys(
                 it for it in sources if not any(store.find(it.archive, it.size) for store in stores)
             )
         )
-        owner, away = await keeper.owner(results.team), ""
+        owner, away = owner_of_copies(results.team), ""
 
         def take(source: Source, file: Path) -> None:
             def write(target: IO[bytes]) -> int:
@@ -95,7 +92,8 @@ class ResultServer:
         for holder in keeper.likeliest({*results.homes, *results.saved_on} - {"", fetcher.instance}):
             try:
                 for batch in batches(pending):
-                    async with self.copies.room_for(results.job, sum(it.size for it in batch)):
+                    # Nothing is evicted: it might be the last copy of something else.
+                    async with self.copies.room_for(sum(it.size for it in batch)):
                         await fetcher.download(holder, list(batch), name, take)
             except AgentAway as error:
                 away = str(error)

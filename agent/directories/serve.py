@@ -60,12 +60,12 @@ class ArchiveServer:
         if not asked.reader:
             return why
         wanted = [keys.job(self.cluster, asked.job), keys.open_attempt(self.cluster, asked.job, asked.reader)]
-        wanted.append(keys.Kind.RESULTS.key(self.cluster, asked.job, asked.reader))
-        job, attempt, results = (await self.journal.get_many(wanted)).records
-        if results is not None and is_kept_by(who.name, asked, Bundle.unpack(results.value)):
-            return ""
-        if job is None or attempt is None:
+        job, attempt = (await self.journal.get_many(wanted)).records
+        if job is None:
             return why
+        if attempt is None:
+            results = await self.journal.get(keys.Kind.RESULTS.key(self.cluster, asked.job, asked.reader))
+            return "" if results and is_kept_by(who.name, asked, Bundle.unpack(results.value)) else why
         reader = Attempt.unpack(attempt.value)
         step = recent_job(job.value).step(reader.step)
         return "" if reader.instance == who.name and step and is_needed(asked, reader, step) else why

@@ -69,6 +69,13 @@ class Sources:
             places.update({source: place_of(source.archive, step.count) for source in sources})
         return places
 
+    async def outputs(self, job: str, name: str) -> Sequence[Source]:
+        """Return those of a step; none if its job is gone."""
+        wanted = [keys.job(self._cluster, job), Kind.STEP.key(self._cluster, job, name)]
+        stored, progress = (await self._journal.get_many(wanted)).records
+        step = recent_job(stored.value).step(name) if stored else None
+        return await self._all_outputs(job, name, step.count, progress.mod) if step and progress else ()
+
     async def _all_outputs(self, job: str, step: str, count: int, revision: int) -> Sequence[Source]:
         """Return a step's outputs; read them once for all tasks of an array."""
         if count == 1:

@@ -69,7 +69,10 @@ class JobDirectories(Feature):
         self._copies = copies.CopyServer(
             keeper=bundles, store=of_others, collector=self._collectors[1], audit=context.audit, log=log
         )
-        self._results = ResultServer(fetcher=fetcher, copies=self._copies, audit=context.audit, log=log)
+        sources = Sources(journal, cluster)
+        self._results = ResultServer(
+            fetcher=fetcher, sources=sources, copies=self._copies, audit=context.audit, log=log
+        )
         self._files = FileProvider(bundles, folder.path, lambda: options.confine, options.job_data_wait_s)
         self._running = RunningCheckpoints(
             keeper=bundles,
@@ -84,7 +87,7 @@ class JobDirectories(Feature):
             self._running.watch(task)
         self._keeper = DirectoryKeeper(
             task_folder=folder.task_folder,
-            sources=Sources(journal, cluster),
+            sources=sources,
             fetcher=fetcher,
             store=local,
             shared=shared,
@@ -141,8 +144,7 @@ class JobDirectories(Feature):
     async def _drop_unused(self) -> None:
         with suppress(JournalError, OSError):
             await self._bundles.collect(is_urgent=True)
-            for collector in self._collectors[:2]:
-                await collector.collect()
+            await self._collectors[0].collect()
 
     def is_fetching_for(self, task: str) -> bool:
         return self._keeper.is_fetching_for(task)

@@ -27,6 +27,7 @@ from cluster.containers.images import content_digest, how_it_runs
 
 JSON_BYTES_MAX = 4 << 20
 ENTRIES_MAX = 10_000
+HEADERS_BYTES_MAX = 16 << 20
 LAYERS_MAX = 128
 """The engine's own limit."""
 IMAGE_BYTES_MAX = 64 << 30
@@ -77,7 +78,7 @@ def parts_of(saved: IO[bytes]) -> Parts:
     """Find them in what `docker save` wrote."""
     with _as_invalid():
         saved.seek(0)
-        tar = TarReader(saved, entries_max=ENTRIES_MAX, seeks=True)
+        tar = TarReader(saved, entries_max=ENTRIES_MAX, headers_bytes_max=HEADERS_BYTES_MAX, seeks=True)
         members = {posixpath.normpath(member.name): member for member in tar}
 
         def opened(name: str) -> IO[bytes]:

@@ -21,6 +21,7 @@ from agent.store.blobs import LISTED, MANIFESTS, Blobs, Owner
 from agent.store.manifest import Entry, Manifest, StoreError, Type, on_disk
 from agent.store.request import Name
 from cluster.kinds import digest
+from journal.errors import JournalError
 from journal.files import sync_path, write_synced
 
 STORE = "store"
@@ -81,7 +82,8 @@ class Bundles:
             try:
                 missing = await self._admit(name, manifest, owner, room)
             except StoreError:
-                await self._make_room()
+                with suppress(JournalError):
+                    await self._make_room()
                 missing = await self._admit(name, manifest, owner, room)
             yield missing
 

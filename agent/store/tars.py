@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import tarfile
 from collections.abc import Iterator
+from math import inf
 from typing import IO, Any, Protocol, cast
 
 HEADER_BYTES_MAX = 1 << 20
@@ -25,31 +26,30 @@ class Readable(Protocol):
 class TarReader:
     """Yields the entries of an uncompressed archive, once. Everything raises ``tarfile.TarError``.
 
-    ``bytes_max`` is for the files together, with their holes. ``length``: where the archive ends, if more
-    follows it. ``seeks``: the file is at its start and can seek, so contents can be read in any order.
+    ``headers_bytes_max`` is for all entries together, if the caller keeps them. ``length``: where the archive
+    ends, if more follows it. ``seeks``: the file is at its start and can seek, so contents can be read in any
+    order.
     """
 
     def __init__(
         self,
         file: Readable,
         *,
-        entries_max: int | None = None,
-        bytes_max: int | None = None,
+        entries_max: float = inf,
+        headers_bytes_max: float = inf,
         length: int | None = None,
         seeks: bool = False,
     ) -> None:
-        self._entries_max, self._bytes_max = entries_max, bytes_max
+        self._entries_max, self._headers_bytes_max, self._headers_bytes = entries_max, headers_bytes_max, 0
         self._file = _Metered(file, length, seeks)
         self._tar: Any = None
 
     def __iter__(self) -> Iterator[tarfile.TarInfo]:
-        count = size = 0
-        while (entry := self._next()) is not None:
-            count, size = count + 1, size + entry.size
-            if self._entries_max is not None and count > self._entries_max:
+        for count, entry in enumerate(iter(self._next, None), 1):
+            if count > self._entries_max:
                 raise tarfile.ReadError(f"it has more than {self._entries_max} entries")
-            if self._bytes_max is not None and size > self._bytes_max:
-                raise tarfile.ReadError(f"its files have more than {self._bytes_max} bytes")
+            if self._headers_bytes > self._headers_bytes_max:
+                raise tarfile.ReadError(f"it has more than {self._headers_bytes_max} bytes of headers")
             yield entry
 
     def content(self, entry: tarfile.TarInfo) -> IO[bytes]:
@@ -85,7 +85,7 @@ class TarReader:
             )
         if len(self._tar.pax_headers) > GLOBAL_FIELDS_MAX:
             raise tarfile.ReadError(f"it has more than {GLOBAL_FIELDS_MAX} global fields")
-        entry.pax_headers = {}  # callers may keep entries
+        entry.pax_headers = {}  # ``extract`` keeps directories
         return entry
 
     def _reading_header(self, read: Any) -> Any:
@@ -95,6 +95,7 @@ class TarReader:
         except (ValueError, OverflowError, RecursionError, IndexError) as error:
             raise tarfile.ReadError(f"a header is damaged: {str(error)[:100]}") from None
         finally:
+            self._headers_bytes += HEADER_BYTES_MAX - self._file.header_left
             self._file.header_left = None
 
 

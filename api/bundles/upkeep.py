@@ -49,10 +49,11 @@ class BundleUpkeep(Calling):
         if not (every := dict(bundles.all_of(state, cluster))):
             return Result()
         in_use, expired = bundles.in_use(state, cluster) | bundles.resumable(state, cluster), {}
+        able: dict[bool, list[str]] = {}
         for name, at in every.items():
             bundle = at.record
             if name in in_use or (bundle.saved_on and bundle.job in state.jobs(cluster)):
-                if self._is_short(state, cluster, bundle):
+                if self._is_short(state, cluster, bundle, able):
                     self.runner.add((cluster, name.decode()), bundle.team)
             elif bundle.job or bundles.has_expired(bundle, context.now):
                 expired[name.decode()] = delete_if(name, at.revision, "forget files")
@@ -61,11 +62,18 @@ class BundleUpkeep(Calling):
         due = (item for item in expired.items() if item[0] not in context.held)
         return Result(parts=dict(islice(due, DELETED_AT_ONCE)))
 
-    def _is_short(self, state: ClusterState, cluster: str, bundle: Bundle) -> bool:
+    def _is_short(
+        self, state: ClusterState, cluster: str, bundle: Bundle, able: dict[bool, list[str]]
+    ) -> bool:
+        """``able`` remembers the candidates, which differ only in their order and for checkpoints."""
         copies = bundles.staying(state, cluster, bundle, self._excused.get(cluster, ()))
-        if len(copies) >= bundles.COPIES:
+        if len(copies) >= bundles.COPIES or (
+            bundle.saved_on and bundles.is_out_of_reach(state, cluster, bundle)
+        ):
             return False
-        return bool({*bundles.candidates(state, cluster, bundle)}.difference(copies))
+        if bundle.is_checkpoint not in able:
+            able[bundle.is_checkpoint] = bundles.candidates(state, cluster, bundle)
+        return any(instance not in copies for instance in able[bundle.is_checkpoint])
 
     async def shell(self, surroundings: Surroundings) -> None:
         warn = partial(surroundings.log.warning, "files.not_copied")

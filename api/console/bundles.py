@@ -17,7 +17,9 @@ from agent.client.reach import AgentAway
 from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import TO_AGENT, Kind
+from agent.store.manifest import Manifest
 from agent.store.request import PATH, BundleRequest, Name, Operation
+from agent.store.transfer import End
 from agent.volumes.channel import STALL_S_MAX, Channel
 from agent.volumes.store import VolumeError
 from api.auth.policy.charging import denied
@@ -73,20 +75,27 @@ async def pass_transfer(
     caller: Channel,
     remote: Remote,
     request: Record,
-    count: Callable[[bytes], None] = lambda _data: None,
+    check_size: Callable[[int], None] | None = None,
     agent_silent_s_max: float = STALL_S_MAX,
 ) -> None:
     """The two take turns (``agent.store.transfer``): an empty frame hands over.
 
-    ``count`` gets all that is passed, and may raise. Raises ``AgentAway``, ``CannotRun`` and ``VolumeError``.
+    ``check_size`` gets that of the files, before the agent hears of them. Raises what that does,
+    ``StoreError``, ``AgentAway``, ``CannotRun`` and ``VolumeError``.
     """
     async with remote.channel(request) as agent:
         source, target = caller, agent
+        if check_size is not None:
+            manifest = await trio.to_thread.run_sync(
+                Manifest.unpack, await End(caller, Kind.OUTPUT).message()
+            )
+            check_size(sum(entry.size for entry in manifest.entries))
+            await End(agent, Kind.INPUT).finish(manifest.packed)
+            source, target = agent, caller
         while True:
             frame = await source.receive_within(agent_silent_s_max if source is agent else STALL_S_MAX)
             if frame.kind is Kind.FAILED:
                 raise VolumeError(frame.data.decode(errors="replace"))
-            count(frame.data)
             await target.send_frames(frame)
             if frame.kind is Kind.EXIT:
                 return

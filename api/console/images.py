@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable
 from functools import partial
 
 import trio
@@ -21,6 +20,7 @@ from agent.images.serve import ImageRequest, Operation
 from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import TO_AGENT, Kind, numbered
+from agent.store.manifest import StoreError
 from agent.volumes.archive import piped
 from agent.volumes.channel import Channel
 from agent.volumes.store import Send, VolumeError
@@ -83,7 +83,8 @@ class Images:
             self._open[user] += 1
             try:
                 if asked.operation is Operation.PUT:  # the agent's own last frame ends it
-                    return await pass_transfer(channel, keeper, asked, _counter(bytes_max), SILENT_S_MAX)
+                    check = partial(check_size, bytes_max)
+                    return await pass_transfer(channel, keeper, asked, check, SILENT_S_MAX)
                 if asked.operation is Operation.RENEW:
                     await channel.send(
                         Kind.OUTPUT, json.dumps(await keeper.has(asked.image, renew=True)).encode()
@@ -93,27 +94,22 @@ class Images:
             finally:
                 self._open -= Counter([user])
             await channel.send_frames(numbered(Kind.EXIT, 0))
-        except (ApiError, ImageError, VolumeError, AgentAway, CannotRun) as error:
+        except (ApiError, ImageError, StoreError, VolumeError, AgentAway, CannotRun) as error:
             await channel.fail(error)
+
+
+def check_size(bytes_max: int, size: int) -> None:
+    if size > bytes_max:
+        raise ImageError(f"it is larger than {bytes_max >> 30} GiB: push it to a registry")
 
 
 async def read_up_to(channel: Channel, bytes_max: int, send: Send) -> None:
     """Pass an upload on. Raises ``ImageError`` once it is too large."""
-    count = _counter(bytes_max)
+    size = 0
 
     async def counted(piece: bytes) -> None:
-        count(piece)
+        nonlocal size
+        check_size(bytes_max, size := size + len(piece))
         await send(piece)
 
     await channel.read_input(counted)
-
-
-def _counter(bytes_max: int) -> Callable[[bytes], None]:
-    size = 0
-
-    def count(piece: bytes) -> None:
-        nonlocal size
-        if (size := size + len(piece)) > bytes_max:
-            raise ImageError(f"it is larger than {bytes_max >> 30} GiB: push it to a registry")
-
-    return count

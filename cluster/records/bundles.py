@@ -63,6 +63,10 @@ class Bundle(Record):
     saved_on: tuple[str, ...] = ()
     """Of results: the ``instance`` and the ``output_copy`` of their attempts."""
 
+    @property
+    def is_checkpoint(self) -> bool:
+        return bool(self.job) and not self.saved_on
+
     def problem(self) -> str | None:
         if not all(map(NAME.fullmatch, (self.team or "-", *self.homes, *self.copies))) or self.index < 0:
             return "team, homes and copies must be names, and index must not be negative"

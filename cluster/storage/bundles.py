@@ -77,10 +77,16 @@ def ranked(team: str, instances: Iterable[tuple[str, ContainerInstance]], *, poo
 
 
 def candidates(state: ClusterState, cluster: str, bundle: Bundle) -> list[str]:
-    """Return the connected instances that can keep a bundle, the best first."""
+    """Return the connected instances that can keep a bundle, the best first. Results are spread."""
     views = (view for view in state.instances_with(cluster, KEEPS_FILES) if view.connected)
-    is_checkpoint = bool(bundle.job) and not bundle.saved_on
-    return ranked(bundle.team, ((view.id, view.record) for view in views), pools_too=is_checkpoint)
+    rank_by = bundle.digest if bundle.saved_on else bundle.team
+    return ranked(rank_by, ((view.id, view.record) for view in views), pools_too=bundle.is_checkpoint)
+
+
+def is_out_of_reach(state: ClusterState, cluster: str, results: Bundle) -> bool:
+    """Say whether no machine that may have them is connected."""
+    views = (state.instance(cluster, name) for name in (*results.homes, *results.saved_on) if name)
+    return not any(view and view.connected for view in views)
 
 
 def staying(state: ClusterState, cluster: str, bundle: Bundle, excused: Collection[str] = ()) -> list[str]:

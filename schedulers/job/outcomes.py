@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from cluster import keys
+from cluster.kinds import NAME
 from cluster.records import ContainerStatus, StopCode, TaskDefinition, TaskStatus
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, RetryRule, Step
 from cluster.records.tasks import INTERRUPTED
@@ -51,7 +52,7 @@ def ended(
         reason=((main.reason if main else "") or "")[:REASON_CHARACTERS_MAX],
         stopped_reason=(status.stopped_reason or "")[:REASON_CHARACTERS_MAX],
         output_bytes=status.output_bytes or 0,
-        output_copy=status.output_copy,
+        output_copy=status.output_copy if NAME.fullmatch(status.output_copy) else "",
         checkpoint_bytes=status.checkpoint_bytes or 0,
         cpu_s=status.cpu_s,
         peak_memory_bytes=status.peak_memory_bytes,

@@ -18,7 +18,6 @@ from functools import partial
 
 import trio
 
-from agent.decide.disk import BYTES
 from agent.images.archive import PIECE_BYTES, ImageError, Parts, parts_of
 from agent.images.client import Keeper
 from agent.images.serve import Operation
@@ -31,6 +30,9 @@ from cluster.containers.images import BUILT, COPIES, built_name, content_digest
 from journal.text import printable
 
 CALL_S_MAX = 60.0
+
+Announce = Callable[[str, tuple[int, int] | None], None]
+"""Gets an instance, with the bytes that it is sent and those of the image. None: it is sent in one piece."""
 
 
 def no_engine() -> str:
@@ -79,14 +81,14 @@ def _docker(*arguments: str) -> str:
     return done.stdout
 
 
-async def send_image(image: str, keepers: Sequence[Keeper], say: Callable[[str], None]) -> list[str]:
+async def send_image(image: str, keepers: Sequence[Keeper], announce: Announce) -> list[str]:
     """Have the first agents that take an image keep it. Return the failures, if there are too few copies.
 
     Raises ``ImageError`` if there is none.
     """
     copies, failures = 0, []
     with ExitStack() as files:
-        upload = _Upload(image, files, say)
+        upload = _Upload(image, files, announce)
         for keeper in keepers:
             try:
                 if not await keeper.has(image, renew=True):
@@ -105,25 +107,24 @@ async def send_image(image: str, keepers: Sequence[Keeper], say: Callable[[str],
 class _Upload:
     """Of one image."""
 
-    def __init__(self, image: str, files: ExitStack, say: Callable[[str], None]) -> None:
-        self._image, self._files, self._say = image, files, say
+    def __init__(self, image: str, files: ExitStack, announce: Announce) -> None:
+        self._image, self._files, self._announce = image, files, announce
         self._saved: tuple[Parts, Manifest] | None = None
 
     async def send_to(self, keeper: Keeper) -> None:
         """Send the layers that an agent lacks; failing that, as to an earlier release, the whole image."""
         image = self._image
-        what = f"sending {image.partition(':')[0].removeprefix(BUILT)} to instance {keeper.instance[:8]}"
         try:
             parts, manifest = self._saved = self._saved or await self._save()
 
             def announce(missing: Sequence[Entry]) -> None:
-                sent, whole = (BYTES.shown(sum(it.size for it in some)) for some in (missing, manifest.blobs))
-                self._say(f"{what}: {whole}" if sent == whole else f"{what}: {sent} of {whole}")
+                sent, whole = (sum(entry.size for entry in some) for some in (missing, manifest.blobs))
+                self._announce(keeper.instance, (sent, whole))
 
             async with keeper.transfer(Operation.PUT, image) as end:
                 await transfer.send(end, manifest, parts.copy, announce)
         except (ImageError, OSError):  # or there is no room for a temporary file
-            self._say(f"{what}, in one piece")
+            self._announce(keeper.instance, None)
             await piped(partial(_save, image), partial(keeper.upload, image))
 
     async def _save(self) -> tuple[Parts, Manifest]:

@@ -14,12 +14,14 @@ from agent.images.archive import ImageError
 from agent.images.client import Keeper
 from api.compose.builds import Build, builds_of, with_images
 from api.compose.load.values import is_remote
+from cluster.containers.images import BUILT
 from cluster.deployments.projects import service_name
 from journal.text import printable
 from synod.apply.build import build_image, no_engine, send_image
 from synod.cli.api_client import KeyTarget
 from synod.cli.by_key import image_keepers
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, misuse
+from synod.cli.output import size
 
 UNCHANGED = "No service was changed."
 ELSEWHERE = "Or push the image to a registry, and name it with image:."
@@ -77,9 +79,14 @@ def _build(project: str, build: Build) -> str:
         raise CommandFailed(f"services.{build.service}.build: {error}", hint=UNCHANGED, code=FAILED) from None
 
 
+def _announce(image: str, instance: str, sizes: tuple[int, int] | None) -> None:
+    amount = " of ".join(map(size, dict.fromkeys(sizes))) if sizes else "in one piece"
+    _say(f"sending {image.partition(':')[0].removeprefix(BUILT)} to instance {instance[:8]}: {amount}")
+
+
 def _send(build: Build, image: str, agents: list[Keeper]) -> list[str]:
     try:
-        failures = trio.run(send_image, image, agents, _say)
+        failures = trio.run(send_image, image, agents, partial(_announce, image))
     except ImageError as error:
         why = printable(f"services.{build.service}.build: {error}")
         raise CommandFailed(why, hint=UNCHANGED, code=UNAVAILABLE) from None

@@ -8,7 +8,9 @@ import io
 import json
 import random
 import tarfile
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import partial
+from unittest.mock import Mock
 
 import pytest
 import trio.testing
@@ -17,8 +19,11 @@ from agent.images.archive import LAYERS_MAX, ImageError, checked, parts_of
 from agent.images.serve import Operation, why_not
 from agent.images.store import BUILDS_KEPT, outdated
 from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
+from agent.store.manifest import Entry, Manifest, Type
+from agent.store.transfer import End
 from agent.volumes.channel import Channel
-from api.console.images import read_up_to
+from api.console.bundles import pass_transfer
+from api.console.images import check_size, read_up_to
 from cluster.containers.images import (
     KEEPS_IMAGES,
     built_name,
@@ -124,6 +129,7 @@ def test_another_content_is_refused_before_the_first_piece(changed, error):
     ("limit", "value", "error"),
     [
         ("IMAGE_BYTES_MAX", 4, "larger than"),
+        ("HEADERS_BYTES_MAX", 2000, "headers"),
         ("ENTRIES_MAX", 3, "entries"),
     ],
 )
@@ -187,6 +193,16 @@ async def test_the_api_stops_an_upload_at_its_limit():
     with pytest.raises(ImageError, match="push it to a registry"):
         await read_up_to(Channel(api, TO_AGENT), 4, send)
     assert passed == [b"ab", b"cd"]
+
+
+async def test_the_limit_also_covers_the_layers_that_an_agent_has_already():
+    user, api = trio.testing.memory_stream_pair()
+    manifest, agent = Manifest.of([Entry(b"0", Type.FILE, bytes(32), 5)]), Mock()
+    await End(Channel(user, FROM_AGENT), Kind.INPUT).finish(manifest.packed)
+    remote = Mock(channel=lambda _request: nullcontext(agent))
+    with pytest.raises(ImageError, match="push it to a registry"):
+        await pass_transfer(Channel(api, TO_AGENT), remote, Mock(), partial(check_size, 4))
+    assert not agent.mock_calls
 
 
 def test_the_latest_builds_of_each_service_stay_and_those_in_use():

@@ -11,12 +11,15 @@ from pathlib import Path
 
 import pytest
 
+from api.bundles.copies import add_copies
 from cluster.kinds import Kind
 from cluster.records.jobs import StepProgress
+from cluster.storage.bundles import all_of, staying
 from synod.cli.app import run
+from synod.cli.common import find_target, load_state, with_journal
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.agent.directories.driven import connected, machines
+from tests.agent.directories.driven import CLUSTER, connected, machines
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import synod
 
@@ -180,6 +183,44 @@ def test_a_result_outlives_its_machine_though_a_clean_up_follows_it(submit, syno
         cluster.start_agent(ALONE, attributes={"machine": str(ALONE)})
         cluster.wait_agents(DEADLINE_S)
     assert [Path(f"report/{index}/f").read_text() for index in range(3)] == ["0\n", "1\n", "2\n"]
+
+
+def test_a_result_outlives_both_machines_that_had_it_first(submit, synod, cluster):
+    submit("twice", "--wait", make={"command": 'echo 6 > "$SYNOD_OUTPUT/f"', "count": 3, **on(ALONE)})
+    agents = {cluster.instance_of(agent): agent for agent in (SHARING, ALSO_SHARING, ALONE)}
+    target = find_target(None, cluster.folder, None, 30, False)
+    [(key, results)] = (
+        (key, at.record) for key, at in all_of(load_state(target), CLUSTER) if "twice" in at.record.job
+    )
+    assert agents[results.copies[0]] == ALONE
+    first, second = (agents[instance] for instance in results.copies)
+
+    def restore(journal):  # as the API does within two minutes
+        return add_copies(journal, target.access(), state, CLUSTER, key, results)
+
+    try:
+        cluster.kill_agent(first)
+        state = until(lambda: len(staying(it := load_state(target), CLUSTER, results)) == 1 and it)
+        copies, why_not = with_journal(target, restore)
+        assert (len({*copies, *results.copies}), why_not) == (3, "")
+        cluster.kill_agent(second)
+        assert synod("job", "fetch", "twice", "--to", ".").code == 0
+    finally:
+        for agent in (first, second):
+            cluster.start_agent(agent, attributes={"machine": str(agent)})
+        cluster.wait_agents(DEADLINE_S)
+    assert [Path(f"make/{index}/f").read_text() for index in range(3)] == ["6\n"] * 3
+
+
+def test_outputs_count_against_a_teams_quota(submit, synod):
+    assert synod("quota", "set", "tight", "--files", "1M").code == 0
+    make = {"command": 'head -c 600000 /dev/urandom > "$SYNOD_OUTPUT/f"', "count": 2, **on(ALONE)}
+    submit("tight", "--team", "tight", make=make)
+    done = synod("job", "wait", "tight")
+    assert done.code == 1 and "synod quota set --files" in done.out, done
+    assert sorted(outcomes(synod, "tight")) == [("make", "FAILED"), ("make", "SUCCEEDED")]
+    assert synod("quota", "set", "tight", "--files", "2M").code == 0
+    assert synod("job", "retry", "tight", "--wait").code == 0
 
 
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])

@@ -24,6 +24,7 @@ from agent.directories.room import spare_bytes
 from agent.directories.serve import ArchiveServer
 from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
+from agent.directories.store import Full
 from agent.host import job_directories
 from agent.store.blobs import Owner
 from agent.store.client import Away
@@ -291,6 +292,18 @@ async def test_copies_of_results_give_way_only_as_far_as_the_disk_is_short(tmp_p
     roomy -= 10 * MIB
     await server.give_way()
     assert not store.used
+
+
+async def test_the_replacement_of_a_lost_copy_evicts_no_other(tmp_path):
+    store, collector = local_store(tmp_path / "copies", 10), AsyncMock()
+    store.save(ARCHIVE, lambda file: file.write(bytes(9)))
+    server = CopyServer(keeper=Mock(), store=store, collector=collector, audit=Mock(), log=get_logger())
+    with pytest.raises(Full):
+        async with server.room_for(2):
+            pass
+    assert not collector.make_room.called
+    async with server.room_for(2, evicting_for="job"):
+        assert collector.make_room.called
 
 
 async def test_a_machine_that_does_not_answer_delays_one_copy_and_not_each(tmp_path, autojump_clock):

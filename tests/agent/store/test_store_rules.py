@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agent.directories.files import is_real
+from agent.directories.model import Archive, ArchiveRequest, Content, Source, is_kept_by
 from agent.store.blobs import Owner
 from agent.store.bundles import Bundles
 from agent.store.keeper import CACHED_S, BundleKeeper
@@ -16,11 +17,13 @@ from agent.store.manifest import Entry, Manifest, StoreError, Type
 from agent.store.request import Name, Operation, agent_may
 from agent.store.transfer import Changed
 from api.bundles.upkeep import BundleUpkeep
+from cluster import keys
 from cluster.kinds import Kind
 from cluster.records.bundles import Bundle, JobFiles
 from cluster.records.jobs import Attempt, Job
-from cluster.storage.bundles import UNUSED_S, files_key
-from journal.offers import Offer, Put
+from cluster.storage.bundles import UNUSED_S, all_of, files_key
+from journal.errors import Unavailable
+from journal.offers import Delete, Offer, Put
 from tests.agent.directories.driven import step
 from tests.support.schedulers.jobs import World
 
@@ -161,6 +164,14 @@ async def test_a_bundle_in_use_is_not_dropped(tmp_path):
     assert bundles.whole(name)
 
 
+async def test_a_full_disk_is_a_refusal_also_while_the_journal_is_away(tmp_path):
+    bundles = Bundles(tmp_path, AsyncMock(), AsyncMock(side_effect=Unavailable("no leader")))
+    manifest = Manifest.of([file(b"a")._replace(size=1 << 60)])
+    with pytest.raises(StoreError, match="nearly full"):
+        async with bundles.arriving(Name(b"k", "lab", manifest.digest), manifest, is_kept=False):
+            pass
+
+
 async def test_a_list_of_directories_counts_too(tmp_path):
     manifest = Manifest.of([Entry(b"%0200d" % number, Type.DIRECTORY) for number in range(6000)])
     with pytest.raises(StoreError, match="do not fit"):
@@ -199,3 +210,48 @@ def test_records_go_once_no_job_can_need_them():
     world.finish(*world.running())
     world.run()
     assert deleted() == [0, 2, 3]
+
+
+def test_results_have_a_record_for_each_pair_of_machines_until_their_job_is_gone():
+    world = World(4)
+    world.share("lab")
+    last = world.step("last", 4, after=["first"], directories=True)
+    world.submit("j", world.step("first", directories=True), last, team="lab")
+
+    def finish(*copies):
+        world.run()
+        for task, copy in zip(world.running(), copies, strict=False):
+            world.finish(task, {"exit_code": 0, "output_bytes": 1, "output_copy": copy})
+        world.run()
+        return dict(
+            sorted((at.record.saved_on, (key, at.record)) for key, at in all_of(world.state, world.cluster))
+        )
+
+    def forgotten():
+        return BundleUpkeep(1).reconcile(Mock(state=world.state, held=()), (world.cluster,)).parts
+
+    assert not finish("b")
+    key, before = finish("b")["m0", "b"]
+    world.must(Offer((Put(key, replace(before, homes=("b", "c"), copies=("b", "c")).pack()),)))
+    records = finish("b", "d", "not/a name")
+    assert [*records] == [("m0", "b"), ("m0", "d")] and not world.state.has_invalid(Kind.RESULTS)
+    _, after = records["m0", "b"]  # c lacks the new ones, and whoever is copying them must begin again
+    assert (after.copies, after.homes, after.team) == (("m0", "b"), ("m0", "b", "c"), "lab")
+    assert after.digest != before.digest and not forgotten()
+    world.must(Offer((Delete(keys.job(world.cluster, "j")),)))
+    assert len(forgotten()) == 2
+
+
+@pytest.mark.parametrize(
+    ("asker", "name", "content", "may"),
+    [
+        ("home", "s", Content.OUTPUT, True),
+        ("other", "s", Content.OUTPUT, False),
+        ("first", "s", Content.OUTPUT, False),
+        ("home", "other", Content.OUTPUT, False),
+        ("home", "s", Content.CHECKPOINT, False),
+    ],
+)
+def test_only_who_was_chosen_to_keep_results_may_read_them(asker, name, content, may):
+    request = ArchiveRequest.of("c", [Source(Archive("j", name, 0, 1, content), "", 1)])
+    assert is_kept_by(asker, request, replace(SAVED, homes=("first", "home"), saved_on=("first", ""))) == may

@@ -72,7 +72,7 @@ async def test_each_user_refuses_a_fault_instead_of_taking_a_part(why, tmp_path,
         Writer(1 << 20, 100).unpack(Path("a.tgz"))
 
 
-@pytest.mark.parametrize(("limit", "most"), [("entries_max", 2), ("bytes_max", 6)])
+@pytest.mark.parametrize(("limit", "most"), [("entries_max", 2), ("headers_bytes_max", 1025)])
 def test_a_limit_is_exact(limit, most):
     assert len(read(FIRST + SECOND, **{limit: most})) == 2
     with pytest.raises(tarfile.TarError, match=f"more than {most - 1}"):
@@ -95,4 +95,4 @@ def test_a_mutated_archive_is_read_or_refused():
         places = [at for at, byte in enumerate(data) if byte]
         data[rng.choice(places)] = rng.choice(b"-019 =\n\xff")
         with suppress(tarfile.TarError):
-            assert len(read(bytes(data), bytes_max=1 << 20)) <= 2
+            assert len(read(bytes(data))) <= 2

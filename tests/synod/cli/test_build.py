@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from agent.images.archive import ImageError
-from agent.images.client import at_agent
+from agent.images.client import Keeper, at_agent
+from agent.images.fetcher import Fetcher
+from agent.images.layers import Layers
+from agent.images.serve import Operation
 from agent.images.store import BUILDS_KEPT, ImageStore
+from agent.store.bundles import Bundles
 from cluster.containers.images import built_name, is_built
 from journal.security.access import find_access
 from synod.cli.api_client import api_target
@@ -105,14 +110,19 @@ def test_an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site: M
     assert {step["action"] for step in again.json["steps"]} == {"keep"} and "sending" not in again.err
 
     (site.folder / "app" / "a.txt").write_text("two")
-    assert site.apply_web().code == 0
+    changed = site.apply_web()
+    assert changed.code == 0 and re.search(r"sending shop-web .*: [\d.]+ KiB of [\d.]+ MiB", changed.err), (
+        changed
+    )
     site.until_logged("hello two")
+    assert len([*site.cluster.agent_folder(1).glob("store/*/manifests/*")]) == 1
     assert len(built(first)) == 2
 
     site.cluster.start_agent(2, docker_socket=str(late.socket))
     site.cluster.wait_agents(120)
     site.must("instance", "drain", site.instances[0], "--wait")
     until(lambda: len(built(late)) == 1)
+    assert [*site.cluster.agent_folder(2).glob("store/*/blobs/*")]
     site.until_logged("hello two")
     site.must("instance", "activate", site.instances[0])
 
@@ -126,7 +136,10 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
     site.must("user", "create", "bob", "--team", "shop")
     monkeypatch.setenv("SYNOD_DIR", str(site.folder / "none"))
     done = site.apply_web("--profile", "ann", "-p", "default", "--wait", scale=0)
-    assert done.code == 0 and "sending default-web" in done.err, done
+    assert done.code == 0 and "sending default-web" in done.err and "in one piece" not in done.err, done
+    assert (
+        " of " not in done.err.partition("sending default-web")[2].partition("\n")[0]
+    )  # shop-web has its layers
     [image] = (each for each in built(site.engines[0]) if "default-web" in each)
     for user in ("ann", "bob"):  # not her family, and not his cluster
         refused = site.apply_web("--profile", user, "--containers")
@@ -146,6 +159,55 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
         )
     finally:
         site.must("quota", "rm", "shop")
+
+
+def test_an_image_goes_whole_where_its_layers_are_refused(site: Machines, monkeypatch) -> None:
+    """As by an API or an agent of 735d3f7d, which do not know these operations."""
+
+    def refuse(_keeper, operation, _image):
+        raise ImageError(f"{operation} is not an operation")
+
+    monkeypatch.setattr(Keeper, "transfer", refuse)
+    done = site.apply_web("-p", "whole", scale=0)
+    assert done.code == 0 and "in one piece" in done.err, done
+    [image] = (each for each in built(site.engines[0]) if "whole-web" in each)
+    site.builder.call(lambda api: api.remove_image(image))
+    keeper = operators_keeper(site)
+
+    async def fetch(api) -> None:
+        fetcher = Fetcher(
+            Layers(ImageStore(api, site.folder), Mock()), Mock(), "default", "new", None, Mock()
+        )
+        monkeypatch.setattr(fetcher, "_others", AsyncMock(return_value=[keeper]))
+        await fetcher.fetch(image)
+
+    site.builder.call(fetch)
+    assert image in built(site.builder)
+
+
+def test_an_agent_packs_again_what_its_store_has_lost(site: Machines) -> None:
+    assert site.apply_web("-p", "packed", scale=0).code == 0
+    [image] = (each for each in built(site.engines[0]) if "packed-web" in each)
+    site.builder.call(lambda api: api.remove_image(image))
+    for blob in site.cluster.agent_folder(1).glob("store/*/blobs/*"):
+        blob.unlink()
+    keeper, bundles = operators_keeper(site), Bundles(site.folder / "store", AsyncMock(), AsyncMock())
+
+    async def fetch(name, api) -> None:
+        async with keeper.transfer(Operation.GET, image) as end:
+            await Layers(ImageStore(api, site.folder), bundles).receive(end, name)
+
+    with pytest.raises(ImageError, match="does not match its name"):
+        site.builder.call(partial(fetch, built_name("packed", "web", "0" * 64)))
+    assert not [*site.folder.glob("store/*/blobs/*")]
+    site.builder.call(partial(fetch, image))
+    assert image in built(site.builder)
+
+
+def operators_keeper(site: Machines) -> Keeper:
+    target = find_target(None, site.cluster.folder, None, 30, False)
+    instance = load_state(target).instance("default", site.instances[0])
+    return at_agent(target.access(), instance.id, instance.record.logs)
 
 
 def test_a_task_whose_image_no_agent_has_says_so(site: Machines) -> None:
