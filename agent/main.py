@@ -63,11 +63,11 @@ FEATURES: tuple[type[Feature], ...] = (
     Routes,
     Firewall,
     Dns,
+    Store,
     Logs,  # before Volumes: a task's streams are closed only when nothing else can put off its removal
     Volumes,  # before JobDirectories: a task that cannot have its volumes fetches no inputs
     MesosSandboxes,
     Usage,
-    Store,
     JobDirectories,
     BuiltImages,
     Disk,

@@ -15,9 +15,9 @@ from enum import Enum
 from pathlib import Path
 from typing import IO
 
+from agent.host.tars import TarReader
 from agent.host.trees import remove
 from agent.store.manifest import ENTRIES_MAX, PATH_BYTES_MAX, stays_inside
-from agent.store.tars import TarReader
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
 from journal.files import sync_path

@@ -10,12 +10,12 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.features import Context, Feature
+from agent.features.store import Store
 from agent.logs.engine import of_engine
 from agent.logs.handover import Handover
 from agent.logs.intake import Intake
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Lines, Wanted
-from agent.logs.of_jobs import OF_JOBS_PART, JobLogs, Origin
 from agent.logs.parcels import parcel_of
 from agent.logs.preface import with_preface
 from agent.logs.retention import Limits
@@ -23,6 +23,7 @@ from agent.logs.rules import read_rules
 from agent.logs.serve import PATHS, answering
 from agent.repeat import repeat
 from agent.serve.listener import Route
+from agent.store.job_logs import OF_JOBS_PART, JobLogs, Origin
 from cluster import keys
 from cluster.records.logs import GroupRules, group_of
 from journal.errors import JournalError
@@ -36,11 +37,12 @@ class Logs(Feature):
     def __init__(self, context: Context, keeper: LogKeeper) -> None:
         super().__init__(context)
         self._keeper = keeper
-        self._of_jobs = JobLogs(context.folder.path, context.options.kept_logs_bytes_max // OF_JOBS_PART)
+        bytes_max = context.options.kept_logs_bytes_max // OF_JOBS_PART
+        self._of_jobs = JobLogs(context.folder.path, bytes_max, context.feature(Store).keeper.blobs)
         handover = Handover(
             keeper=keeper,
             read=self._read,
-            of_jobs=self._of_jobs,
+            worthiest_of_jobs=self._of_jobs.worthiest,
             read_rules=partial(read_rules, context.journal),
             others=answering(self._read, keeper.kept),
             instance=context.agent.instance,

@@ -19,9 +19,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import IO, Any, NamedTuple
 
+from agent.host.tars import TarReader
 from agent.store.blobs import hashed
 from agent.store.manifest import Entry, Manifest
-from agent.store.tars import TarReader
 from agent.store.transfer import copy_checked
 from cluster.containers.images import content_digest, how_it_runs
 

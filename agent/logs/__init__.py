@@ -6,6 +6,6 @@ Docker engine has, ``archive`` what earlier agents kept. ``collect`` copies from
 store, and the ``keeper`` runs all that for an agent. ``serve`` answers over HTTP; its clients are in
 ``agent.client``. ``pushed`` keeps the events of PutLogEvents in the same store, and ``intake`` serves them.
 ``counting`` counts the lines that match the ``patterns`` and ``json_patterns`` of metric filters.
-``of_jobs`` keeps the logs of a job's removed tasks.
+``agent.store.job_logs`` keeps the logs of a job's removed tasks.
 Before a pool removes a machine, ``handover`` gives its logs as ``parcels`` to the ``moved`` logs of another.
 """

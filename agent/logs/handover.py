@@ -11,7 +11,7 @@ callers who may read them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -23,7 +23,6 @@ import trio
 from agent.logs.archive import Kept
 from agent.logs.keeper import LogKeeper, ReadRules
 from agent.logs.lines import Lines, Wanted
-from agent.logs.of_jobs import JobLogs
 from agent.logs.parcels import Parcel, parcel_of
 from agent.logs.pushed import FIELD_MAX
 from agent.logs.serve import MOVED_PATH, PARCELS_PATH, STREAMS_PATH, Read
@@ -48,7 +47,8 @@ class Handover:
 
     keeper: LogKeeper
     read: Read
-    of_jobs: JobLogs
+    worthiest_of_jobs: Callable[[int], list[Kept]]
+    """Blocks."""
     read_rules: ReadRules
     others: Respond
     instance: str
@@ -97,7 +97,7 @@ class Handover:
     async def _give(self, query: Mapping[str, str]) -> Reply:
         if "task" not in query:
             logs = self.keeper.everything()
-            logs += await trio.to_thread.run_sync(self.of_jobs.worthiest, JOB_LOGS_MAX)
+            logs += await trio.to_thread.run_sync(self.worthiest_of_jobs, JOB_LOGS_MAX)
             return json_reply({"streams": [kept.to_map() for kept in logs]})
         parcel = await parcel_of(partial(self._read, query))
         return Reply(msgpack.packb(parcel), HTTPStatus.OK, "application/msgpack")

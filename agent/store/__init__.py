@@ -5,7 +5,7 @@ names. The journal says which bundles count, and where (``cluster.records.bundle
 
 * ``manifest``: its format and its rules (pure);
 * ``blobs``, ``bundles``: those on this machine. Tasks' outputs and built images are blobs too;
-* ``tars``: the one reader of tar archives;
+* ``job_logs``: the logs of removed tasks;
 * ``transfer``: what holder and receiver say to each other, so that only missing blobs are sent;
 * ``request`` (pure), ``serve``, ``client``: the agent's port;
 * ``keeper``: fetches bundles from other agents, and deletes those that nothing refers to.

@@ -17,7 +17,7 @@ from typing import IO, Any, NamedTuple, TypeVar, cast
 import trio
 
 from agent.host.folder import VOLUME_DATA
-from agent.store.tars import TarReader
+from agent.host.tars import TarReader
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from journal.program.process import leaves
 

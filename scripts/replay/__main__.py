@@ -25,6 +25,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=1, help="chooses the jobs, and machines for tasks (1)")
     parser.add_argument("--load", type=_between(0.1, 100), default=1.25, help="mean demand / capacity (1.25)")
     parser.add_argument("--scale", type=_between(0.1, 100), default=1.0, help="multiplies tasks' sizes (1)")
+    parser.add_argument(
+        "--short", type=_between(0, 1), default=0.0, help="fraction of tasks that take 16 ms (0)"
+    )
     parser.add_argument("--plot", type=Path, help="write shares over time to this SVG file")
     options = parser.parse_args(arguments)
     try:
@@ -32,11 +35,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except trace.TraceInvalid as error:
         print(f"replay: {error}", file=sys.stderr)
         return 2
+    arrays = trace.shortened(arrays, options.short, options.seed)
     scenario = scenario_of(trace.scaled(arrays, options.scale), options.load)
     title = (
         f"{len({it.job for it in arrays}):,} jobs, {sum(len(it.durations_s) for it in arrays):,} tasks,"
         f" {len(scenario.teams):,} teams, {scenario.machines:,} machines"
-        f" (sample {options.sample:g}, seed {options.seed}, load {options.load:g}, scale {options.scale:g})"
+        f" (sample {options.sample:g}, seed {options.seed}, load {options.load:g}, scale {options.scale:g},"
+        f" short {options.short:g})"
     )
     print(f"{title}\n{report.CREDIT}\n", flush=True)
     ours, twin, fifo = (Simulation(scenario) for _ in range(3))

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 
 from cluster import keys, offers
+from cluster.fit.demands import RELAYS
 from cluster.keys import Kind
 from cluster.records import (
     ContainerDefinition,
@@ -13,12 +14,15 @@ from cluster.records import (
     DesiredStatus,
     QueuedRun,
     TaskDefinition,
+    attributes,
     resources,
 )
 from cluster.records.jobs import Job, JobState, Step
 from cluster.records.shares import Share
+from cluster.state import TaskView
 from journal.commits import Commit
 from journal.offers import Offer, Put
+from scripts.replay.relays import Relays
 from scripts.replay.simulation import Attempt, Broken, Simulation
 from scripts.replay.trace import MACHINE, Array
 from scripts.replay.virtual import Copy, VirtualCluster
@@ -44,8 +48,12 @@ class Real(VirtualCluster):
         self._attempts: dict[str, Attempt] = {}
         self._tasks: dict[Attempt, str] = {}
         self._held: dict[tuple[str, str], tuple[str, Array]] = {}
+        self.relays = Relays(self, self._start)
+        record = ContainerInstance(
+            registered_resources=resources(MACHINE, MACHINE), attributes=attributes({RELAYS: ""})
+        )
         for machine in map(str, range(simulation.scenario.machines)):
-            self.register(machine, ContainerInstance(registered_resources=resources(MACHINE, MACHINE)))
+            self.register(machine, record)
         for name, team in simulation.scenario.teams.items():
             share = Share(
                 weight=float(team.weight),
@@ -75,13 +83,17 @@ class Real(VirtualCluster):
         view = self.state.task(CLUSTER, self._tasks.pop(attempt))
         assert view is not None
         del self._attempts[view.id]
-        self.report(view, self.exit_status(view.task, 0))
+        if self.relays.has(view.id):
+            self.relays.exited(view.id, self.exit_status(view.task, 0))
+        else:
+            self.report(view, self.exit_status(view.task, 0))
 
     def decide(self) -> float:
         self.now, scheduler = EPOCH_S + self._simulation.now, self._scheduler
         for _ in range(ROUNDS_AT_ONCE_MAX):
+            self.relays.tend()
             if scheduler.wake_at > self.now:
-                return scheduler.wake_at - EPOCH_S
+                return min(scheduler.wake_at, self.relays.wake_at) - EPOCH_S
             began = time.process_time()
             scheduler.follow()
             decided = scheduler.decide()
@@ -98,6 +110,8 @@ class Real(VirtualCluster):
                 raise Broken(f"job {self._arrays[name].job} is {view.state} though its tasks have finished")
         if self._held or self.state.charges(CLUSTER):
             raise Broken("holds or charges are left though every task has finished")
+        if any(self.state.used(CLUSTER).values()):
+            raise Broken("room is claimed though every task has finished")
 
     def apply(self, commit: Commit) -> None:
         before = (at.record for holds in self.state.room_held(CLUSTER).values() for at in holds.values())
@@ -112,13 +126,22 @@ class Real(VirtualCluster):
     def _follow(self, task: str) -> Array | None:
         """Do what an agent would; return the array of a task that this starts."""
         view = self.state.task(CLUSTER, task)
-        assert view is not None and view.task.job is not None
-        if view.task.desired_status is DesiredStatus.STOPPED:
-            self._simulation.preempt(self._attempts[task])
+        if view is None:  # handed back
             return None
+        if attempt := self._attempts.get(task):
+            if view.task.desired_status is DesiredStatus.STOPPED and attempt.preempted_s is None:
+                self._simulation.preempt(attempt)
+        elif not self.relays.has(task):
+            if not view.task.claim_of:
+                return self._start(view)
+            self.relays.add(view)
+        return None
+
+    def _start(self, view: TaskView) -> Array:
+        assert view.task.job is not None
         array = self._arrays[view.task.job.job]
         attempt = self._simulation.start(array, view.task.job.index, int(view.instance))
-        self._attempts[task], self._tasks[attempt] = attempt, task
+        self._attempts[view.id], self._tasks[attempt] = attempt, view.id
         return array
 
     def _note_holds(self, started: set[Array | None]) -> None:

@@ -92,6 +92,8 @@ def cost(real: Real, run: Run) -> Iterator[str]:
     for kind, purpose in (("preempting", "after preempting"), ("waiting", "while tasks finish")):
         yield f"Holds {purpose}: {holds[f'{kind} taken']:,}, of which {holds[f'{kind} used']:,} became a task"
     yield f"The longest hold after preempting lasted {duration(real.longest_preempting_s)}"
+    if followers := real.relays.did:
+        yield "Tasks placed ahead in relays: " + ", ".join(f"{n:,} {what}" for what, n in followers.items())
     median, high, most = (1000 * _quantile(rounds, part) for part in (0.5, 0.99, 1))
     yield f"Scheduler's CPU: {1000 * sum(rounds) / decisions:.1f} ms per start or preemption"
     yield f"{len(rounds):,} rounds: median {median:.1f} ms, 99th percentile {high:.0f} ms, most {most:.0f} ms"

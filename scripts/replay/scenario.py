@@ -54,7 +54,7 @@ def scenario_of(arrays: Sequence[Array], load: float) -> Scenario:
     teams = {}
     for place, (name, own) in enumerate(sorted(of_team.items(), key=lambda it: -max(_work(it[1])))):
         teams[name] = (
-            Team(guaranteed=_half([work // span_s for work in _work(own)], own)),
+            Team(guaranteed=_half([int(work // span_s) for work in _work(own)], own)),
             Team(weight=2),
             Team(maximum=_half(_peak(own), own)),
             Team(ceiling=LOW_CEILING),
@@ -63,7 +63,7 @@ def scenario_of(arrays: Sequence[Array], load: float) -> Scenario:
     return Scenario(arrays=arrays, teams=teams, machines=machines)
 
 
-def _work(arrays: Sequence[Array]) -> list[int]:
+def _work(arrays: Sequence[Array]) -> list[float]:
     return [sum(it.size[resource] * sum(it.durations_s) for it in arrays) for resource in (0, 1)]
 
 
@@ -71,7 +71,7 @@ def _peak(arrays: Sequence[Array]) -> list[int]:
     """Return the most that is in use at once if nothing waits."""
     peaks = []
     for resource in (0, 1):
-        changes: Counter[int] = Counter()
+        changes: Counter[float] = Counter()
         for array in arrays:
             for duration_s in array.durations_s:
                 changes[array.submit_s] += array.size[resource]

@@ -18,6 +18,9 @@ ARRAY_TASKS_MAX = 100_000
 SECONDS_MAX = 100_000_000
 PRIORITY_MAX = 11
 
+SHORT_S = 1 / 64
+"""A power of two, so that sums of times are exact."""
+
 _COLUMNS: dict[str, tuple[type[int] | type[float], int, int]] = {
     "submit_s": (int, 0, SECONDS_MAX),
     "job": (int, 0, 1 << 63),
@@ -51,7 +54,7 @@ class Array:
     priority: int
     submit_s: int
     size: Size
-    durations_s: tuple[int, ...]
+    durations_s: tuple[float, ...]
 
 
 def read(path: Path) -> list[Array]:
@@ -94,6 +97,17 @@ def scaled(arrays: Sequence[Array], factor: float) -> list[Array]:
     return [
         replace(array, size=Size(*(min(MACHINE, max(1, round(it * factor))) for it in array.size)))
         for array in arrays
+    ]
+
+
+def shortened(arrays: Sequence[Array], fraction: float, seed: int) -> list[Array]:
+    """Return the arrays with this fraction of their tasks so short that they run in relays."""
+    rng = random.Random(seed)
+    return [
+        replace(
+            it, durations_s=tuple(SHORT_S if rng.random() < fraction else each for each in it.durations_s)
+        )
+        for it in arrays
     ]
 
 

@@ -80,7 +80,11 @@ def _amounts_option(*names: str, help: str) -> Decorator:
     type=click.IntRange(0, 9_999),
     help="Highest priority that counts against other teams.  [default: 0]",
 )
-@option("--files", type=InBytes(0), help="Disk space for its jobs' files on each machine.  [default: 10G]")
+@option(
+    "--files",
+    type=InBytes(0),
+    help="Disk space for its jobs' files and outputs on each machine.  [default: 10G of files]",
+)
 def set_quota(target: AnyTarget, cluster_name: str, files: int | None, **params: Any) -> None:
     """Give a team a share, or change it.
 

@@ -9,11 +9,12 @@ import trio
 
 from agent.features.logs import Logs
 from agent.logs.lines import Batch, Line, Wanted, page_of
-from agent.logs.of_jobs import JobLogs, Origin
 from agent.logs.parcels import parcel_of
+from agent.store.job_logs import Origin
 from cluster.records.tasks import JobTask
 from tests.support.agent.log_keeper import STOPPED, Machine
 from tests.support.agent.processes import local_task
+from tests.support.agent.stores import job_logs
 
 
 def parcel(*texts):
@@ -25,9 +26,9 @@ def parcel(*texts):
     return trio.run(parcel_of, read)
 
 
-def put(logs, task, team="a", has_failed=False, job="j"):
+def put(logs, task, team="a", has_failed=False, job="j", size=1000):
     logs.put(
-        Origin(str(task), "main", job, team, has_failed, task), parcel(random.Random(task).randbytes(1000))
+        Origin(str(task), "main", job, team, has_failed, task), parcel(random.Random(task).randbytes(size))
     )
 
 
@@ -37,16 +38,16 @@ def texts(logs, task, **wanted):
 
 
 def test_a_large_array_costs_neither_a_failure_nor_another_team_its_log(tmp_path):
-    logs = JobLogs(tmp_path, 14_000)
+    logs = job_logs(tmp_path, 14_000)
     put(logs, 0, team="b"), put(logs, 1, has_failed=True)
     for task in range(2, 50):
-        put(logs if task < 40 else JobLogs(tmp_path, 14_000), task)
+        put(logs if task < 40 else job_logs(tmp_path, 14_000), task)
     assert [task for task in range(50) if texts(logs, task)] == [0, 1, *range(42, 50)]
     assert [each.task for each in logs.worthiest(3)] == ["1", "0", "49"]
 
 
 def test_a_long_log_keeps_its_end_and_says_so(tmp_path):
-    rng, logs = random.Random(1), JobLogs(tmp_path, 1 << 30)
+    rng, logs = random.Random(1), job_logs(tmp_path, 1 << 30)
     logs.put(
         Origin("1", "main", "j", "", False, 0), parcel(*(rng.randbytes(999) for _ in range(2000)), b"end")
     )
@@ -55,18 +56,34 @@ def test_a_long_log_keeps_its_end_and_says_so(tmp_path):
 
 
 def test_they_go_with_their_job(tmp_path):
-    logs = JobLogs(tmp_path, 3_000)
+    logs = job_logs(tmp_path, 3_000)
     put(logs, 1, job="old"), put(logs, 2)
     logs.drop(["old"])
     put(logs, 3)
     assert logs.jobs() == ["j"] and [bool(texts(logs, task)) for task in (1, 2, 3)] == [False, True, True]
 
 
+def test_a_large_log_is_a_blob_for_as_long_as_it_has_a_row(tmp_path):
+    def blobs():
+        return len([*tmp_path.glob("store/*/linked/*")])
+
+    logs = job_logs(tmp_path, 25_000)
+    for task in (1, 2, 2, 3):
+        put(logs, task, job=f"j{task}", size=10_000)
+    assert (blobs(), texts(logs, 1), texts(logs, 3)) == (2, None, [random.Random(3).randbytes(10_000)])
+    logs.drop(["j2"])
+    assert blobs() == 1 and texts(job_logs(tmp_path, 25_000), 3)
+    for path in tmp_path.glob("job-logs/*.sqlite*"):
+        path.unlink()
+    put(job_logs(tmp_path, 25_000), 4)
+    assert blobs() == 0
+
+
 def test_a_damaged_file_is_begun_again(tmp_path):
     (tmp_path / "job-logs").mkdir()
     (tmp_path / "job-logs/logs.sqlite").write_bytes(b"x" * 5000)
     with pytest.raises(OSError, match="not a database"):
-        put(logs := JobLogs(tmp_path, 3_000), 1)
+        put(logs := job_logs(tmp_path, 3_000), 1)
     put(logs, 2)
     assert texts(logs, 2)
 

@@ -2,13 +2,16 @@
 
 import gzip
 import random
+import re
 from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
 
+from cluster import keys
 from cluster.batch import sharing
-from schedulers.job import holds, turns
+from journal.offers import Offer, Put
+from schedulers.job import holds, relays, turns
 from scripts.replay import real, trace
 from scripts.replay.__main__ import main
 from scripts.replay.naive import Fifo, Twin
@@ -56,6 +59,32 @@ def test_a_generated_trace_keeps_every_promise(path, capsys):
     assert "| preemptions" in out and "Holds after preempting: 0," not in out
     assert "CC BY 4.0" in out and "CC BY 4.0" in picture.read_text()
     assert len(ElementTree.parse(picture).findall("{*}polygon")) == 3 * 7
+
+
+RELAYED = (
+    HEADER
+    + row(0, 1, 1, 0, 0.25, 0.25, 4, 400)
+    + row(2, 2, 2, 9, 0.25, 0.25, 4, 200)
+    + row(3, 3, 3, 0, 0.25, 0.25, 4, 150)
+)
+
+
+def test_short_tasks_run_in_relays_within_every_limit(path, capsys):
+    _, out = replayed(path, capsys, RELAYED, "--short", "0.97", "--load", "20")
+    assert all(
+        re.search(rf"[1-9]\d* {what}", out) for what in ("started", "handed back", "given the claim")
+    ), out
+    assert "BROKEN" not in out, out
+
+
+def test_a_claim_that_is_not_passed_to_a_long_follower_is_caught(path, capsys, monkeypatch):
+    def release_early(_holder, follower, _now):
+        key = keys.task(follower.cluster, follower.instance, follower.id)
+        return Offer((Put(key, follower.task.with_claim_of("").pack()),))
+
+    monkeypatch.setattr(relays, "passing_claim", release_early)
+    code, out = replayed(path, capsys, RELAYED, "--short", "0.97", "--load", "20")
+    assert code == 1 and re.search("oversubscribed|over its maximum", out), out
 
 
 def starts(path, seed, policy):

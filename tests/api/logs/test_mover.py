@@ -15,7 +15,6 @@ from agent.client.logs import LogsAway, LogsRemoved
 from agent.logs.handover import Handover
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import Wanted
-from agent.logs.of_jobs import JobLogs
 from agent.logs.rules import read_rules
 from agent.logs.serve import COUNTS_PATH, MOVED_PATH, PUSHED_PATH, STREAMS_PATH, answering
 from api.auth.policy.principals import Attached, User, user_key
@@ -41,6 +40,7 @@ from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
 from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Failed, api_process
+from tests.support.agent.stores import job_logs
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
@@ -61,7 +61,7 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
 
     others = answering(read, keeper.kept)
     machine.handover = Handover(
-        of_jobs=JobLogs(keeper._folder, 1 << 20),
+        worthiest_of_jobs=job_logs(keeper._folder, 1 << 20).worthiest,
         keeper=keeper,
         read=keeper.read,
         read_rules=partial(read_rules, logs.here.journal),

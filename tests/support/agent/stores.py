@@ -2,6 +2,11 @@
 
 from agent.directories.store import LocalStore
 from agent.store.blobs import Blobs
+from agent.store.job_logs import JobLogs
+
+
+def job_logs(folder, bytes_max):
+    return JobLogs(folder, bytes_max, Blobs(folder / "store"))
 
 
 def local_store(root, bytes_max):

@@ -1,6 +1,7 @@
 """The logs of jobs' tasks that were removed, for as long as their jobs exist.
 
-An array leaves a hundred thousand small logs, so they are rows of one SQLite file, each a ``Parcel``.
+Each is a ``Parcel``, and has a row in one SQLite file. It is a link to a blob of the store, unless it is
+smaller than a block: an array leaves a hundred thousand of those, which are in their rows.
 """
 
 from __future__ import annotations
@@ -19,6 +20,9 @@ from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted, notice, page_of
 from agent.logs.parcels import Parcel
 from agent.logs.store import DROPPED
+from agent.store.blobs import Blobs, Owner
+from agent.store.manifest import BLOCK_BYTES
+from journal.files import write_synced
 
 OF_JOBS = "job-logs"
 """The directory in the agent's."""
@@ -50,7 +54,8 @@ class Origin(NamedTuple):
 class JobLogs:
     """Methods block, may be called from any thread, and raise ``OSError``."""
 
-    def __init__(self, folder: Path, bytes_max: int) -> None:
+    def __init__(self, folder: Path, bytes_max: int, blobs: Blobs) -> None:
+        self._links, self._blobs = folder / OF_JOBS / "linked", blobs
         self._file, self._bytes_max = folder / OF_JOBS / "logs.sqlite", bytes_max
         self._database: sqlite3.Connection | None = None
         self._held = Counter[str]()
@@ -63,9 +68,10 @@ class JobLogs:
             try:
                 if self._database is None:
                     self._file.parent.mkdir(0o700, exist_ok=True)  # not for this machine's tasks
+                    self._links.mkdir(exist_ok=True)
                     self._database = sqlite3.connect(self._file, check_same_thread=False)
                     self._database.executescript(_SCHEMA)
-                    self._count(self._database)
+                    self._take_stock(self._database)
                 with self._database:
                     yield self._database
             except sqlite3.Error as error:
@@ -76,12 +82,23 @@ class JobLogs:
                     sqlite3.SQLITE_CORRUPT,
                     sqlite3.SQLITE_NOTADB,
                 ):
-                    for path in self._file.parent.iterdir():  # or no later log would be kept either
+                    for path in self._file.parent.glob("*.sqlite*"):  # or no later log would be kept either
                         path.unlink()
                 raise OSError(f"{self._file}: {error}") from None
 
-    def _count(self, database: sqlite3.Connection) -> None:
+    def _take_stock(self, database: sqlite3.Connection) -> None:
+        """Count the rows, and delete the links that have none."""
+        linked = database.execute("SELECT task, container FROM logs WHERE parcel IS NULL")
+        for link in {*self._links.iterdir()} - {self._link(*row) for row in linked}:
+            self._unlink(link)
         self._held = Counter(dict(database.execute("SELECT team, sum(size) FROM logs GROUP BY team")))
+
+    def _link(self, task: str, container: str) -> Path:
+        return self._links / f"{task}.{container}"
+
+    def _unlink(self, link: Path) -> None:
+        with self._blobs.releasing(link):
+            link.unlink(missing_ok=True)
 
     def _rows(self, query: str, *values: object) -> list[sqlite3.Row]:
         if self._database is None and not self._file.exists():
@@ -94,13 +111,29 @@ class JobLogs:
         size = len(packed := msgpack.packb(parcel)) + ROW_BYTES
         with self._transaction() as database:
             added = "INSERT OR IGNORE INTO logs VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
-            self._held[origin.team] += size * database.execute(added, (*origin, size, packed)).rowcount
+            is_small = len(packed) < BLOCK_BYTES
+            if database.execute(added, (*origin, size, packed if is_small else None)).rowcount:
+                if not is_small:
+                    self._add_link(origin, packed)
+                self._held[origin.team] += size
             while self._held.total() > self._bytes_max:
                 [(team, _)] = self._held.most_common(1)
-                least = "SELECT rowid, size FROM logs WHERE team = ? ORDER BY has_failed, ended_ms LIMIT 1"
-                row, freed = database.execute(least, (team,)).fetchone()
+                least = "FROM logs WHERE team = ? ORDER BY has_failed, ended_ms LIMIT 1"
+                row, freed, *name = database.execute(
+                    f"SELECT rowid, size, task, container {least}", (team,)
+                ).fetchone()
+                self._unlink(self._link(*name))
                 database.execute("DELETE FROM logs WHERE rowid = ?", (row,))
                 self._held[team] -= freed
+
+    def _add_link(self, origin: Origin, packed: bytes) -> None:
+        """Logs have a limit of their own, so they are apart from what counts against the team's quota."""
+        self._unlink(link := self._link(origin.task, origin.container))
+        try:
+            write_synced(link, packed, f"{link.name}.new")
+        finally:
+            link.with_name(f"{link.name}.new").unlink(missing_ok=True)
+        self._blobs.link(Owner(f"{origin.team}/logs"), link)
 
     def read(self, task: str, container: str, wanted: Wanted) -> Lines | None:
         """Return a page; None if the log is not here."""
@@ -108,8 +141,10 @@ class JobLogs:
         if not rows:
             return None
         try:
-            parcel = Parcel.unpack(rows[0][0])
+            parcel = Parcel.unpack(rows[0][0] or self._link(task, container).read_bytes())
             lines = [line for batch in parcel.batches() for line in batch]
+        except FileNotFoundError:  # it has just made room
+            return None
         except ValueError as error:
             raise OSError(f"it is damaged: {error}") from None
         if parcel.is_cut and lines and lines[0].place:
@@ -132,4 +167,4 @@ class JobLogs:
         if jobs:
             with self._transaction() as database:
                 database.executemany("DELETE FROM logs WHERE job = ?", ((job,) for job in jobs))
-                self._count(database)
+                self._take_stock(database)

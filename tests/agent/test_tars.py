@@ -12,9 +12,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from agent.host.tars import HEADER_BYTES_MAX, TarReader
 from agent.images.archive import ImageError, parts_of
 from agent.mesos.unpack import Writer
-from agent.store.tars import HEADER_BYTES_MAX, TarReader
 from agent.volumes.archive import checksum, unpack
 from agent.volumes.store import VolumeError
 
