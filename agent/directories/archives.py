@@ -105,9 +105,29 @@ def _checksum(file: IO[bytes], size: int, tick: Callable[[], None]) -> bytes:
     return crc.to_bytes(CHECKSUM_BYTES)
 
 
+class Checksum:
+    """Of an archive of ``size`` bytes that is read in pieces."""
+
+    def __init__(self, size: int) -> None:
+        self._left, self._crc, self._stated = max(0, size - CHECKSUM_BYTES), 0, b""
+
+    def update(self, piece: bytes) -> None:
+        covered = piece[: self._left]
+        self._crc, self._left = zlib.crc32(covered, self._crc), self._left - len(covered)
+        self._stated += piece[len(covered) :]
+
+    @property
+    def is_right(self) -> bool:
+        return self._stated == self._crc.to_bytes(CHECKSUM_BYTES)
+
+
 def is_intact(archive: Path, tick: Callable[[], None] = lambda: None) -> bool:
+    checksum = Checksum(archive.stat().st_size)
     with archive.open("rb") as file:
-        return _checksum(file, archive.stat().st_size - CHECKSUM_BYTES, tick) == file.read()
+        while piece := file.read(MIB):
+            tick()
+            checksum.update(piece)
+    return checksum.is_right
 
 
 def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lambda: None) -> None:

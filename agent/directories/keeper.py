@@ -88,8 +88,8 @@ class DirectoryKeeper:
     """For N bytes of a team; says whether they fit now."""
     owner: Callable[[str], Awaitable[Owner]]
     """Looks up a team's quota."""
-    drop_unused: Callable[[], Awaitable[None]]
-    """Deletes what counts against quotas, and is only cached or obsolete."""
+    free_quota: Callable[[Owner, int], Awaitable[None]]
+    """Deletes what a team can spare, so that N bytes fit into its quota."""
     tell: Callable[[LocalTask, str], None]
     """Puts a line at the start of a task's log."""
     finished: Callable[[str], None]
@@ -309,13 +309,14 @@ class DirectoryKeeper:
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
         write = partial(self._pack_if_room, directory, bytes_max)
-        save = partial(self.store.save, archive, write, await self.owner(team))
+        save = partial(self.store.save, archive, write, owner := await self.owner(team))
         try:
             try:
                 return await self._in_thread(save)
-            except OverQuota:
-                await self.drop_unused()
-                return await self._in_thread(save)
+            except OverQuota as over:
+                async with self._making_room:
+                    await self.free_quota(owner, over.size)
+                    return await self._in_thread(save)
         except Full as full:
             refusal = full
         async with self._making_room:  # or all that wait would count on the same room

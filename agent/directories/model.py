@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -134,13 +135,16 @@ def is_needed(request: ArchiveRequest, reader: Attempt, step: Step) -> bool:
     return any(it.step == request.step and not it.job and (is_own_index or not it.each) for it in step.after)
 
 
-def is_kept_by(instance: str, request: ArchiveRequest, results: Bundle) -> bool:
-    """Say whether an instance was chosen to replace a lost copy of what it requests.
+def is_kept_by(instance: str, request: ArchiveRequest, results: Bundle, of_step: Sequence[Source]) -> bool:
+    """Say whether an instance keeps all that it requests. ``of_step``: its outputs, by index."""
 
-    The two that had it first were not: an agent names them.
-    """
-    is_chosen = instance in results.homes and instance not in results.saved_on
-    return is_chosen and (request.step, request.content) == (results.step, Content.OUTPUT)
+    def is_among_them(archive: Archive) -> bool:
+        at = bisect_left(of_step, archive.task_index, key=lambda each: each.archive.task_index)
+        return any(
+            (it.archive, it.instance, it.copy) == (archive, *results.saved_on) for it in of_step[at : at + 1]
+        )
+
+    return instance in results.homes and all(is_among_them(archive) for archive, _ in request.archives())
 
 
 def is_output_of(request: ArchiveRequest, attempt: Attempt) -> bool:

@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from agent.directories.archives import Checksum
 from agent.directories.model import Archive, ArchiveRequest, is_kept_by, is_needed
+from agent.directories.sources import Sources
 from agent.directories.store import Store
 from agent.sessions.frames import Kind, numbered
 from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
@@ -40,6 +42,7 @@ class ArchiveServer:
     shared: Store | None
     audit: Audit
     secure: bool
+    sources: Sources
 
     async def respond(self, request: Request) -> Reply:
         return await upgrade(request, ArchiveRequest, self._admit, self._serve, self.audit)
@@ -64,20 +67,29 @@ class ArchiveServer:
         if job is None:
             return why
         if attempt is None:
-            results = await self.journal.get(keys.Kind.RESULTS.key(self.cluster, asked.job, asked.reader))
-            return "" if results and is_kept_by(who.name, asked, Bundle.unpack(results.value)) else why
+            return "" if await self._is_kept_by(who.name, asked) else why
         reader = Attempt.unpack(attempt.value)
         step = recent_job(job.value).step(reader.step)
         return "" if reader.instance == who.name and step and is_needed(asked, reader, step) else why
 
+    async def _is_kept_by(self, instance: str, asked: ArchiveRequest) -> bool:
+        record = await self.journal.get(keys.Kind.RESULTS.key(self.cluster, asked.job, asked.reader))
+        if record is None:
+            return False
+        results = Bundle.unpack(record.value)
+        return is_kept_by(instance, asked, results, await self.sources.outputs(asked.job, results.step))
+
     async def _serve(self, asked: ArchiveRequest, _caller: Caller, channel: Channel) -> None:
         with suppress(VolumeError, OSError):  # the caller has gone, or the shared file system has failed
             for archive, size in asked.archives():
-                sent = 0
+                sent, checksum = 0, Checksum(size)
                 while sent < size and (piece := await self._piece(archive, size, sent)):
                     await channel.send(Kind.OUTPUT, piece)
                     sent += len(piece)
-                await channel.send_frames(numbered(Kind.EXIT, 0 if sent == size else MISSING))
+                    checksum.update(piece)
+                # An agent checks for itself. The API does not, and would not ask for another copy.
+                is_whole = sent == size and (bool(asked.reader) or checksum.is_right)
+                await channel.send_frames(numbered(Kind.EXIT, 0 if is_whole else MISSING))
 
     async def _piece(self, archive: Archive, size: int, offset: int) -> bytes:
         """Return the next bytes of an archive; none if it is gone, or this machine's disk fails."""

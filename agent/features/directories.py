@@ -96,7 +96,7 @@ class JobDirectories(Feature):
             is_stopping=partial(_is_stopping, agent),
             make_room=self._make_room,
             owner=self._owner,
-            drop_unused=self._drop_unused,
+            free_quota=self._free_quota,
             tell=partial(_tell, folder.path),
             finished=agent.look_at,
             nursery=context.nursery,
@@ -106,7 +106,7 @@ class JobDirectories(Feature):
             copies=copies.CopySender(keeper=bundles, store=local, log=log),
         )
         self._server = ArchiveServer(
-            journal, cluster, (local, of_others), shared, context.audit, secure=is_secure
+            journal, cluster, (local, of_others), shared, context.audit, secure=is_secure, sources=sources
         )
 
     @classmethod
@@ -141,10 +141,12 @@ class JobDirectories(Feature):
             return await self._bundles.owner(team)
         return Owner(team)
 
-    async def _drop_unused(self) -> None:
+    async def _free_quota(self, owner: Owner, size: int) -> None:
         with suppress(JournalError, OSError):
             await self._bundles.collect(is_urgent=True)
-            await self._collectors[0].collect()
+            await self._collectors[0].evict_ended(
+                owner.team, partial(self._bundles.blobs.excess, owner, size)
+            )
 
     def is_fetching_for(self, task: str) -> bool:
         return self._keeper.is_fetching_for(task)

@@ -38,11 +38,19 @@ SYNCED_TOGETHER = 256
 class Owner(NamedTuple):
     team: str = ""
     quota: int | None = None
-    """Of all its content. None: only its bundles are limited, by the default."""
+    """None: only its bundles are limited, by the default."""
 
 
 class OverQuota(StoreError):
-    """A team may not have more on this machine."""
+    """A team may not have ``size`` more bytes on this machine."""
+
+    def __init__(self, owner: Owner, size: int, held: int, quota: int) -> None:
+        whose = f"team {owner.team}" if owner.team else "the operator"
+        super().__init__(
+            f"{BYTES.shown(size)} more do not fit: {whose} has {BYTES.shown(held)} of files here, and may"
+            f" have {BYTES.shown(quota)} (synod quota set --files)"
+        )
+        self.size = size
 
 
 class Blobs:
@@ -91,16 +99,18 @@ class Blobs:
             self._held[path.parts[-3], path.parts[-2]] -= size
 
     def check_quota(self, owner: Owner, size: int) -> None:
-        """Raise ``OverQuota`` unless a team may have ``size`` more bytes."""
-        team, quota = team_id(owner.team), BYTES_MAX_DEFAULT if owner.quota is None else owner.quota
-        counted = (LISTED, MANIFESTS) if owner.quota is None else (LISTED, MANIFESTS, LINKED)
-        held = sum(self._held[team, directory] for directory in counted) + self._arriving[team]
-        if size and held + size > quota:
-            whose = f"team {owner.team}" if owner.team else "the operator"
-            raise OverQuota(
-                f"{BYTES.shown(size)} more do not fit: {whose} has {BYTES.shown(held)} of files here, and may"
-                f" have {BYTES.shown(quota)} (synod quota set --files)"
-            )
+        """For a bundle. What is linked does not keep it out: that makes room when the team saves more."""
+        held = self._held_by(owner.team, LISTED, MANIFESTS)
+        if size and held + size > (quota := BYTES_MAX_DEFAULT if owner.quota is None else owner.quota):
+            raise OverQuota(owner, size, held, quota)
+
+    def excess(self, owner: Owner, size: int) -> int:
+        """Return by how much a team would be over its quota with a linked blob of this size."""
+        held = self._held_by(owner.team, LISTED, MANIFESTS, LINKED)
+        return 0 if owner.quota is None else held + size - owner.quota
+
+    def _held_by(self, team: str, *directories: str) -> int:
+        return sum(self._held[team_id(team), it] for it in directories) + self._arriving[team_id(team)]
 
     def has_room(self, size: int, *, is_needed: bool = False) -> bool:
         """A little, and what a task needs, is allowed on a low disk, for as long as its agent takes tasks."""
@@ -198,8 +208,8 @@ class Blobs:
                 twin.replace(file)
                 return
         with self._counting:
-            if owner.quota is not None:
-                self.check_quota(owner, on_disk(entry.size))
+            if owner.quota is not None and (excess := self.excess(owner, size := on_disk(entry.size))) > 0:
+                raise OverQuota(owner, size, owner.quota + excess - size, owner.quota)
             with suppress(OSError):
                 blob.parent.mkdir(parents=True, exist_ok=True)
                 self.delete(blob)

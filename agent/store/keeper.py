@@ -7,7 +7,8 @@ It goes by consistent reads only: while the journal is unreachable nothing is de
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -24,9 +25,10 @@ from agent.store.manifest import Manifest, StoreError
 from agent.store.request import IMAGES, PATH, Name, Operation
 from cluster import keys
 from cluster.codec import RecordInvalid
-from cluster.kinds import Kind
+from cluster.kinds import NAME, Kind
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.bundles import Bundle
+from cluster.records.jobs import JobStatus
 from cluster.records.shares import Share
 from cluster.storage.bundles import TRIED_MAX, ranked
 from journal.client import Journal
@@ -167,16 +169,33 @@ class BundleKeeper:
             await self.bundles.drop({it: at for it, at in earlier.items() if not _is_of(bundle, it)})
 
     async def collect(self, *, is_urgent: bool = False) -> None:
-        """``is_urgent``: what is merely cached goes too."""
+        """``is_urgent``: what is merely cached goes too, and the checkpoints of ended jobs."""
         held, now, doomed = dict(self.bundles.used_at), time.time(), {}
-        for (name, used_at), bundle in zip(held.items(), await self._records([*held]), strict=True):
+        bundles = await self._records([*held])
+        ended = await self._ended({it.job for it in bundles if it and it.job}) if is_urgent else set()
+        for (name, used_at), bundle in zip(held.items(), bundles, strict=True):
             if bundle is not None and _is_of(bundle, name) and self.instance in bundle.homes:
+                if bundle.job in ended:
+                    doomed[name] = used_at
                 continue
             is_checkpoint = name.key.startswith(self.prefixes[1])
             cached_s = 0 if is_urgent else LAYERS_CACHED_S if name.key.startswith(IMAGES) else CACHED_S
             if not 0 <= now - used_at < (UNRECORDED_S if is_checkpoint else cached_s):
                 doomed[name] = used_at
         await self.bundles.drop(doomed)
+
+    async def _ended(self, jobs: Collection[str]) -> set[str]:
+        names, ended = [job for job in jobs if NAME.fullmatch(job)], set()
+        for start in range(0, len(names), READ_KEYS_MAX):
+            page = names[start : start + READ_KEYS_MAX]
+            records = (
+                await self.journal.get_many([keys.job_status(self.cluster, it) for it in page])
+            ).records
+            for job, record in zip(page, records, strict=True):
+                with suppress(RecordInvalid):
+                    if record and JobStatus.unpack(record.value).state.has_ended:
+                        ended.add(job)
+        return ended
 
     async def repair(self) -> None:
         """Fetch the damaged blobs of the bundles that this machine keeps."""

@@ -66,6 +66,26 @@ async def add_copies(
     return copies, failures[0] if failures and len(copies) < COPIES else ""
 
 
+async def confirmed(
+    journal: Journal, access: Access | None, state: ClusterState, cluster: str, key: bytes, bundle: Bundle
+) -> Bundle:
+    """Have each holder fetch what it has lost. Return the record without the copies of those that cannot."""
+    failed = set()
+    for view in filter(None, (state.instance(cluster, it) for it in staying(state, cluster, bundle))):
+        try:
+            await _copy(access, view, key, bundle)
+        except StoreError as error:
+            if not isinstance(error, Away):
+                failed.add(view.id)
+    if not failed:
+        return bundle
+    left = replace(bundle, copies=tuple(it for it in bundle.copies if it not in failed))
+    await BUNDLES.update(
+        journal, key.decode(), lambda old: left if old == bundle else old, label="copies of files"
+    )
+    return left
+
+
 async def is_lost(
     access: Access | None, state: ClusterState, cluster: str, key: bytes, bundle: Bundle
 ) -> bool:

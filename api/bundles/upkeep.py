@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import zlib
+from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 
 from agent.store.manifest import StoreError
-from api.bundles.copies import BUNDLES, add_copies
+from api.bundles.copies import BUNDLES, add_copies, confirmed
+from cluster.batch.jobs import ended_attempts
 from cluster.controller import Context, Key, Result
 from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings
@@ -16,9 +19,12 @@ from cluster.offers.common import delete_if
 from cluster.records.bundles import Bundle
 from cluster.state import ClusterState
 from cluster.storage import bundles
+from journal.client import Journal
 
 DELETED_AT_ONCE = 500
 COPIED_AT_ONCE = 4
+CONFIRM_S = 3_600.0
+"""How often machines are asked whether they still have their results: a low disk deletes copies."""
 _REFERRING = (Kind.JOB, Kind.JOB_STATUS, Kind.STEP, Kind.JOB_TEMPLATE, Kind.SCHEDULE)
 
 
@@ -32,8 +38,10 @@ class BundleUpkeep(Calling):
         self.runner = Runner(calls_max=COPIED_AT_ONCE, backoff_s=(interval_s, 10 * interval_s))
         self._away_since: dict[tuple[str, str], float] = {}
         self._excused: dict[str, set[str]] = {}
+        self._sweeps: deque[float] = deque(maxlen=2)
 
     def keys(self, context: Context) -> Iterable[Key]:
+        self._sweeps.append(context.monotonic)
         clusters = context.state.cluster_names()
         views = (view for cluster in clusters for view in context.state.instances(cluster))
         away = ((view.cluster, view.id) for view in views if not view.connected)
@@ -52,8 +60,10 @@ class BundleUpkeep(Calling):
         able: dict[bool, list[str]] = {}
         for name, at in every.items():
             bundle = at.record
-            if name in in_use or (bundle.saved_on and bundle.job in state.jobs(cluster)):
-                if self._is_short(state, cluster, bundle, able):
+            is_results = name.startswith(Kind.RESULTS.key(cluster))
+            if name in in_use or (is_results and bundle.job in state.jobs(cluster)):
+                is_due = is_results and len(bundle.copies) > 1 and self._is_to_confirm(name)
+                if is_due or self._is_short(state, cluster, bundle, able):
                     self.runner.add((cluster, name.decode()), bundle.team)
             elif bundle.job or bundles.has_expired(bundle, context.now):
                 expired[name.decode()] = delete_if(name, at.revision, "forget files")
@@ -61,6 +71,10 @@ class BundleUpkeep(Calling):
             return Result()
         due = (item for item in expired.items() if item[0] not in context.held)
         return Result(parts=dict(islice(due, DELETED_AT_ONCE)))
+
+    def _is_to_confirm(self, key: bytes) -> bool:
+        """Each record has its own moment in the period."""
+        return len({(at + zlib.crc32(key)) // CONFIRM_S for at in self._sweeps}) > 1
 
     def _is_short(
         self, state: ClusterState, cluster: str, bundle: Bundle, able: dict[bool, list[str]]
@@ -82,8 +96,26 @@ class BundleUpkeep(Calling):
 
     async def _copy(self, around: Surroundings, key: Key) -> None:
         cluster, name = key
-        if bundle := await BUNDLES.get(around.journal, name):
-            where, excused = (around.feed.state, cluster, name.encode()), self._excused.get(cluster, ())
-            copies, why = await add_copies(around.journal, around.access, *where, bundle, excused=excused)
-            if why:
-                raise StoreError(f"{'one machine has' if copies else 'no machine has'} these files: {why}")
+        bundle, state = await BUNDLES.get(around.journal, name), around.feed.state
+        if bundle is None or await _is_forged(around.journal, state, cluster, name, bundle):
+            return
+        call = around.journal, around.access, state, cluster, name.encode()
+        if bundle.saved_on:
+            bundle = await confirmed(*call, bundle)
+        copies, why = await add_copies(*call, bundle, excused=self._excused.get(cluster, ()))
+        if why:
+            raise StoreError(f"{'one machine has' if copies else 'no machine has'} these files: {why}")
+
+
+async def _is_forged(journal: Journal, state: ClusterState, cluster: str, name: str, bundle: Bundle) -> bool:
+    """Agents write checkpoints' records. Copying a false one would let its writer read a team's blobs."""
+    if not name.encode().startswith(Kind.CHECKPOINT.key(cluster)):
+        return False
+    *_, writer, task = name.split("/")
+    view = state.job(cluster, bundle.job)
+    if view is None or view.job.step(bundle.step) is None or bundle.saved_on:
+        return True
+    attempts = [view.open[task].record] if task in view.open else []
+    own = range(bundle.index, bundle.index + 1)
+    attempts += await ended_attempts(journal, cluster, view.id, bundle.step, own)
+    return not any(bundles.is_genuine(bundle, writer, view.job, attempt) for attempt in attempts)

@@ -93,7 +93,8 @@ class _Transfer:
                     await download(access, instance.id, address, self.cluster, pending, self._pass_on)
                 except AgentAway as error:
                     self.away[instance.id] = str(error)
-        gone = f"instance {batch[0].instance} {'no longer has it' if owner else 'was deregistered'}"
+        why = "no longer has it, or it is damaged" if owner else "was deregistered"
+        gone = f"instance {batch[0].instance} {why}"
         for source in (each for each in batch if each not in self._sent):
             unreachable = next(filter(None, map(self.away.get, (source.instance, *keepers[source.copy]))), "")
             place = place_of(source.archive, self.count)

@@ -117,14 +117,26 @@ def in_use(state: ClusterState, cluster: str) -> set[bytes]:
 
 
 def resumable(state: ClusterState, cluster: str) -> set[bytes]:
-    """Return the keys of the checkpoints that an attempt may resume from: each unfinished task's newest."""
-    newest: dict[tuple[str, str, int], bytes] = {}
-    saved = state.records_below(Kind.CHECKPOINT, cluster)
-    for names, at in sorted(saved, key=lambda item: item[1].record.attempt):
-        job, step, index = at.record.job, at.record.step, at.record.index
-        if (view := state.job(cluster, job)) and not unpacked(view.progress(step).succeeded) >> index & 1:
-            newest[job, step, index] = Kind.CHECKPOINT.key(*names)
-    return {*newest.values()}
+    """Return the keys of the checkpoints that an attempt may resume from.
+
+    One gives way only to that of a running attempt: an agent could claim any other.
+    """
+    unfinished, running = {}, dict[tuple[str, str, int], int]()
+    for (_, instance, task), at in state.records_below(Kind.CHECKPOINT, cluster):
+        saved, view = at.record, state.job(cluster, at.record.job)
+        if view and not unpacked(view.progress(saved.step).succeeded) >> saved.index & 1:
+            unfinished[Kind.CHECKPOINT.key(cluster, instance, task)] = saved
+            if task in view.open and is_genuine(saved, instance, view.job, view.open[task].record):
+                running[saved.job, saved.step, saved.index] = saved.attempt
+    return {
+        key for key, it in unfinished.items() if it.attempt >= running.get((it.job, it.step, it.index), 0)
+    }
+
+
+def is_genuine(checkpoint: Bundle, writer: str, job: Job, attempt: Attempt) -> bool:
+    """Say whether a record is that of an attempt which ran on the instance that wrote it."""
+    claimed = checkpoint.team, checkpoint.step, checkpoint.index, checkpoint.attempt, writer
+    return claimed == (job.team, attempt.step, attempt.index, attempt.number, attempt.instance)
 
 
 def has_expired(unused: Bundle, now: float) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from api.bundles.copies import add_copies
+from api.bundles.copies import add_copies, confirmed
 from cluster.kinds import Kind
 from cluster.records.jobs import StepProgress
 from cluster.storage.bundles import all_of, staying
@@ -212,7 +212,7 @@ def test_a_result_outlives_both_machines_that_had_it_first(submit, synod, cluste
     assert [Path(f"make/{index}/f").read_text() for index in range(3)] == ["6\n"] * 3
 
 
-def test_outputs_count_against_a_teams_quota(submit, synod):
+def test_outputs_count_against_a_teams_quota(submit, synod, cluster):
     assert synod("quota", "set", "tight", "--files", "1M").code == 0
     make = {"command": 'head -c 600000 /dev/urandom > "$SYNOD_OUTPUT/f"', "count": 2, **on(ALONE)}
     submit("tight", "--team", "tight", make=make)
@@ -221,6 +221,23 @@ def test_outputs_count_against_a_teams_quota(submit, synod):
     assert sorted(outcomes(synod, "tight")) == [("make", "FAILED"), ("make", "SUCCEEDED")]
     assert synod("quota", "set", "tight", "--files", "2M").code == 0
     assert synod("job", "retry", "tight", "--wait").code == 0
+    submit("next", "--team", "tight", "--wait", make=make)  # the ended job makes room
+    assert not [*cluster.agent_folder(ALONE).glob("jobs/tight-*/*/*")]
+
+
+def test_a_damaged_result_is_fetched_from_its_copy_and_a_deleted_copy_is_made_again(submit, synod, cluster):
+    submit("mended", "--wait", make={"command": 'echo good > "$SYNOD_OUTPUT/f"', **on(ALONE)})
+    target = find_target(None, cluster.folder, None, 30, False)
+    state = load_state(target)
+    [(key, results)] = ((key, at.record) for key, at in all_of(state, CLUSTER) if "mended" in at.record.job)
+    [copy] = cluster.folder.glob("**/job-copies/mended-*/*/*")
+    copy.unlink()
+    assert results == with_journal(
+        target, lambda it: confirmed(it, target.access(), state, CLUSTER, key, results)
+    )
+    [original] = cluster.agent_folder(ALONE).glob("jobs/mended-*/*/*")
+    original.write_bytes(original.read_bytes().replace(b"good", b"evil"))
+    assert synod("job", "fetch", "mended", "--to", ".").code == 0 and Path("make/f").read_text() == "good\n"
 
 
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])

@@ -94,7 +94,7 @@ async def keeping(folder, shared=None, *, wait_s=0.0, kept_max=100 * MIB):
                 is_stopping=lambda _task: False,
                 make_room=Collector(here.journal, CLUSTER, store, log).make_room,
                 owner=AsyncMock(side_effect=Owner),
-                drop_unused=AsyncMock(),
+                free_quota=AsyncMock(),
                 tell=Mock(),
                 finished=Mock(),
                 nursery=nursery,
@@ -166,7 +166,9 @@ async def test_a_hung_mount_takes_few_threads_and_is_used_again_when_it_answers(
     assert mount.blocked <= 2 * THREADS
 
     # Another agent is not told that the archive is missing.
-    server = ArchiveServer(Mock(), CLUSTER, [local_store(tmp_path, 1)], shared, Mock(), secure=False)
+    server = ArchiveServer(
+        Mock(), CLUSTER, [local_store(tmp_path, 1)], shared, Mock(), secure=False, sources=Mock()
+    )
     ours, theirs = memory_stream_pair()
     asked = ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)])
     await server._serve(asked, Mock(), Channel(theirs, frozenset()))

@@ -51,11 +51,11 @@ def test_they_count_against_a_quota_also_after_a_restart(tmp_path):
     assert len([*tmp_path.glob("jobs/*/*/*")]) == 3
 
 
-def test_without_a_quota_they_take_nothing_from_the_limit_of_a_teams_files(tmp_path):
-    save(LocalStore(tmp_path / "jobs", 10, held := Blobs(tmp_path / "store")), 0, b"a", Owner("lab"))
-    held.check_quota(Owner("lab"), BYTES_MAX_DEFAULT)
+def test_they_never_keep_a_teams_files_out(tmp_path):
+    save(LocalStore(tmp_path / "jobs", 10, held := Blobs(tmp_path / "store")), 0, b"a")
+    held.check_quota(LAB, LAB.quota)
     with pytest.raises(OverQuota):
-        held.check_quota(Owner("lab", BYTES_MAX_DEFAULT), BYTES_MAX_DEFAULT)
+        held.check_quota(Owner("lab"), BYTES_MAX_DEFAULT + 1)
 
 
 def test_a_damaged_blob_is_not_shared(tmp_path):

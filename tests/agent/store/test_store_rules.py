@@ -19,9 +19,10 @@ from agent.store.transfer import Changed
 from api.bundles.upkeep import BundleUpkeep
 from cluster import keys
 from cluster.kinds import Kind
+from cluster.records import ContainerInstance, attributes, resources
 from cluster.records.bundles import Bundle, JobFiles
-from cluster.records.jobs import Attempt, Job
-from cluster.storage.bundles import UNUSED_S, all_of, files_key
+from cluster.records.jobs import Attempt, Job, JobState, JobStatus
+from cluster.storage.bundles import KEEPS_FILES, UNUSED_S, all_of, files_key
 from journal.errors import Unavailable
 from journal.offers import Delete, Offer, Put
 from tests.agent.directories.driven import step
@@ -195,8 +196,8 @@ def test_records_go_once_no_job_can_need_them():
         files_key(world.cluster, "", DIGEST): Bundle(digest=DIGEST),
         files_key(world.cluster, "", "b" * 64): Bundle(digest="b" * 64, copies=("m0",), used_at=world.now),
         **{
-            Kind.CHECKPOINT.key(world.cluster, "m0", f"t{it}"): replace(SAVED, index=0, attempt=it)
-            for it in (1, 2)
+            Kind.CHECKPOINT.key(world.cluster, "m0", task): replace(SAVED, team="", index=0, attempt=it)
+            for it, task in ((0, "earlier"), (1, world.running()[0].id), (9, "forged"))
         },
     }
     world.must(Offer(tuple(Put(key, record.pack()) for key, record in records.items())))
@@ -209,7 +210,7 @@ def test_records_go_once_no_job_can_need_them():
     assert (deleted(), deleted(UNUSED_S + 1)) == ([2], [1, 2])
     world.finish(*world.running())
     world.run()
-    assert deleted() == [0, 2, 3]
+    assert deleted() == [0, 2, 3, 4]
 
 
 def test_results_have_a_record_for_each_pair_of_machines_until_their_job_is_gone():
@@ -243,15 +244,97 @@ def test_results_have_a_record_for_each_pair_of_machines_until_their_job_is_gone
 
 
 @pytest.mark.parametrize(
-    ("asker", "name", "content", "may"),
+    ("asker", "index", "content", "may"),
     [
-        ("home", "s", Content.OUTPUT, True),
-        ("other", "s", Content.OUTPUT, False),
-        ("first", "s", Content.OUTPUT, False),
-        ("home", "other", Content.OUTPUT, False),
-        ("home", "s", Content.CHECKPOINT, False),
+        ("home", 2, Content.OUTPUT, True),
+        ("other", 2, Content.OUTPUT, False),
+        ("home", 0, Content.OUTPUT, False),
+        ("home", 1, Content.OUTPUT, False),
+        ("home", 3, Content.OUTPUT, False),
+        ("home", 2, Content.CHECKPOINT, False),
     ],
 )
-def test_only_who_was_chosen_to_keep_results_may_read_them(asker, name, content, may):
-    request = ArchiveRequest.of("c", [Source(Archive("j", name, 0, 1, content), "", 1)])
-    assert is_kept_by(asker, request, replace(SAVED, homes=("first", "home"), saved_on=("first", ""))) == may
+def test_who_keeps_results_may_read_those_and_no_others(asker, index, content, may):
+    def source(index, instance, content=Content.OUTPUT):
+        return Source(Archive("j", "s", index, 1, content), instance, 1, "copy")
+
+    request = ArchiveRequest.of("c", [source(index, "", content)])
+    results = replace(SAVED, homes=("home",), saved_on=("saver", "copy"))
+    assert is_kept_by(asker, request, results, [source(0, "stranger"), source(2, "saver")]) == may
+
+
+def keeping_world():
+    world = World()
+    for name in "abc":
+        able = {"logs": "host:1", "attributes": attributes({KEEPS_FILES: ""})}
+        world.register(name, ContainerInstance(registered_resources=resources(1 << 20, 1 << 20), **able))
+    world.submit("j", world.step("s"))
+    world.run()
+    return world
+
+
+def sweeper(world):
+    """Return a function that sweeps at a time, and says whether anything is to be copied."""
+    upkeep = BundleUpkeep(60)
+
+    def sweep(at_s):
+        context = Mock(state=world.state, now=world.now, monotonic=at_s, held=())
+        upkeep.runner.keys.clear()
+        for key in upkeep.keys(context):
+            upkeep.reconcile(context, key)
+        return bool(upkeep.runner.keys)
+
+    return sweep
+
+
+def test_results_are_copied_when_a_machine_stays_away_and_confirmed_once_an_hour():
+    world = keeping_world()
+    results = replace(SAVED, homes=("a", "b"), copies=("a", "b"), saved_on=("a", "b"))
+    world.must(Offer((Put(Kind.RESULTS.key(world.cluster, "j", "r"), results.pack()),)))
+    sweep = sweeper(world)
+    due = [at_s for at_s in range(0, 7201, 60) if sweep(at_s)]
+    assert len(due) == 2
+    world.disconnect("a")
+    sweep = sweeper(world)
+    assert [sweep(due[0] + later_s) for later_s in (1, 2)] == [False, True]  # it may be rebooting
+    world.disconnect("b")
+    assert [sweep(due[0] + later_s) for later_s in (3, 4)] == [False, False]  # nobody has them
+
+
+@pytest.mark.parametrize(
+    ("writer", "claim", "is_copied"),
+    [
+        ("runner", {}, True),
+        ("other", {}, False),
+        ("runner", {"team": "web"}, False),
+        ("runner", {"attempt": 2}, False),
+    ],
+)
+async def test_a_checkpoint_is_copied_only_for_the_agent_that_ran_its_attempt(
+    monkeypatch, writer, claim, is_copied
+):
+    world = keeping_world()
+    [task] = world.running()
+    saved = replace(SAVED, **{"team": "", "index": 0, "attempt": 1, **claim})
+    key = Kind.CHECKPOINT.key(world.cluster, task.instance if writer == "runner" else writer, task.id)
+    monkeypatch.setattr("api.bundles.upkeep.add_copies", copy := AsyncMock(return_value=([], "")))
+    monkeypatch.setattr("api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=saved)))
+    around = Mock(journal=Mock(scan=AsyncMock(return_value=Mock(items=()))), feed=Mock(state=world.state))
+    await BundleUpkeep(60)._copy(around, (world.cluster, key.decode()))
+    assert copy.called == is_copied
+
+
+@pytest.mark.parametrize(
+    ("state", "is_urgent", "stays"),
+    [("RUNNING", True, True), ("FAILED", False, True), ("FAILED", True, False)],
+)
+async def test_the_checkpoint_of_an_ended_job_gives_way(tmp_path, state, is_urgent, stays):
+    async def get_many(wanted):
+        saved = replace(SAVED, digest=name.digest, homes=("me",))
+        records = (saved if key == name.key else JobStatus(state=JobState(state)) for key in wanted)
+        return Mock(records=[Mock(value=record.pack()) for record in records])
+
+    journal = Mock(get=AsyncMock(return_value=None), get_many=get_many)
+    name, _ = await store((keeper := BundleKeeper(tmp_path, journal, "c", "me", None)).bundles, b"saved")
+    await keeper.collect(is_urgent=is_urgent)
+    assert bool(keeper.bundles.whole(name)) == stays
