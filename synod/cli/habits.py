@@ -49,6 +49,9 @@ def hint_for(error: click.UsageError) -> str:
             return _CPU
         case click.NoSuchOption():
             own = "If it is an option of COMMAND, put -- before COMMAND." if "command" in names else ""
+            own = own or (
+                "If it is an option of the script, put -- before FILE." if "arguments" in names else ""
+            )
             return hints.get(error.option_name, own)
         case click.MissingParameter(param=click.Parameter(opts=[name, *_])):
             return hints.get(name, "")

@@ -7,11 +7,15 @@ without overwriting anything, and without mixing outputs that count with those t
 from __future__ import annotations
 
 import base64
+import fcntl
 import os
 import re
+import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from agent.directories.archives import Invalid, Use, unpack
 from cluster.kinds import NAME, digest
@@ -24,6 +28,7 @@ from synod.cli.output import warn
 TROUBLES_SHOWN = 10
 _PLACE = re.compile(rf"{NAME.pattern}(/[0-9]{{1,6}})?")
 _ENTRY = re.compile(rf"^(?P<place>{_PLACE.pattern}) (?P<attempt>[0-9]{{1,4}})\n", re.MULTILINE)
+_STAGING = ".synod-fetching-"
 _MAKE_WAY = "Remove it, or name another directory with --to."
 
 
@@ -38,18 +43,25 @@ class Download:
         self.missing: list[Json] = []
         self._record = directory / f".synod-fetched-{digest(job)[:12]}"
         self._earlier: dict[str, int] = {}
+        self._held = ExitStack()
 
-    @property
-    def _archive(self) -> Path:
-        return self.directory / f".synod-fetch-{os.getpid()}"
+    @cached_property
+    def _staging(self) -> Path:
+        """For the output that is arriving. Its lock tells another fetch that this one was not killed."""
+        staging = Path(self._held.enter_context(TemporaryDirectory(prefix=_STAGING, dir=self.directory)))
+        with suppress(OSError):
+            self._held.enter_context(_locked(staging))
+        return staging
 
     def close(self) -> None:
-        if os.path.lexists(self._archive):
-            self._archive.unlink()
+        self._held.close()
 
     def begin(self, outputs: Mapping[str, int]) -> dict[str, str]:
         """Check that nothing is in the way of these attempts' outputs. Return ``GetJobOutputs``' ``skip``."""
         with self._writing():
+            for staging in self.directory.glob(f"{_STAGING}*"):
+                with suppress(OSError), _locked(staging):
+                    shutil.rmtree(staging)
             lines = self._record.read_text(errors="replace") if self._record.exists() else ""
             self._earlier = {found["place"]: int(found["attempt"]) for found in _ENTRY.finditer(lines)}
             begun = {_task_of(place)[0] for place in self._earlier}
@@ -95,7 +107,7 @@ class Download:
             raise CommandFailed(f"cannot write to {self.directory}: {error.strerror}") from None
 
     def _write(self, part: Json) -> None:
-        with self._archive.open("ab" if part["offset"] else "wb") as file:
+        with (archive := self._staging / "archive").open("ab" if part["offset"] else "wb") as file:
             file.write(base64.b64decode(part["data"]))
             if file.tell() < part["size"]:
                 return
@@ -106,16 +118,27 @@ class Download:
             record.write(f"{part['place']} {part['attempt']}\n")
         target.parent.mkdir(exist_ok=True)
         try:
-            unpack(self._archive, target, Use.DOWNLOAD)
+            unpack(archive, self._staging / "output", Use.DOWNLOAD)
         except Invalid as error:
             self._miss({"place": part["place"], "trouble": f"its archive {error}", "lost": True})
         else:
+            (self._staging / "output").rename(target)
             self.fetched += 1
 
     def _miss(self, part: Json) -> None:
         self.missing.append(part)
         if len(self.missing) <= TROUBLES_SHOWN:
             warn(printable(f"{part['place']}: {part['trouble']}"))
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    handle = os.open(directory, os.O_DIRECTORY)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(handle)
 
 
 def _task_of(place: str) -> tuple[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -56,8 +57,8 @@ def with_files(target: AnyTarget, cluster: str, submission: Submission, path: st
     except Exception as error:
         if code_of(unwrap(error)) in (None, UNAVAILABLE):
             raise
-        if "is not authorized" in str(error) and not is_asked:  # the submission's own refusal says more
-            return submission
+        if re.search("is not (authorized|a member)", str(error)) and not is_asked:
+            return submission  # its own refusal says more
         is_old = "has no operation" in str(error)
         failure = CommandFailed("the API is of an earlier release: upgrade it") if is_old else error
     why = printable(str(unwrap(failure)))

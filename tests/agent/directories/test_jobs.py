@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from cluster.records.jobs import StepProgress
 from cluster.storage.bundles import all_of, staying
 from synod.cli.app import run
 from synod.cli.common import find_target, load_state, with_journal
+from synod.cli.job_fetch import Download
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.agent.directories.driven import CLUSTER, connected, machines
@@ -139,6 +141,22 @@ def test_a_fetch_goes_on_where_it_was_and_gives_only_what_counts(submit, synod, 
         "out/a/0/n": "mine",
         "out/a/2/n": "2\n",
     }
+
+
+def test_a_fetch_removes_what_a_killed_one_has_left_and_spares_a_running_one(submit, synod):
+    submit("again", "--wait", make={"command": 'echo 1 > "$SYNOD_OUTPUT/f"'})
+    (killed := Path("out/.synod-fetching-killed/output")).mkdir(parents=True)
+    with closing(Download(Path("out"), "other", "", ())) as running:
+        running.take({"place": "other", "offset": 0, "size": 9, "data": "AAAA"})
+        assert synod("job", "fetch", "again", "--to", "out").code == 0
+        assert not killed.parent.exists() and len([*Path("out").glob(".synod-fetching-*/archive")]) == 1
+    assert [*Path("out").iterdir()] == [Path("out/make")]
+
+
+def test_mistakes_on_the_command_line_are_named_once(submit, synod):
+    Path("run.sh").write_text("#!/bin/sh\n"), Path("data").touch()
+    assert "put -- before FILE" in synod("job", "run", "run.sh", "-n", "5").err
+    assert synod("job", "run", "run.sh", "--team", "dta", "--profile", "ann").err.count("not a member") == 1
 
 
 def test_a_sandbox_has_its_inputs_its_checkpoint_and_an_output(submit, synod):
