@@ -19,6 +19,8 @@ CONDA = Path(sys.prefix) / "conformance"
 """Where ``scripts/setup-conformance`` installs. Some clients have an environment of their own beside it."""
 AIRFLOW = Path(sys.prefix) / "conformance-airflow"
 NODE_MODULES = Path(__file__).parents[1] / "api" / "node" / "node_modules"
+OF_WEB = ("fastapi", "gunicorn")
+"""They share an environment. Others have them too, in other versions."""
 OF_DEBIAN = ("etcd-client", "patroni")
 HEAD = "| client | version | result | tests |\n|---|---|---|---|\n"
 
@@ -37,7 +39,7 @@ def version_of(name: str) -> str:
     if name in OF_DEBIAN:
         asked = ["dpkg-query", "--show", "--showformat=${source:Upstream-Version}", name]
         return subprocess.run(asked, capture_output=True, text=True, check=False).stdout or "not installed"
-    own = Path(f"{CONDA}-{name}")
+    own = Path(f"{CONDA}-{'web' if name in OF_WEB else name}")
     installed = own if own.exists() else CONDA
     package = name.removesuffix("2") if own.exists() else name  # traefik2
     for file in (*installed.glob(f"conda-meta/{package}-[0-9]*.json"), NODE_MODULES / name / "package.json"):
