@@ -40,7 +40,6 @@ from tests.api.logs.test_filters import counted, put_filter, write
 from tests.api.logs.test_writing import GROUP, NOW, Logs, with_stream
 from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Failed, api_process
-from tests.support.agent.stores import job_logs
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
@@ -61,7 +60,7 @@ async def agent(logs, name, cluster="default", *, of_pool=False, days=30):
 
     others = answering(read, keeper.kept)
     machine.handover = Handover(
-        worthiest_of_jobs=job_logs(keeper._folder, 1 << 20).worthiest,
+        worthiest_of_jobs=lambda _count: [],
         keeper=keeper,
         read=keeper.read,
         read_rules=partial(read_rules, logs.here.journal),
