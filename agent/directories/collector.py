@@ -90,19 +90,20 @@ class Collector:
             self._log.warning("job.data_not_collected", reason=str(error))
         return store.used + size <= store.limit(size)
 
-    async def evict_ended(self, team: str, excess: Callable[[], int]) -> None:
-        """Delete a team's ended jobs, the earliest first, if that frees its excess. Raises as ``collect``."""
+    async def evict_ended(self, team: str, excess: Callable[[], int]) -> bool:
+        """Delete a team's ended jobs, the earliest first, if that frees its excess; say whether any went."""
         store, left = self._store, await self.collect()
         assert isinstance(store, LocalStore)
         async with self._turn:
             teams = await self._teams_of(list(sizes := store.sizes()))
             ended = (job for job in sizes if teams[job] == team and job in left and left[job].state.has_ended)
             holdings = [Holding(job, team, sizes[job], left[job].ended_at or 0.0) for job in ended]
-            for each in evictions(holdings, team, 0, excess()):
+            for each in (doomed := evictions(holdings, team, 0, excess())):
                 self._log.warning(
                     "job.data_evicted", job=each.job, why="its team's quota of files is used up"
                 )
                 await trio.to_thread.run_sync(store.delete_job, each.job)
+        return bool(doomed)
 
     async def team_of(self, job: str) -> str:
         """Raises ``JournalError``."""

@@ -88,8 +88,8 @@ class DirectoryKeeper:
     """For N bytes of a team; says whether they fit now."""
     owner: Callable[[str], Awaitable[Owner]]
     """Looks up a team's quota."""
-    free_quota: Callable[[Owner, int], Awaitable[None]]
-    """Deletes what a team can spare, so that N bytes fit into its quota."""
+    free_quota: Callable[[Owner, int], Awaitable[bool]]
+    """Deletes what a team can spare, so that N bytes fit into its quota; says whether to try again."""
     tell: Callable[[LocalTask, str], None]
     """Puts a line at the start of a task's log."""
     finished: Callable[[str], None]
@@ -311,23 +311,19 @@ class DirectoryKeeper:
         write = partial(self._pack_if_room, directory, bytes_max)
         save = partial(self.store.save, archive, write, owner := await self.owner(team))
         try:
-            try:
-                return await self._in_thread(save)
-            except OverQuota as over:
-                async with self._making_room:
-                    await self.free_quota(owner, over.size)
-                    return await self._in_thread(save)
-        except Full as full:
-            refusal = full
+            return await self._in_thread(save)
+        except (Full, OverQuota) as error:
+            refusal = error
         async with self._making_room:  # or all that wait would count on the same room
             for _ in range(SAVE_TRIES_MAX):
-                if not await self.make_room(refusal.size, team):
+                size, is_full = refusal.size, isinstance(refusal, Full)
+                if not await (self.make_room(size, team) if is_full else self.free_quota(owner, size)):
                     break
                 try:
-                    with self.store.awaiting(refusal.size):
+                    with self.store.awaiting(size):
                         return await self._in_thread(save)
-                except Full as full:  # a first attempt has taken it
-                    refusal = full
+                except (Full, OverQuota) as error:  # a first attempt has taken it
+                    refusal = error
         raise refusal
 
     def _pack_if_room(self, directory: Path, bytes_max: int, file: IO[bytes]) -> int:

@@ -141,12 +141,12 @@ class JobDirectories(Feature):
             return await self._bundles.owner(team)
         return Owner(team)
 
-    async def _free_quota(self, owner: Owner, size: int) -> None:
+    async def _free_quota(self, owner: Owner, size: int) -> bool:
+        excess = partial(self._bundles.blobs.excess, owner, size)
         with suppress(JournalError, OSError):
-            await self._bundles.collect(is_urgent=True)
-            await self._collectors[0].evict_ended(
-                owner.team, partial(self._bundles.blobs.excess, owner, size)
-            )
+            await self._bundles.collect(owner.team, is_urgent=True)
+            return await self._collectors[0].evict_ended(owner.team, excess) or excess() <= 0
+        return False
 
     def is_fetching_for(self, task: str) -> bool:
         return self._keeper.is_fetching_for(task)

@@ -17,7 +17,7 @@ import msgpack
 import trio
 
 from agent.host.trees import remove
-from agent.store.blobs import LISTED, MANIFESTS, Blobs, Owner
+from agent.store.blobs import LISTED, MANIFESTS, Blobs, OverQuota, Owner
 from agent.store.manifest import Entry, Manifest, StoreError, Type, on_disk
 from agent.store.request import Name
 from cluster.kinds import digest
@@ -29,10 +29,13 @@ STORE = "store"
 
 
 class Bundles:
-    """``owner``: looks up a team's quota. ``make_room``: deletes what can be spared."""
+    """``owner``: looks up a team's quota. ``make_room``: deletes what a team can spare; None: all."""
 
     def __init__(
-        self, root: Path, owner: Callable[[str], Awaitable[Owner]], make_room: Callable[[], Awaitable[None]]
+        self,
+        root: Path,
+        owner: Callable[[str], Awaitable[Owner]],
+        make_room: Callable[[str | None], Awaitable[None]],
     ) -> None:
         self.blobs, self._owner, self._make_room = Blobs(root), owner, make_room
         self.used_at: dict[Name, float] = {}
@@ -81,9 +84,9 @@ class Bundles:
         with self.using(name), ExitStack() as room:
             try:
                 missing = await self._admit(name, manifest, owner, room)
-            except StoreError:
+            except StoreError as error:
                 with suppress(JournalError):
-                    await self._make_room()
+                    await self._make_room(name.team if isinstance(error, OverQuota) else None)
                 missing = await self._admit(name, manifest, owner, room)
             yield missing
 

@@ -168,9 +168,10 @@ class BundleKeeper:
             [bundle] = await self._records([name])
             await self.bundles.drop({it: at for it, at in earlier.items() if not _is_of(bundle, it)})
 
-    async def collect(self, *, is_urgent: bool = False) -> None:
-        """``is_urgent``: what is merely cached goes too, and the checkpoints of ended jobs."""
-        held, now, doomed = dict(self.bundles.used_at), time.time(), {}
+    async def collect(self, team: str | None = None, *, is_urgent: bool = False) -> None:
+        """Of one team, or all. ``is_urgent``: what is cached goes too, and the checkpoints of ended jobs."""
+        held = {name: at for name, at in self.bundles.used_at.items() if team in (None, name.team)}
+        now, doomed = time.time(), {}
         bundles = await self._records([*held])
         ended = await self._ended({it.job for it in bundles if it and it.job}) if is_urgent else set()
         for (name, used_at), bundle in zip(held.items(), bundles, strict=True):

@@ -62,7 +62,11 @@ class BundleUpkeep(Calling):
             bundle = at.record
             is_results = name.startswith(Kind.RESULTS.key(cluster))
             if name in in_use or (is_results and bundle.job in state.jobs(cluster)):
-                is_due = is_results and len(bundle.copies) > 1 and self._is_to_confirm(name)
+                is_due = (
+                    is_results
+                    and self._is_to_confirm(name)
+                    and len(bundles.staying(state, cluster, bundle)) > 1
+                )
                 if is_due or self._is_short(state, cluster, bundle, able):
                     self.runner.add((cluster, name.decode()), bundle.team)
             elif bundle.job or bundles.has_expired(bundle, context.now):

@@ -26,7 +26,7 @@ from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import Full
 from agent.host import job_directories
-from agent.store.blobs import Owner
+from agent.store.blobs import OverQuota, Owner
 from agent.store.client import Away
 from agent.store.keeper import SHUNNED_S, BundleKeeper
 from agent.volumes.channel import Channel
@@ -268,6 +268,20 @@ async def test_inputs_are_not_copied_into_the_journals_reserve(tmp_path, mount, 
             keeper.links_inputs = False
         monkeypatch.setattr("shutil.disk_usage", lambda _path: Mock(free=100 * MIB, total=10_000 * MIB))
         assert "disk is nearly full" in await keeper.provide(task(inputs=("a",)))
+
+
+async def test_room_in_a_quota_is_made_again_when_another_task_has_taken_it(tmp_path):
+    (tmp_path / "output").mkdir()
+    async with keeping(tmp_path) as (_journal, keeper):
+        over = OverQuota(Owner("lab", 1), 5, 1, 1)
+        keeper.store.save, keeper.free_quota = (
+            Mock(side_effect=[over, over, 5, over]),
+            AsyncMock(return_value=True),
+        )
+        assert await keeper._store(ARCHIVE, tmp_path / "output", "lab") == 5
+        keeper.free_quota.return_value = False
+        with pytest.raises(OverQuota):
+            await keeper._store(ARCHIVE, tmp_path / "output", "lab")
 
 
 async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import io
+import lzma
 import os
 import ssl
 import subprocess
@@ -210,16 +211,23 @@ async def test_the_next_agent_fetches_into_a_new_sandbox(
 async def test_it_has_the_tasks_memory_limit_and_a_time_limit(
     request: pytest.FixtureRequest, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    header = entry("big", tarfile.XHDTYPE)
-    header.size = 64 << 20  # tarfile reads such a header whole
-    monkeypatch.setitem(FILES, "/big.tgz", gzip.compress(header.tobuf() + b"x" * header.size, 1))
+    header = entry("big")
+    header.size = 64 << 20
+    content = header.tobuf() + b"x" * header.size
+    window = {
+        "id": lzma.FILTER_LZMA2,
+        "preset": 0,
+        "dict_size": header.size,
+    }  # its reader needs as much memory
+    monkeypatch.setitem(FILES, "/big.txz", lzma.compress(content, filters=[window]))
+    monkeypatch.setitem(FILES, "/big.tgz", gzip.compress(content, 1))
     cgroups = Cgroups.find(f"fetch{os.getpid()}", "synod-test")
     assert isinstance(cgroups, Cgroups), cgroups
     try:
         async with site(request, "process", cgroups=cgroups) as here:
-            state = await here.run(here.task("true", Download(uri=f"{server.url}/big.tgz"), memory=16))
+            state = await here.run(here.task("true", Download(uri=f"{server.url}/big.txz"), memory=16))
             assert str(state.reason).endswith(
-                "big.tgz: the fetcher was killed, probably at the task's memory limit"
+                "big.txz: the fetcher was killed, probably at the task's memory limit"
             )
             large = Download(uri=f"{server.url}/big.tgz", output_file="big.gz")
             assert await here.output(here.task("stat -c %s big", large, memory=16)) == [

@@ -135,6 +135,7 @@ async def test_the_quota_outlasts_a_restart_and_room_comes_back(tmp_path):
     first, _ = await store(opened(tmp_path), b"a" * 600_000)
     with pytest.raises(StoreError, match="do not fit"):
         await store(bundles := opened(tmp_path), b"b" * 600_000)
+    bundles._make_room.assert_awaited_once_with("lab")
     await bundles.drop({first: bundles.used_at[first]})
     assert bundles.whole((await store(bundles, b"b" * 600_000))[0])
 
@@ -298,7 +299,7 @@ def test_results_are_copied_when_a_machine_stays_away_and_confirmed_once_an_hour
     sweep = sweeper(world)
     assert [sweep(due[0] + later_s) for later_s in (1, 2)] == [False, True]  # it may be rebooting
     world.disconnect("b")
-    assert [sweep(due[0] + later_s) for later_s in (3, 4)] == [False, False]  # nobody has them
+    assert not any(sweep(due[0] + later_s) for later_s in range(3, 7200, 60))  # nobody has them
 
 
 @pytest.mark.parametrize(
@@ -336,5 +337,7 @@ async def test_the_checkpoint_of_an_ended_job_gives_way(tmp_path, state, is_urge
 
     journal = Mock(get=AsyncMock(return_value=None), get_many=get_many)
     name, _ = await store((keeper := BundleKeeper(tmp_path, journal, "c", "me", None)).bundles, b"saved")
+    await keeper.collect("another team", is_urgent=True)
+    assert keeper.bundles.whole(name)
     await keeper.collect(is_urgent=is_urgent)
     assert bool(keeper.bundles.whole(name)) == stays
