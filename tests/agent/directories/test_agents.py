@@ -247,7 +247,8 @@ def test_the_output_of_an_attempt_that_was_given_up_does_not_count(job):
 def test_inputs_that_are_gone_are_named(job):
     driven = job(step("make", 4), step("use", 1, ("make",)))
     for index in range(4):
-        driven.must(PLAIN if index < 3 else CONFINED, "make", 'echo x > "$SYNOD_OUTPUT/f"', index)
+        script = f'echo {index} > "$SYNOD_OUTPUT/f"'  # equal outputs would be one file
+        driven.must(PLAIN if index < 3 else CONFINED, "make", script, index)
     root = driven.cluster.agent_folder(PLAIN) / "jobs" / driven.id / "make"
     (root / "0.1.output.tar").unlink()
     os.truncate(root / "2.1.output.tar", 1024)
