@@ -90,23 +90,12 @@ def pack(directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], No
     with _as_invalid("cannot be packed"):
         size = write_tar(directory, file, check)
     file.truncate(size)  # tar's padding to 10 KiB would be most of a small output
-    checksum = _checksum(file, size, tick)
-    file.seek(size)
-    return size + file.write(checksum)
-
-
-def _checksum(file: IO[bytes], size: int, tick: Callable[[], None]) -> bytes:
-    """Tar's own checksums do not cover contents."""
-    file.seek(0)
-    crc = 0
-    for start in range(0, size, MIB):
-        tick()
-        crc = zlib.crc32(file.read(min(MIB, size - start)), crc)
-    return crc.to_bytes(CHECKSUM_BYTES)
+    checksum = _checksum(file, size + CHECKSUM_BYTES, tick)
+    return size + file.write(checksum.computed)
 
 
 class Checksum:
-    """Of an archive of ``size`` bytes that is read in pieces."""
+    """Of an archive of ``size`` bytes that is read in pieces. Tar's own checksums do not cover contents."""
 
     def __init__(self, size: int) -> None:
         self._left, self._crc, self._stated = max(0, size - CHECKSUM_BYTES), 0, b""
@@ -117,17 +106,26 @@ class Checksum:
         self._stated += piece[len(covered) :]
 
     @property
+    def computed(self) -> bytes:
+        return self._crc.to_bytes(CHECKSUM_BYTES)
+
+    @property
     def is_right(self) -> bool:
-        return self._stated == self._crc.to_bytes(CHECKSUM_BYTES)
+        return self._stated == self.computed
+
+
+def _checksum(file: IO[bytes], size: int, tick: Callable[[], None]) -> Checksum:
+    checksum = Checksum(size)
+    file.seek(0)
+    while piece := file.read(MIB):
+        tick()
+        checksum.update(piece)
+    return checksum
 
 
 def is_intact(archive: Path, tick: Callable[[], None] = lambda: None) -> bool:
-    checksum = Checksum(archive.stat().st_size)
     with archive.open("rb") as file:
-        while piece := file.read(MIB):
-            tick()
-            checksum.update(piece)
-    return checksum.is_right
+        return _checksum(file, archive.stat().st_size, tick).is_right
 
 
 def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lambda: None) -> None:

@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
+from cluster.containers.images import BUILT, repository_of
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.containers.sandbox import MARK
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
@@ -115,7 +116,7 @@ class Hazards:
 
 
 def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[str] = ()) -> Hazards:
-    """``tenant``: the team of a confined task, which gets only its own volumes, networks and log groups.
+    """``tenant``: the team of a confined task, which gets only its own volumes, networks, logs and builds.
 
     ``tenants``: the other teams, whose names may begin with that one's.
     """
@@ -163,6 +164,15 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
     for group in filter(None, map(group_of, definition.container_definitions)):
         if owner_of(without_prefix(group, team), teams) != team:
             yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"
+    for container in definition.container_definitions:
+        repository = re.split("[:@]", container.image)[0]
+        if repository == "sha256":  # the engine would look for it among all teams' images
+            yield f"an image's id in place of its name (container {container.name})"
+        elif repository.startswith(BUILT) and repository != repository_of(definition.family):
+            family = repository.removeprefix(BUILT)
+            # A dot marks a name that was rewritten, and no longer says whose it is.
+            if "." in family or owner_of(family, teams, "-") != team:
+                yield f"the image that was built for {_quoted(family)}, which is not named {team}-*"
 
 
 def _privileges(container: ContainerDefinition, definition: TaskDefinition) -> Iterator[str]:
