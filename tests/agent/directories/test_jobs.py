@@ -4,18 +4,25 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import re
 import shutil
+import time
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import structlog
+import trio
 
-from api.bundles.copies import add_copies, confirmed
+from api.bundles.copies import confirmed
+from api.bundles.upkeep import BundleUpkeep
+from cluster.controller.runtime import Runtime
+from cluster.feed import share
 from cluster.kinds import Kind
 from cluster.records.jobs import StepProgress
-from cluster.storage.bundles import all_of, staying
+from cluster.storage.bundles import all_of
 from synod.cli.app import run
 from synod.cli.common import find_target, load_state, with_journal
 from synod.cli.job_fetch import Download
@@ -213,14 +220,20 @@ def test_a_result_outlives_both_machines_that_had_it_first(submit, synod, cluste
     assert agents[results.copies[0]] == ALONE
     first, second = (agents[instance] for instance in results.copies)
 
-    def restore(journal):  # as the API does within two minutes
-        return add_copies(journal, target.access(), state, CLUSTER, key, results)
+    async def sweep(journal):
+        """Run the API's controller, with a shorter interval, until a third machine has them."""
+        upkeep, log = BundleUpkeep(0.2), structlog.get_logger()
+        async with share(journal) as feed, trio.open_nursery() as nursery:
+            given = {"rng": random.Random(0), "wall": time.time, "log": log, "access": target.access()}
+            nursery.start_soon(Runtime(journal, feed, [upkeep], **given).run)
+            with trio.fail_after(DEADLINE_S):
+                while set(dict(all_of(feed.state, CLUSTER))[key].record.copies) <= set(results.copies):
+                    await feed.changed()
+            nursery.cancel_scope.cancel()
 
     try:
         cluster.kill_agent(first)
-        state = until(lambda: len(staying(it := load_state(target), CLUSTER, results)) == 1 and it)
-        copies, why_not = with_journal(target, restore)
-        assert (len({*copies, *results.copies}), why_not) == (3, "")
+        with_journal(target, sweep)
         cluster.kill_agent(second)
         assert synod("job", "fetch", "twice", "--to", ".").code == 0
     finally:

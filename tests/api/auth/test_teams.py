@@ -16,7 +16,9 @@ from api.ecs.log_groups import owns
 from api.logs.groups import owner_of
 from api.services import BUILTIN
 from cluster.containers.confinement import tenant_refusal
+from cluster.containers.images import built_name
 from cluster.ops import ClusterError
+from cluster.records import ContainerDefinition, TaskDefinition
 from journal.offers import Offer, Put
 from synod.admin import users
 from tests.agent.world import world
@@ -131,6 +133,27 @@ async def test_a_metric_filter_takes_the_permission_to_search_every_stream(tmp_p
         for caller in ("blind", "partly"):
             with pytest.raises(Refused, match="logs:FilterLogEvents"):
                 await it.aws(caller, "logs:PutMetricFilter", **params)
+
+
+@pytest.mark.parametrize(
+    ("family", "image", "is_allowed"),
+    [
+        ("data-web", built_name("data", "web", "0" * 64), True),
+        ("data-worker", built_name("data", "web", "0" * 64), True),
+        ("data-My_Web", built_name("data", "My_Web", "0" * 64), True),
+        ("data-web", built_name("shop", "web", "0" * 64), False),
+        ("data-web", built_name("data-eng", "web", "0" * 64), False),
+        ("data-web", built_name("data_ops", "web", "0" * 64), False),
+        ("data-web", "synod.invalid/shop-web@sha256:" + "0" * 64, False),
+        ("data-web", "sha256:0a", False),
+        ("data-web", "shop/web:1", True),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_a_tenant_runs_only_its_own_built_images(family, image, is_allowed):
+    container = ContainerDefinition(name="app", image=image, memory=16)
+    definition = TaskDefinition(family=family, revision=1, container_definitions=(container,))
+    assert (tenant_refusal(definition, "data", ["data-eng"]) is None) is is_allowed
 
 
 async def test_a_tenants_tasks_and_quota_have_the_log_groups_that_it_owns(tmp_path, autojump_clock):

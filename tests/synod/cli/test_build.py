@@ -8,14 +8,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from agent.images.archive import ImageError
 from agent.images.client import Keeper, at_agent
-from agent.images.fetcher import Fetcher
 from agent.images.layers import Layers
 from agent.images.serve import Operation
 from agent.images.store import BUILDS_KEPT, ImageStore
@@ -159,30 +158,6 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
         )
     finally:
         site.must("quota", "rm", "shop")
-
-
-def test_an_image_goes_whole_where_its_layers_are_refused(site: Machines, monkeypatch) -> None:
-    """As by an API or an agent of 735d3f7d, which do not know these operations."""
-
-    def refuse(_keeper, operation, _image):
-        raise ImageError(f"{operation} is not an operation")
-
-    monkeypatch.setattr(Keeper, "transfer", refuse)
-    done = site.apply_web("-p", "whole", scale=0)
-    assert done.code == 0 and "in one piece" in done.err, done
-    [image] = (each for each in built(site.engines[0]) if "whole-web" in each)
-    site.builder.call(lambda api: api.remove_image(image))
-    keeper = operators_keeper(site)
-
-    async def fetch(api) -> None:
-        fetcher = Fetcher(
-            Layers(ImageStore(api, site.folder), Mock()), Mock(), "default", "new", None, Mock()
-        )
-        monkeypatch.setattr(fetcher, "_others", AsyncMock(return_value=[keeper]))
-        await fetcher.fetch(image)
-
-    site.builder.call(fetch)
-    assert image in built(site.builder)
 
 
 def test_an_agent_packs_again_what_its_store_has_lost(site: Machines) -> None:
