@@ -95,8 +95,9 @@ class Collector:
         store, left = self._store, await self.collect()
         assert isinstance(store, LocalStore)
         async with self._turn:
-            teams = await self._teams_of(list(sizes := store.sizes()))
-            ended = (job for job in sizes if teams[job] == team and job in left and left[job].state.has_ended)
+            teams = await self._teams_of(list(store.sizes()))
+            ended = [job for job in teams if teams[job] == team and job in left and left[job].state.has_ended]
+            sizes = await store.call(lambda: {job: store.charged(job) for job in ended})
             holdings = [Holding(job, team, sizes[job], left[job].ended_at or 0.0) for job in ended]
             for each in (doomed := evictions(holdings, team, 0, excess())):
                 self._log.warning(

@@ -86,7 +86,7 @@ class DirectoryKeeper:
     is_stopping: Callable[[str], bool]
     make_room: Callable[[int, str], Awaitable[bool]]
     """For N bytes of a team; says whether they fit now."""
-    owner: Callable[[str], Awaitable[Owner]]
+    owner: Callable[[LocalTask], Awaitable[Owner]]
     """Looks up a team's quota."""
     free_quota: Callable[[Owner, int], Awaitable[bool]]
     """Deletes what a team can spare, so that N bytes fit into its quota; says whether to try again."""
@@ -288,7 +288,7 @@ class DirectoryKeeper:
         claim = claim_bytes(local, [])
         is_claim_less = content is Content.OUTPUT and 0 < claim < self.bytes_max
         try:
-            size = await self._store(archive, home / content, local.task.team, claim if is_claim_less else 0)
+            size = await self._store(archive, home / content, local, claim if is_claim_less else 0)
         except TooLarge as error:  # a short task can end before its claim is first checked
             why = f"is over the task's disk limit of {BYTES.shown(claim)}" if is_claim_less else str(error)
         except Invalid as error:
@@ -300,7 +300,7 @@ class DirectoryKeeper:
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    async def _store(self, archive: Archive, directory: Path, team: str, claim: int = 0) -> int:
+    async def _store(self, archive: Archive, directory: Path, local: LocalTask, claim: int = 0) -> int:
         bytes_max = claim or self.bytes_max
         write = partial(pack, directory, bytes_max=bytes_max, tick=trio.from_thread.check_cancelled)
         if self.shared is not None:
@@ -309,7 +309,7 @@ class DirectoryKeeper:
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
         write = partial(self._pack_if_room, directory, bytes_max)
-        save = partial(self.store.save, archive, write, owner := await self.owner(team))
+        save = partial(self.store.save, archive, write, owner := await self.owner(local))
         try:
             return await self._in_thread(save)
         except (Full, OverQuota) as error:
@@ -317,7 +317,7 @@ class DirectoryKeeper:
         async with self._making_room:  # or all that wait would count on the same room
             for _ in range(SAVE_TRIES_MAX):
                 size, is_full = refusal.size, isinstance(refusal, Full)
-                if not await (self.make_room(size, team) if is_full else self.free_quota(owner, size)):
+                if not await (self.make_room(size, owner.team) if is_full else self.free_quota(owner, size)):
                     break
                 try:
                     with self.store.awaiting(size):

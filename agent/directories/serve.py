@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from agent.directories.archives import Checksum
 from agent.directories.model import Archive, ArchiveRequest, is_kept_by, is_needed
@@ -87,6 +88,8 @@ class ArchiveServer:
                     await channel.send(Kind.OUTPUT, piece)
                     sent += len(piece)
                     checksum.update(piece)
+                for store in self.stores if sent == size and not checksum.is_right else ():
+                    await store.call(partial(store.delete_if_damaged, archive, size))  # so it is copied anew
                 # An agent checks for itself. The API does not, and would not ask for another copy.
                 is_whole = sent == size and (bool(asked.reader) or checksum.is_right)
                 await channel.send_frames(numbered(Kind.EXIT, 0 if is_whole else MISSING))

@@ -15,7 +15,7 @@ from typing import IO, TypeVar
 
 import trio
 
-from agent.directories.archives import MIB
+from agent.directories.archives import MIB, is_intact
 from agent.directories.model import Archive, Content
 from agent.directories.room import NEARLY_FULL, growth_max, spare_bytes
 from agent.host.trees import remove
@@ -100,6 +100,10 @@ class Store:
     def delete(self, archive: Archive) -> None:
         self._path(archive).unlink(missing_ok=True)
 
+    def delete_if_damaged(self, archive: Archive, size: int) -> None:
+        if (path := self.find(archive, size)) and not is_intact(path):
+            self.delete(archive)
+
     def delete_job(self, job: str) -> None:
         remove(self._root() / job)
 
@@ -160,6 +164,10 @@ class LocalStore(Store):
         """Return the bytes of each job."""
         with self._counting:
             return dict(self._by_job)
+
+    def charged(self, job: str) -> int:
+        """Return what a job's archives take of its team's quota. Those of 735d3f7d take nothing."""
+        return round(sum(self._blobs.share_of(self._path(archive)) for archive in self.archives(job)))
 
     def _count(self, job: str, more: int) -> None:
         self.used += more

@@ -135,11 +135,11 @@ class JobDirectories(Feature):
             await self._copies.give_way(size)
         return await self._collectors[0].make_room(size, team)
 
-    async def _owner(self, team: str) -> Owner:
+    async def _owner(self, local: LocalTask) -> Owner:
         """An output is saved even while its team's quota cannot be read."""
         with trio.move_on_after(COLLECT_WAIT_S), suppress(JournalError, RecordInvalid):
-            return await self._bundles.owner(team)
-        return Owner(team)
+            return await self._bundles.owner_at_end(local.task.team, local.id)
+        return Owner(local.task.team)
 
     async def _free_quota(self, owner: Owner, size: int) -> bool:
         excess = partial(self._bundles.blobs.excess, owner, size)

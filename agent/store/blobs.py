@@ -61,7 +61,8 @@ class Blobs:
         self._damaged: set[str] = set()
         self._held = Counter[tuple[str, str]]()
         """Bytes by team's id and directory."""
-        self._arriving = Counter[str]()
+        self._arriving: dict[object, tuple[str, dict[bytes, int]]] = {}
+        """By transfer: its team, and the sizes of the blobs that are still to come."""
         self._linked: dict[int, Path] = {}
         """By inode."""
         self._counting = threading.RLock()
@@ -110,22 +111,30 @@ class Blobs:
         return 0 if owner.quota is None else held + size - owner.quota
 
     def _held_by(self, team: str, *directories: str) -> int:
-        return sum(self._held[team_id(team), it] for it in directories) + self._arriving[team_id(team)]
+        return sum(self._held[team_id(team), it] for it in directories) + self._awaited(team)
+
+    def _awaited(self, team: str | None = None) -> int:
+        with self._counting:
+            return sum(
+                sum(sizes.values()) for whose, sizes in self._arriving.values() if team in (None, whose)
+            )
 
     def has_room(self, size: int, *, is_needed: bool = False) -> bool:
         """A little, and what a task needs, is allowed on a low disk, for as long as its agent takes tasks."""
         usage = shutil.disk_usage(self._root)
-        lines, size = lines_of(BYTES, usage.total), size + self._arriving.total()
+        lines, size = lines_of(BYTES, usage.total), size + self._awaited()
         return usage.free - size >= (lines.low if size > MIB and not is_needed else lines.short)
 
     @contextmanager
-    def awaiting(self, team: str, size: int) -> Iterator[None]:
-        """Keep room for blobs that are on their way. For the trio thread."""
-        self._arriving[team_id(team)] += size
+    def awaiting(self, team: str, entries: Sequence[Entry]) -> Iterator[None]:
+        """Keep room for blobs, until each has arrived."""
+        with self._counting:
+            self._arriving[transfer := object()] = team, {it.content: on_disk(it.size) for it in entries}
         try:
             yield
         finally:
-            self._arriving[team_id(team)] -= size
+            with self._counting:
+                del self._arriving[transfer]
 
     # -- those that manifests list --------------------------------------------------------
 
@@ -163,6 +172,9 @@ class Blobs:
                 path.replace(blob)
                 if is_new:
                     self.count(blob, entry.size)
+                for whose, sizes in self._arriving.values():
+                    if whose == team:
+                        sizes.pop(entry.content, None)
         if files:
             sync_path(self.directory(team, LISTED))
 
@@ -216,6 +228,13 @@ class Blobs:
                 blob.hardlink_to(file)
                 self.count(blob, entry.size)
                 self._linked[file.stat().st_ino] = blob
+
+    def share_of(self, link: Path) -> float:
+        """Return what a link's team is charged for it: its blob, divided among all links."""
+        with suppress(FileNotFoundError):
+            if (facts := link.stat()).st_ino in self._linked:
+                return on_disk(facts.st_size) / max(1, facts.st_nlink - 1)
+        return 0.0
 
     @contextmanager
     def releasing(self, link: Path) -> Iterator[None]:

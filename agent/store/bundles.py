@@ -68,6 +68,12 @@ class Bundles:
         manifest = self._read(name)
         return None if manifest is None or self.blobs.missing(name.team, manifest.blobs) else manifest
 
+    def size_of(self, names: Sequence[Name]) -> int:
+        """Return what some bundles of one team take of its quota."""
+        manifests = [*filter(None, map(self._read, names))]
+        blobs = {entry.content: entry.size for manifest in manifests for entry in manifest.blobs}
+        return sum(map(on_disk, (*blobs.values(), *(len(manifest.packed) for manifest in manifests))))
+
     def _read(self, name: Name) -> Manifest | None:
         with suppress(FileNotFoundError, StoreError):
             packed = self._manifest_path(name).read_bytes().removeprefix(msgpack.packb(name))
@@ -103,7 +109,7 @@ class Bundles:
                 raise StoreError("the machine's disk is nearly full")
             self.used_at[name] = time.time()
             await trio.to_thread.run_sync(self._write_manifest, name, manifest)
-            room.enter_context(self.blobs.awaiting(name.team, size))
+            room.enter_context(self.blobs.awaiting(name.team, missing))
             return missing
 
     def _write_manifest(self, name: Name, manifest: Manifest) -> None:

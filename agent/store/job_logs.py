@@ -22,6 +22,7 @@ from agent.logs.parcels import Parcel
 from agent.logs.store import DROPPED
 from agent.store.blobs import Blobs, Owner
 from agent.store.manifest import BLOCK_BYTES
+from cluster.kinds import digest
 from journal.files import write_synced
 
 OF_JOBS = "job-logs"
@@ -74,7 +75,7 @@ class JobLogs:
                     self._take_stock(self._database)
                 with self._database:
                     yield self._database
-            except sqlite3.Error as error:
+            except (sqlite3.Error, OSError) as error:
                 if self._database is not None:  # the counts may be wrong now
                     self._database.close()
                 self._database = None
@@ -94,7 +95,7 @@ class JobLogs:
         self._held = Counter(dict(database.execute("SELECT team, sum(size) FROM logs GROUP BY team")))
 
     def _link(self, task: str, container: str) -> Path:
-        return self._links / f"{task}.{container}"
+        return self._links / digest(f"{task} {container}")
 
     def _unlink(self, link: Path) -> None:
         with self._blobs.releasing(link):

@@ -55,7 +55,7 @@ class BundleKeeper:
         self, root: Path, journal: Journal, cluster: str, instance: str, access: Access | None
     ) -> None:
         self.journal, self.cluster, self.instance, self.access = journal, cluster, instance, access
-        self.bundles = Bundles(root, self.owner, partial(self.collect, is_urgent=True))
+        self.bundles = Bundles(root, self.owner, self._make_room)
         self.blobs = self.bundles.blobs
         self.prefixes = Kind.BUNDLE.key(cluster), Kind.CHECKPOINT.key(cluster)
         self._turns: WeakValueDictionary[Name, trio.Lock] = WeakValueDictionary()
@@ -68,6 +68,14 @@ class BundleKeeper:
     async def owner(self, team: str) -> Owner:
         record = await self.journal.get(Kind.SHARE.key(self.cluster, team)) if team else None
         return Owner(team, Share.unpack(record.value).files_bytes_max if record else None)
+
+    async def owner_at_end(self, team: str, task: str) -> Owner:
+        """The same for what an ended task saves: that supersedes its running checkpoint."""
+        owner, key = await self.owner(team), Kind.CHECKPOINT.key(self.cluster, self.instance, task)
+        if owner.quota is None:
+            return owner
+        names = [name for name in self.bundles.used_at if name.key == key]
+        return Owner(team, owner.quota + await trio.to_thread.run_sync(self.bundles.size_of, names))
 
     # -- transfers ------------------------------------------------------------------------
 
@@ -168,12 +176,19 @@ class BundleKeeper:
             [bundle] = await self._records([name])
             await self.bundles.drop({it: at for it, at in earlier.items() if not _is_of(bundle, it)})
 
-    async def collect(self, team: str | None = None, *, is_urgent: bool = False) -> None:
+    async def _make_room(self, team: str | None) -> None:
+        """What one team sends must not cost another a checkpoint that `job retry` could resume from."""
+        await self.collect(team, is_urgent=True, spares_ended=team is None)
+
+    async def collect(
+        self, team: str | None = None, *, is_urgent: bool = False, spares_ended: bool = False
+    ) -> None:
         """Of one team, or all. ``is_urgent``: what is cached goes too, and the checkpoints of ended jobs."""
         held = {name: at for name, at in self.bundles.used_at.items() if team in (None, name.team)}
         now, doomed = time.time(), {}
         bundles = await self._records([*held])
-        ended = await self._ended({it.job for it in bundles if it and it.job}) if is_urgent else set()
+        jobs = {it.job for it in bundles if it and it.job} if is_urgent and not spares_ended else ()
+        ended = await self._ended(jobs)
         for (name, used_at), bundle in zip(held.items(), bundles, strict=True):
             if bundle is not None and _is_of(bundle, name) and self.instance in bundle.homes:
                 if bundle.job in ended:

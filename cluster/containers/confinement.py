@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from cluster.containers.images import BUILT, repository_of
+from cluster.containers.images import BUILT, plain_name, repository_of
 from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.containers.sandbox import MARK
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
@@ -169,9 +169,10 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
         if repository == "sha256":  # the engine would look for it among all teams' images
             yield f"an image's id in place of its name (container {container.name})"
         elif repository.startswith(BUILT) and repository != repository_of(definition.family):
-            family = repository.removeprefix(BUILT)
-            # A dot marks a name that was rewritten, and no longer says whose it is.
-            if "." in family or owner_of(family, teams, "-") != team:
+            family, is_rewritten, _ = repository.removeprefix(BUILT).partition(".")
+            names = {other: plain_name(other) if is_rewritten else other for other in teams}
+            owner = owner_of(family, names.values(), "-")
+            if [other for other in names if names[other] == owner] != [team]:
                 yield f"the image that was built for {_quoted(family)}, which is not named {team}-*"
 
 

@@ -58,10 +58,14 @@ def repository_of(family: str) -> str:
 
     No two families have the same: whoever may deploy the one could push out the builds of the other.
     """
-    words = "-".join(re.findall("[a-z0-9]+", family.lower()[:_NAME_CHARACTERS_MAX]))
-    if words != family:
+    if (words := plain_name(family)) != family:
         words = f"{words}.{hashlib.sha256(family.encode()).hexdigest()[:32]}".lstrip(".")
     return BUILT + words
+
+
+def plain_name(name: str) -> str:
+    """Return a name in the characters that an image's may have."""
+    return "-".join(re.findall("[a-z0-9]+", name.lower()[:_NAME_CHARACTERS_MAX]))
 
 
 def keepers(image: str, instances: Iterable[tuple[str, ContainerInstance]]) -> list[tuple[str, str]]:

@@ -79,6 +79,13 @@ def test_a_large_log_is_a_blob_for_as_long_as_it_has_a_row(tmp_path):
     assert blobs() == 0
 
 
+def test_a_container_may_have_the_longest_name(tmp_path):
+    logs = job_logs(tmp_path, 2_000)
+    logs.put(Origin("0" * 32, "c" * 255, "j", "a", False, 0), parcel(random.Random(0).randbytes(1000)))
+    put(logs, 1)
+    assert texts(logs, 1)
+
+
 def test_a_damaged_file_is_begun_again(tmp_path):
     (tmp_path / "job-logs").mkdir()
     (tmp_path / "job-logs/logs.sqlite").write_bytes(b"x" * 5000)

@@ -269,6 +269,9 @@ def test_a_damaged_result_is_fetched_from_its_copy_and_a_deleted_copy_is_made_ag
     [original] = cluster.agent_folder(ALONE).glob("jobs/mended-*/*/*")
     original.write_bytes(original.read_bytes().replace(b"good", b"evil"))
     assert synod("job", "fetch", "mended", "--to", ".").code == 0 and Path("make/f").read_text() == "good\n"
+    assert not original.exists()
+    with_journal(target, lambda it: confirmed(it, target.access(), state, CLUSTER, key, results))
+    assert len([*cluster.folder.glob("**/job-copies/mended-*/*/*")]) == 2
 
 
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])

@@ -93,7 +93,7 @@ async def keeping(folder, shared=None, *, wait_s=0.0, kept_max=100 * MIB):
                 links_inputs=True,
                 is_stopping=lambda _task: False,
                 make_room=Collector(here.journal, CLUSTER, store, log).make_room,
-                owner=AsyncMock(side_effect=Owner),
+                owner=AsyncMock(side_effect=lambda local: Owner(local.task.team)),
                 free_quota=AsyncMock(),
                 tell=Mock(),
                 finished=Mock(),

@@ -1,6 +1,7 @@
 """Tasks' outputs in the store: shared within a team, charged to it, and gone with their last name."""
 
 import errno
+import io
 import os
 from unittest.mock import Mock
 
@@ -8,7 +9,7 @@ import pytest
 
 from agent.directories.model import Archive, Content
 from agent.directories.store import Full, LocalStore
-from agent.store.blobs import Blobs, OverQuota, Owner
+from agent.store.blobs import LISTED, Blobs, OverQuota, Owner, hashed
 from cluster.records.bundles import BYTES_MAX_DEFAULT
 
 BLOCK = 4096
@@ -49,6 +50,24 @@ def test_they_count_against_a_quota_also_after_a_restart(tmp_path):
     store.delete(first)
     save(store, 2, b"c")
     assert len([*tmp_path.glob("jobs/*/*/*")]) == 3
+
+
+def test_a_job_is_charged_its_share_of_whole_blocks(tmp_path):
+    store = opened(tmp_path)
+    for index, content in enumerate((b"a", b"a", b"b")):
+        save(store, index, content)
+    (tmp_path / "jobs/job/step/9.1.output.tar").write_bytes(b"of an earlier release")
+    assert store.charged("job") == 2 * BLOCK
+
+
+def test_a_blob_that_has_arrived_is_no_longer_awaited(tmp_path):
+    held, source = Blobs(tmp_path), io.BytesIO(b"a")
+    held.directory("lab", LISTED).mkdir(parents=True)
+    with held.awaiting("lab", entries := [hashed(source, b"file")]):
+        source.seek(0)
+        before = held.excess(LAB, 0)
+        held.add("lab", entries, source)
+        assert held.excess(LAB, 0) == before == -BLOCK
 
 
 def test_they_never_keep_a_teams_files_out(tmp_path):

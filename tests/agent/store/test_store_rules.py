@@ -22,6 +22,7 @@ from cluster.kinds import Kind
 from cluster.records import ContainerInstance, attributes, resources
 from cluster.records.bundles import Bundle, JobFiles
 from cluster.records.jobs import Attempt, Job, JobState, JobStatus
+from cluster.records.shares import Share
 from cluster.storage.bundles import KEEPS_FILES, UNUSED_S, all_of, files_key
 from journal.errors import Unavailable
 from journal.offers import Delete, Offer, Put
@@ -338,6 +339,17 @@ async def test_the_checkpoint_of_an_ended_job_gives_way(tmp_path, state, is_urge
     journal = Mock(get=AsyncMock(return_value=None), get_many=get_many)
     name, _ = await store((keeper := BundleKeeper(tmp_path, journal, "c", "me", None)).bundles, b"saved")
     await keeper.collect("another team", is_urgent=True)
+    await keeper._make_room(None)  # for what anybody sends
     assert keeper.bundles.whole(name)
     await keeper.collect(is_urgent=is_urgent)
     assert bool(keeper.bundles.whole(name)) == stays
+
+
+async def test_a_running_checkpoint_does_not_count_against_the_last_one(tmp_path):
+    journal = Mock(get=AsyncMock(return_value=Mock(value=Share(files_bytes_max=1 << 20).pack())))
+    keeper, manifest = BundleKeeper(tmp_path, journal, "c", "me", None), Manifest.of([file(b"a", b"saved")])
+    name = Name(Kind.CHECKPOINT.key("c", "me", "task"), "lab", manifest.digest)
+    async with keeper.bundles.arriving(name, manifest, is_kept=True) as missing:
+        keeper.blobs.add("lab", missing, io.BytesIO(b"saved"))
+    assert keeper.blobs.excess(await keeper.owner_at_end("lab", "task"), 1 << 20) == 0
+    assert keeper.blobs.excess(await keeper.owner_at_end("lab", "another"), 1 << 20) > 0

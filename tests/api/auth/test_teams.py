@@ -140,10 +140,10 @@ async def test_a_metric_filter_takes_the_permission_to_search_every_stream(tmp_p
     [
         ("data-web", built_name("data", "web", "0" * 64), True),
         ("data-worker", built_name("data", "web", "0" * 64), True),
-        ("data-My_Web", built_name("data", "My_Web", "0" * 64), True),
+        ("data-worker", built_name("data", "My_Web", "0" * 64), True),
         ("data-web", built_name("shop", "web", "0" * 64), False),
         ("data-web", built_name("data-eng", "web", "0" * 64), False),
-        ("data-web", built_name("data_ops", "web", "0" * 64), False),
+        ("data-web", built_name("data-eng", "My_Web", "0" * 64), False),
         ("data-web", "synod.invalid/shop-web@sha256:" + "0" * 64, False),
         ("data-web", "sha256:0a", False),
         ("data-web", "shop/web:1", True),
