@@ -93,7 +93,7 @@ async def keeping(folder, shared=None, *, wait_s=0.0, kept_max=100 * MIB):
                 links_inputs=True,
                 is_stopping=lambda _task: False,
                 make_room=Collector(here.journal, CLUSTER, store, log).make_room,
-                owner=AsyncMock(side_effect=lambda local: Owner(local.task.team)),
+                owner=AsyncMock(return_value=Owner()),
                 free_quota=AsyncMock(),
                 tell=Mock(),
                 finished=Mock(),
@@ -253,7 +253,7 @@ async def test_a_checkpoint_is_not_saved_into_the_journals_reserve(tmp_path, mon
     (tmp_path / "checkpoint" / "f").write_bytes(bytes(2 * MIB))
     async with keeping(tmp_path) as (_journal, keeper):
         with pytest.raises(OSError, match="disk is nearly full"):
-            await replace(keeper, bytes_max=9 * MIB)._store(ARCHIVE, tmp_path / "checkpoint", "")
+            await replace(keeper, bytes_max=9 * MIB)._store(ARCHIVE, tmp_path / "checkpoint", Mock())
         assert keeper.store.used == 0
 
 
@@ -278,10 +278,10 @@ async def test_room_in_a_quota_is_made_again_when_another_task_has_taken_it(tmp_
             Mock(side_effect=[over, over, 5, over]),
             AsyncMock(return_value=True),
         )
-        assert await keeper._store(ARCHIVE, tmp_path / "output", "lab") == 5
+        assert await keeper._store(ARCHIVE, tmp_path / "output", Mock()) == 5
         keeper.free_quota.return_value = False
         with pytest.raises(OverQuota):
-            await keeper._store(ARCHIVE, tmp_path / "output", "lab")
+            await keeper._store(ARCHIVE, tmp_path / "output", Mock())
 
 
 async def test_expired_data_is_no_credit_when_the_disk_is_low_later(tmp_path, monkeypatch):
