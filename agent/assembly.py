@@ -203,6 +203,8 @@ class _Builder:
             on_trouble=lambda why: context().agent.presence.set_trouble(why, takes_processes=has_processes),
             fetch_built=lambda image: context().feature(BuiltImages).fetcher.fetch(image),
             provide_volumes=lambda local, names: context().feature(Volumes).provide_for_image(local, names),
+            show_wait=lambda task, why: context().agent.show_wait(task, why),
+            cluster_login=lambda local, image: context().agent.giver.cluster_login(local, image),
         )
 
     def registration(

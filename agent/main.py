@@ -28,7 +28,9 @@ from agent.features.firewall import Firewall
 from agent.features.host import HostChanged
 from agent.features.images import BuiltImages
 from agent.features.logs import Logs
+from agent.features.mounted_files import MountedFiles
 from agent.features.network import Network, SecurityGroups
+from agent.features.preparations import Preparations
 from agent.features.reserve import Reserve
 from agent.features.routes import Routes
 from agent.features.store import Store
@@ -70,6 +72,8 @@ FEATURES: tuple[type[Feature], ...] = (
     Usage,
     JobDirectories,
     BuiltImages,
+    MountedFiles,
+    Preparations,
     Disk,
     Monitoring,
 )

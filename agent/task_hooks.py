@@ -188,6 +188,10 @@ class Link:
     """Gets an image that `synod apply` has built from another agent, unless it is here."""
     provide_volumes: ProvideVolumes | None
     """For the ``VOLUME`` of images: see ``cluster.storage.image_volumes``."""
+    show_wait: Callable[[str, str], None]
+    """Hears why a task's start takes long; "" when that is over."""
+    cluster_login: Callable[[LocalTask, str], Awaitable[dict[str, str] | None]] | None
+    """Returns the cluster's credentials for an image's registry."""
 
 
 STANDALONE = Link(
@@ -201,6 +205,8 @@ STANDALONE = Link(
     on_trouble=lambda _why: None,
     fetch_built=None,
     provide_volumes=None,
+    show_wait=lambda _task, _why: None,
+    cluster_login=None,
 )
 """For a program that uses a runtime without an agent."""
 

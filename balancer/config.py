@@ -141,7 +141,9 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
     allowed = {
         it for it in listener.groups if it in wanted.groups and (listener.balancer, it) not in wanted.barred
     }
-    rules, backends = routes(listener, allowed)
+    rules, backends = routes(
+        listener, allowed, {it.alternate: it.group for it in wanted.splits if it.deployment}
+    )
     if not is_tcp(listener):
         yield f"bind unix@{listener.port}.sock mode 600 accept-proxy"
         yield f"timeout http-keep-alive {wanted.idle_s(listener)}s"

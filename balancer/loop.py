@@ -30,6 +30,7 @@ from balancer.holds import Holds, place_of
 from balancer.meter import Meter
 from balancer.probes import Probes
 from balancer.seen import see
+from balancer.shifts import Shifts
 from balancer.slots import Address, Place, Slot, arrange, fitting, grown
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
@@ -83,6 +84,7 @@ class Balancing:
         self._haproxy = Haproxy(self.folder)
         self._certificates = Certificates(self.journal, self._haproxy, self.folder)
         self._changed = trio.Event()
+        self._shifts = Shifts()
         self._lease = 0
         self._told: tuple[int, BalancerProcess] | None = None
         self._leaving_since: dict[Place, float] = {}
@@ -268,6 +270,8 @@ class Balancing:
                 await self.meter.read()
                 self._wake()
             self.running = await self._haproxy.look()
+        if config.structure == self.running.structure:
+            self._shifts.served = wanted.splits
         if self._refused[0]:
             troubles.insert(0, self._refused[0])
 
@@ -361,6 +365,7 @@ class Balancing:
             troubles=self.troubles,
             usage=self.usage_address,
             enforces_groups=True,
+            shifts=self._shifts.report(self.meter.totals),
         )
         try:
             with trio.move_on_after(JOURNAL_S):

@@ -22,6 +22,7 @@ from balancer.counts import Counts, added, counts_in, latencies_in, rows_of, tim
 from balancer.haproxy import Haproxy, HaproxyError, Session
 from cluster.measure.history import DAY_S, Sample
 from cluster.measure.traffic import balancer_dimension, forwarded, group_dimension
+from cluster.network.shifts import TWIN, group_named
 from cluster.records import TargetState
 from cluster.state import ClusterState
 
@@ -106,13 +107,15 @@ class Meter:
         for name, (balancer, group) in {pair[1].name: pair for pair in forwarded(state)}.items():
             labels = {"group": group_dimension(group), "balancer": balancer_dimension(balancer)}
             hosts = seen[name, TargetState.HEALTHY], seen[name, TargetState.UNHEALTHY]
-            counted = counts.get(name, Counts())
+            counted = counts.get(name, Counts()).plus(counts.get(name + TWIN, Counts()))
             due = times if any(counted) else {at: 1}  # it may not have existed before
-            for row in rows_of(due, counted, timed[name], *hosts, is_excerpt=self._is_excerpt):
+            for row in rows_of(
+                due, counted, timed[name] + timed[name + TWIN], *hosts, is_excerpt=self._is_excerpt
+            ):
                 samples.append(Sample(f"{group.id}/{balancer.id}", labels, row))
                 responses, seconds = self.latencies.get(name, (0, 0))
                 self.latencies[name] = responses + row.timed, seconds + row.latency
-        self.totals = {name: it for name, it in self.totals.items() if name in state.target_groups}
+        self.totals = {name: it for name, it in self.totals.items() if group_named(state, name)}
         self.latencies = {name: it for name, it in self.latencies.items() if name in state.target_groups}
         self._sampled_at, self._is_excerpt = at, False
         self._save()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping, Sequence
+from types import MappingProxyType
 
 from balancer.matching import acl_of, canonical_forms, quoted
 from balancer.wanted import is_tcp
@@ -11,16 +12,20 @@ from cluster.records.balancing import REDIRECT_DEFAULTS
 
 BACKEND = "g-"
 """Before the name of a target group."""
+_NONE: Mapping[str, str] = MappingProxyType({})
 
 
-def routes(listener: Listener, groups: Container[str]) -> tuple[list[str], list[str]]:
+def routes(
+    listener: Listener, groups: Container[str], stand_ins: Mapping[str, str] = _NONE
+) -> tuple[list[str], list[str]]:
     """Return the lines that look at a request or answer it, and those that choose a backend.
 
     HAProxy runs all of the first kind before any of the second, whatever their order. So the rule that
     matches first is noted in a variable, and every action asks for that.
+    ``stand_ins``: by a staged release's group, the one that gets its requests while it has no target.
     """
     if is_tcp(listener):
-        return [], list(_forward(listener.default_actions, "TRUE", groups))
+        return [], list(_forward(listener.default_actions, "TRUE", groups, stand_ins))
     fields = {condition.field for rule in listener.rules for condition in rule.conditions}
     lines = ["http-request set-var(txn.rule) int(0)", *canonical_forms(fields)]
     rules = sorted(listener.rules, key=lambda rule: rule.priority)
@@ -31,7 +36,7 @@ def routes(listener: Listener, groups: Container[str]) -> tuple[list[str], list[
     backends: list[str] = []
     for number, actions in enumerate((listener.default_actions, *(rule.actions for rule in rules))):
         lines += [f"http-request {answer} if {_chosen(number)}" for answer in _answers(actions, listener)]
-        backends += _forward(actions, _chosen(number), groups)
+        backends += _forward(actions, _chosen(number), groups, stand_ins)
     return lines, backends
 
 
@@ -53,14 +58,19 @@ def _answers(actions: Sequence[Action], listener: Listener) -> Iterator[str]:
             yield f"return status {quoted(str(config.get('StatusCode', 200)))}{content}"
 
 
-def _forward(actions: Sequence[Action], test: str, groups: Container[str]) -> Iterator[str]:
+def _forward(
+    actions: Sequence[Action], test: str, groups: Container[str], stand_ins: Mapping[str, str]
+) -> Iterator[str]:
     """Share requests by weight. Each line draws anew, among the groups that are left."""
     shares = [to for action in actions for to in action.forward if to.weight > 0 and to.group in groups]
     left = sum(share.weight for share in shares)
     for share in shares:
         draw = f" {{ rand({left}) lt {share.weight} }}" if share.weight < left else ""
-        yield f"use_backend {BACKEND}{share.group} if {test}{draw}"
+        has_targets = f" {{ nbsrv({BACKEND}{share.group}) gt 0 }}" * (share.group in stand_ins)
+        yield f"use_backend {BACKEND}{share.group} if {test}{draw}{has_targets}"
         left -= share.weight
+    if shares and (stand_in := stand_ins.get(shares[-1].group, "")) in groups:
+        yield f"use_backend {BACKEND}{stand_in} if {test}"
 
 
 def _location(config: Mapping[str, object], listener: Listener) -> str:

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from balancer.slots import Place
+from cluster.network.shifts import Split, group_named, splits_of, with_split
 from cluster.network.targets import Target, balanced_services, targets_of, used_groups
 from cluster.records import Balancer, Listener, TargetGroup
 from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
@@ -46,6 +47,8 @@ class Wanted(NamedTuple):
     """The targets that security groups keep from all of their load balancers, and why."""
     barred: frozenset[tuple[str, str]] = frozenset()
     """(load balancer, target group): the group has a target that only other load balancers may reach."""
+    splits: Sequence[Split] = ()
+    """The listeners have them already."""
 
     def balancer_of(self, listener: Listener) -> Balancer:
         """One whose record cannot be read counts as internal: it may well be."""
@@ -73,15 +76,18 @@ def wanted_of(state: ClusterState) -> Wanted:
         if taken is not listener:
             other = f"port {listener.port} belongs to load balancer {taken.balancer}"
             troubles.append(f"{other}: {listener.balancer} is not served there")
-    services = balanced_services(state)
-    used = sorted(used_groups(state))
-    groups = {name: state.target_groups[name].record for name in used if name in state.target_groups}
+    services, splits = balanced_services(state), tuple(splits_of(state))
+    for split in splits:
+        listeners = {port: with_split(listener, split) for port, listener in listeners.items()}
+    used = sorted(used_groups(state).union(*(listener.groups for listener in listeners.values() if splits)))
+    groups = {name: group for name in used if (group := group_named(state, name))}
     return Wanted(
         tuple(listeners[port] for port in sorted(listeners)),
         groups,
         {name: targets_of(state, name, services) for name in groups},
         tuple(troubles),
         {name: at.record for name, at in state.balancers.items()},
+        splits=splits,
     )
 
 

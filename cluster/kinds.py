@@ -117,15 +117,21 @@ class Kind(StrEnum):
         agent="put delete", agent_reads="cluster/*/status/{self}/**")
     SERVICE = "service", Declaration(
         "cluster/<cluster>/service/<service>", "records.Service", "a service's desired state",
-        named_by="service_name",
-        scheduler="put")
+        named_by="service_name", scheduler="put", agent_reads="cluster/*/service/*")
     ROLLOUT = "rollout", Declaration(
         "cluster/<cluster>/service/<service>/rollout", "records.Rollout",
         "the progress of its deployments, and its events", scheduler="put")
     SERVICE_TASK = "service task", Declaration(
         "cluster/<cluster>/service/<service>/task/<task>", "records.ServiceTask",
         "the index of its tasks; put with a task, deleted with the report that it stopped",
-        scheduler="put delete", agent="delete, of its own tasks")
+        scheduler="put delete", agent="delete, of its own tasks", agent_reads="cluster/*/service/*/task/*")
+    PREPARATION = "preparation", Declaration(
+        "cluster/<cluster>/prepare/<instance>/<service>", "records.preparations.Preparation",
+        "a machine is to get what the service's next task needs", scheduler="put delete",
+        agent_reads="cluster/*/prepare/**")
+    PREPARED = "prepared", Declaration(
+        "cluster/<cluster>/prepared/<instance>/<service>", "records.preparations.Prepared",
+        "how far it is with that", scheduler="delete", agent="put")
     SCALING = "scaling", Declaration(
         "cluster/<cluster>/scaling/<service>", "records.scaling.Scaling",
         "a service's bounds, scaling policies and scheduled actions", scheduler="put delete")
@@ -184,7 +190,7 @@ class Kind(StrEnum):
         "cluster/<cluster>/template/<job template>", "records.jobs.Job", "a job that event rules submit")
     BUNDLE = "bundle", Declaration(
         "cluster/<cluster>/bundle/<team>/<bundle>", "records.bundles.Bundle",
-        "which agents have the files of jobs; named by hashes", named_by="digest",
+        "which agents have the files of jobs and projects; named by hashes", named_by="digest",
         agent_reads="cluster/*/bundle/**")
     CHECKPOINT = "checkpoint", Declaration(
         "cluster/<cluster>/checkpoint/<instance>/<task>", "records.bundles.Bundle",

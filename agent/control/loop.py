@@ -144,7 +144,7 @@ class Agent:
         self.runtimes, self.confinement, self.confines = runtimes, confinement, confines
         self._hooks = hooks
         self._replace_with_file = replace_with_file
-        self._giver = Giver(journal, self.cluster, self.instance, file_systems or {}, hooks)
+        self.giver = Giver(journal, self.cluster, self.instance, file_systems or {}, hooks)
         self._journal = journal
         self._folder = folder
         self.wall = wall
@@ -161,6 +161,7 @@ class Agent:
         """Tasks whose stop found no room on the disk. Of this process's own, ``_local`` has it."""
         self._rewrite_at = float("inf")
         self._evicted: dict[str, str] = {}
+        self._waits: dict[str, str] = {}
         self._unsettled: set[str] = set()
         self._steady: dict[str, LocalTask] = {}
         self._young: dict[str, float] = {}
@@ -350,7 +351,7 @@ class Agent:
             unseen=self.machine.unseen,
             drained=self._container_hooks.drained,
             idle=self._container_hooks.idle,
-            refused=self.machine.refused,
+            refused={**self._waits, **self.machine.refused},
             gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
             evicted=self._evicted,
@@ -498,6 +499,14 @@ class Agent:
         self._steady.pop(task, None)
         self._wake()
 
+    def show_wait(self, task: str, why: str) -> None:
+        """Have it reported why a task is still starting; "": no longer."""
+        if why:
+            self._waits[task] = why
+            self.look_at(task)
+        else:
+            self._waits.pop(task, None)
+
     def evict(self, task: str, reason: str) -> None:
         """Kill a task for the disk space that it takes. ``reason``: see ``cluster.records.disk``."""
         if task in self._local:
@@ -623,7 +632,7 @@ class Agent:
     async def _give(self, local: LocalTask) -> None:
         """Get what a task is to be given. It stays in memory for as long as the task is here."""
         try:
-            given = await self._giver.given(local)
+            given = await self.giver.given(local)
         except JournalError as error:
             delayed(self._log, self._journal, "secrets.delayed", error, task=local.id)
             await self._pause()

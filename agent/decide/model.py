@@ -21,6 +21,8 @@ from cluster.secrets.task_keys import task_role
 from journal.types import Revision
 
 PID_DIGITS_MAX = 10
+PREPARATION = "prepare:"
+"""Before a service's name, the id of a task that is only prepared for. It has no directory."""
 
 
 class Phase(StrEnum):
@@ -133,6 +135,10 @@ class LocalTask:
     @property
     def is_process(self) -> bool:
         return self.runtime == PROCESS
+
+    @property
+    def is_preparation(self) -> bool:
+        return self.id.startswith(PREPARATION)
 
     @property
     def is_lost(self) -> bool:

@@ -150,7 +150,13 @@ class DockerApi(trio.abc.AsyncResource):
         """Remove a name, and the image with its last one. Refused with 409 where a container uses it."""
         await self._send("DELETE", f"/images/{name}", params={"noprune": "true"}, absent_ok=True)
 
-    async def pull(self, name: str, tag: str, auth: Mapping[str, str] | None = None) -> None:
+    async def pull(
+        self,
+        name: str,
+        tag: str,
+        auth: Mapping[str, str] | None = None,
+        on_progress: Callable[[Progress], None] = lambda _progress: None,
+    ) -> None:
         """Pull one image, however long it takes, as long as it gets on.
 
         Raises ``DockerRefused`` with the registry's words, ``DockerTimeout`` where it stalls.
@@ -167,6 +173,7 @@ class DockerApi(trio.abc.AsyncResource):
                 errors.append(error)
             if progress.hear(line):
                 scope.deadline = trio.current_time() + progress.idle_s_max
+                on_progress(progress)
 
         with trio.move_on_after(progress.idle_s_max) as scope:
             async with self._stream("POST", "/images/create", params=params, headers=headers) as response:
@@ -435,6 +442,12 @@ class Progress:
         is_news = key not in self._amounts or self._amounts[key] != amount
         self._amounts[key] = amount
         return is_news
+
+    def __str__(self) -> str:
+        amounts = (amount for (_, status), amount in self._amounts.items() if status == "Downloading")
+        mib = sum(amount for amount in amounts if isinstance(amount, int)) >> 20
+        done = sum(status in _IS_HERE for status in self._layers.values())
+        return f"{done} of {len(self._layers)} layers downloaded, {mib} MiB"
 
     @property
     def idle_s_max(self) -> float:

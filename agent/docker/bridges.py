@@ -34,7 +34,7 @@ from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.uplinks import link_mtu
 from agent.repeat import repeat
-from cluster.syntax.networks import NETWORKS_LABEL, internal_in, names_in
+from cluster.syntax.networks import NETWORKS_LABEL, TRAEFIK_NETWORK, internal_in, names_in
 
 CLUSTER, NETWORK, KEY, TENANT = (LABEL + name for name in ("cluster", "network", "key", "tenant"))
 """Labels of a network. Agents find it by its key."""
@@ -97,9 +97,14 @@ class Bridges:
         """Return the body of a create call with the container's first network. Raises ``Unfit``."""
         if not names_in(config["Labels"]):
             return config
-        (network, aliases), *_ = await self._provide_all(config["Labels"], config["HostConfig"], tenant)
+        provided = await self._provide_all(config["Labels"], config["HostConfig"], tenant)
+        (network, aliases), labels = provided[0], dict(config["Labels"])
+        for known, _ in reversed(provided):
+            if config["Labels"].get(TRAEFIK_NETWORK) in known["Labels"][NETWORK].split(","):
+                labels[TRAEFIK_NETWORK] = known["Name"]
         return {
             **config,
+            "Labels": labels,
             "HostConfig": {**config["HostConfig"], "NetworkMode": network["Name"]},
             "NetworkingConfig": {"EndpointsConfig": {network["Name"]: {"Aliases": list(aliases)}}},
         }

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from agent.decide.model import LocalTask
@@ -13,7 +14,7 @@ from agent.docker import spec
 from agent.docker.api import DockerApi
 from agent.docker.network import joining
 from cluster.records import ContainerDefinition
-from cluster.records.container_options import OPTIONS_LABEL, CheckTimes
+from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, File
 
 MILLISECOND_NS = 1_000_000
 _MODES = {"cgroup": "CgroupnsMode", "userns": "UsernsMode", "uts": "UTSMode"}
@@ -51,20 +52,22 @@ def with_options(config: dict[str, Any], local: LocalTask, container: ContainerD
     return {**config, "HostConfig": host}
 
 
-async def complete(api: DockerApi, container: ContainerDefinition, found: Mapping[str, Any]) -> None:
+async def complete(
+    api: DockerApi, container: ContainerDefinition, found: Mapping[str, Any], secrets: Mapping[str, str]
+) -> None:
     """Prepare a created container, as inspected, for its start. It may be repeated. Raises ``Unfit``."""
     options = container.options
     if options.health is not None and container.health_check is None:
         test = (found["Config"].get("Healthcheck") or {}).get("Test") or ["NONE"]
         if test[0] == "NONE":
             raise Unfit(f"its health is to be checked, but image {container.image} has no HEALTHCHECK")
-    if options.files:
-        await api.write_archive(found["Id"], "/", _archive(container))
+    if files := (*options.files, *(replace(it, content=secrets[it.content]) for it in options.secret_files)):
+        await api.write_archive(found["Id"], "/", _archive(files))
 
 
-async def _archive(container: ContainerDefinition) -> AsyncIterator[bytes]:
+async def _archive(files: Sequence[File]) -> AsyncIterator[bytes]:
     with tarfile.open(fileobj=(written := io.BytesIO()), mode="w") as archive:
-        for file in container.options.files:
+        for file in files:
             content, entry = file.content.encode(), tarfile.TarInfo(file.path[1:])
             entry.size, entry.uid, entry.gid, entry.mode = len(content), file.uid, file.gid, file.mode
             archive.addfile(entry, io.BytesIO(content))

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -19,7 +21,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.model import LocalTask
 from agent.docker import pause, spec
 from agent.docker.answers import digest_of
-from agent.docker.api import UNPACK_S_MAX, DockerApi, DockerError, DockerRefused, DockerTimeout
+from agent.docker.api import UNPACK_S_MAX, DockerApi, DockerError, DockerRefused, DockerTimeout, Progress
 from agent.docker.credentials import Credentials
 from agent.docker.failures import FROM_DAEMON, Failed
 from agent.docker.images import Images
@@ -27,11 +29,14 @@ from agent.docker.notes import Notes
 from agent.docker.spec import Image
 from agent.host.task_inputs import login_of
 from agent.supervisor import write_json
+from agent.task_hooks import Link
 from cluster.containers.images import is_built
 from cluster.records import ContainerDefinition
 
 IMAGES_PULLED_MAX = 10_000
 """Images that the behaviour ``once`` remembers; the oldest are forgotten, and pulled again."""
+FIRST_SHOWN_S, SHOWN_S = 2.0, 10.0
+"""When a pull's progress is first reported, and how often then: each report is a write to the journal."""
 PAUSES_S = (1.0, 2.0, 4.0, 5.0)
 """Between the tries of a pull that fails for a reason that may pass."""
 _MAY_PASS = re.compile(
@@ -71,6 +76,19 @@ class _Queue:
     """When the latest pull that succeeded had begun (monotonic)."""
     given_up_at: float = float("-inf")
     """When a pull last used up its tries."""
+    watchers: list[Callable[[str], None]] = field(default_factory=list)
+    """They hear of its progress."""
+
+
+class _Wanted(NamedTuple):
+    """One container's image."""
+
+    local: LocalTask
+    container: ContainerDefinition
+    behaviour: Pull
+    note: Callable[..., object]
+    """Takes what ``Notes.write`` does."""
+    show: Callable[[str], None]
 
 
 @dataclass(eq=False)
@@ -83,7 +101,7 @@ class Pulls:
     images: Images
     behaviour: Pull
     credentials: Credentials | None
-    fetch_built: Callable[[str], Awaitable[None]] | None
+    link: Link
     wall: Callable[[], float]
     log: FilteringBoundLogger
 
@@ -99,95 +117,142 @@ class Pulls:
     async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
+        note, show = (
+            partial(self.notes.write, local.id, container.name),
+            partial(self.link.show_wait, local.id),
+        )
         self._waiting[local.id] += 1
         try:
-            return await self._provide(local, container, held)
+            return await self._provide(_Wanted(local, container, self.behaviour, note, show), held)
         finally:
             self._waiting -= Counter([local.id])
+            show("")
 
-    async def _provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
+    async def prepare(
+        self,
+        local: LocalTask,
+        container: ContainerDefinition,
+        held: AsyncExitStack,
+        show: Callable[[str], None],
+        must_pull: bool,
+    ) -> str:
+        """The same for a task that is yet to be placed. Return the digest; "" if it has none."""
+        notes: dict[str, Any] = {}
+        must_pull = must_pull and container.name not in local.task.image_digests
+        behaviour = Pull.ALWAYS if must_pull else self.behaviour
+        image = await self._provide(_Wanted(local, container, behaviour, notes.update, show), held)
+        is_pinned = "@" not in container.image and container.extra.get("versionConsistency") != "disabled"
+        if notes.get("isLocalImage") or not is_pinned:
+            return ""
+        known = local.task.image_digests.get(container.name)
+        return known or digest_of(Image.parse(container.image), await self.api.image(image) or {})
+
+    async def _provide(self, wanted: _Wanted, held: AsyncExitStack) -> str:
+        local, container, behaviour, note, show = wanted
         spec.check_fit(container)
         if container.image == pause.REFERENCE:  # `synod doctor` runs it, and no registry has it
             await pause.provide_image(self.api)
             return container.image
-        if self.fetch_built is not None and is_built(container.image):
-            self.notes.write(local.id, container.name, pullStartedAt=self.wall(), isLocalImage=True)
-            await self.fetch_built(container.image)
-            self.notes.write(local.id, container.name, pullStoppedAt=self.wall())
+        if self.link.fetch_built is not None and is_built(container.image):
+            note(pullStartedAt=self.wall(), isLocalImage=True)
+            await self.link.fetch_built(container.image)
+            note(pullStoppedAt=self.wall())
             return container.image
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
         image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
-        queue, behaviour = self._queues.setdefault(str(image), _Queue()), self.behaviour
+        queue, never_pulls = self._queues.setdefault(str(image), _Queue()), container.options.never_pulls
         await held.enter_async_context(self.images.needed(str(image), str(tagged)))
-        if digest and behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is None:
+        if (
+            digest
+            and (never_pulls or behaviour is not Pull.ALWAYS)
+            and await self.api.image(str(image)) is None
+        ):
             # An image that was tagged here has its digest only under the name that it was pulled by.
             found = await self.api.image(str(tagged)) or {}
             if digest_of(tagged, found) == digest:
                 await held.enter_async_context(self.images.needed(found["Id"]))
                 return str(found["Id"])  # not its tag, which another pull may move
+        if never_pulls:
+            if await self.api.image(str(image)) is None:
+                raise Failed(
+                    f"CannotPullContainerError: {image} is not on this machine, and pull_policy is never"
+                )
+            return str(image)
+        queue.watchers.append(show)
+        try:
+            await self._pull_in_turn(wanted, image, queue, asked_at)
+        finally:
+            queue.watchers.remove(show)
+        return str(image)
+
+    async def _pull_in_turn(self, wanted: _Wanted, image: Image, queue: _Queue, asked_at: float) -> None:
+        behaviour = wanted.behaviour
         async with queue.lock:
             if behaviour in (Pull.ONCE, Pull.PREFER_CACHED):
                 was_pulled = behaviour is Pull.PREFER_CACHED or str(image) in self._pulled()
                 if was_pulled and await self.api.image(str(image)) is not None:
-                    return str(image)
+                    return
             if queue.began_at <= asked_at:  # else it was pulled for another container while this one waited
                 # One try after waiting through all of another's, or the last in line would wait for hours.
                 pauses_s = () if queue.given_up_at >= asked_at else PAUSES_S
-                await self._pull(local, container, image, queue, pauses_s)
-        return str(image)
+                await self._pull(wanted, image, queue, pauses_s)
 
-    async def _pull(
-        self,
-        local: LocalTask,
-        container: ContainerDefinition,
-        image: Image,
-        queue: _Queue,
-        pauses_s: Sequence[float],
-    ) -> None:
-        where = (local.id, container.name)
-        self.notes.write(*where, pullStartedAt=self.wall())
+    async def _pull(self, wanted: _Wanted, image: Image, queue: _Queue, pauses_s: Sequence[float]) -> None:
+        wanted.note(pullStartedAt=self.wall())
         for pause_s in (*pauses_s, None):
-            began_at, failed = trio.current_time(), await self._try(local, container, image)
-            if failed is None or not may_pass(failed) or await self._has_stand_in(image):
+            began_at, failed = trio.current_time(), await self._try(wanted, image, queue)
+            if failed is None or not may_pass(failed) or await self._has_stand_in(wanted, image):
                 break
             if pause_s is None:
                 queue.given_up_at = trio.current_time()
             else:
                 self.log.warning("image.pull_retried", image=str(image), reason=str(failed))
                 await trio.sleep(pause_s)
-        self.notes.write(*where, pullStoppedAt=self.wall())
+        wanted.note(pullStoppedAt=self.wall())
         if failed is None:
             queue.began_at = began_at
             self._remember_pulled(str(image))
             self.log.info("image.pulled", image=str(image))
             return
-        if await self._has_stand_in(image):
+        if await self._has_stand_in(wanted, image):
             self.log.warning("image.cached_used", image=str(image), reason=str(failed))
             # Built or tagged here: no other machine could pull the digest that the engine may have for it.
             is_local = "@" not in str(image) and str(image) not in self._pulled()
-            self.notes.write(*where, isLocalImage=is_local)
+            wanted.note(isLocalImage=is_local)
             return
         if isinstance(failed, DockerTimeout):
             raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
         raise Failed(f"CannotPullContainerError: {FROM_DAEMON}{failed}")
 
-    async def _try(
-        self, local: LocalTask, container: ContainerDefinition, image: Image
-    ) -> DockerError | None:
+    async def _try(self, wanted: _Wanted, image: Image, queue: _Queue) -> DockerError | None:
+        due_at = trio.current_time() + FIRST_SHOWN_S
+
+        def show(progress: Progress) -> None:
+            nonlocal due_at
+            if trio.current_time() >= due_at:
+                due_at = trio.current_time() + SHOWN_S
+                for watcher in queue.watchers:
+                    watcher(f"pulling {wanted.container.image}: {progress}")
+
         try:
-            auth = login_of(local, container)
-            if auth is not None:
-                auth["serveraddress"] = image.registry
-            elif self.credentials is not None:
-                auth = await self.credentials.find(image.registry)
+            auth = await self._login(wanted, image)
             async with self.images.pulling(str(image)):
-                await self.api.pull(image.name, image.tag, auth)
+                await self.api.pull(image.name, image.tag, auth, show)
         except (DockerRefused, DockerTimeout) as error:
             return error
         return None
 
-    async def _has_stand_in(self, image: Image) -> bool:
-        return self.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None
+    async def _login(self, wanted: _Wanted, image: Image) -> dict[str, str] | None:
+        """Return the container's own credentials, or else the machine's, or else the cluster's."""
+        login = login_of(wanted.local, wanted.container)
+        if login is None and self.credentials and (of_machine := await self.credentials.find(image.registry)):
+            return of_machine
+        if login is None and self.link.cluster_login is not None:
+            login = await self.link.cluster_login(wanted.local, wanted.container.image)
+        return login and {**login, "serveraddress": image.registry}
+
+    async def _has_stand_in(self, wanted: _Wanted, image: Image) -> bool:
+        return wanted.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None
 
     def _pulled(self) -> list[str]:
         try:

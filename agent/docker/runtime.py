@@ -108,7 +108,7 @@ class DockerRuntime(Linked):
             self.images,
             behaviour=pull,
             credentials=credentials,
-            fetch_built=link.fetch_built,
+            link=link,
             wall=wall,
             log=log,
         )

@@ -10,6 +10,7 @@ import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, image_mounts, with_image_mounts
-from agent.docker import options, spec
+from agent.docker import options, outsiders, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
 from agent.docker.attached import until_claimed
@@ -115,6 +116,9 @@ class Starter:
                     made = await self._make(local, name, held)
                 if ATTACH_LABEL in local.container(name).docker_labels:
                     await until_claimed(container_folder(self.folder, local.id, name))
+                await outsiders.wait_for_writers(
+                    self.api, local, name, partial(self.pulls.link.show_wait, local.id)
+                )
                 await held.enter_async_context(self._turns.turn())
                 await self.announce(local, name)
                 if made is not None:
@@ -159,7 +163,7 @@ class Starter:
         )
         found = found or await self.api.inspect(container_id) or {}
         if found and found["State"]["Status"] == "created":
-            await options.complete(self.api, container, found)
+            await options.complete(self.api, container, found, local.given.texts)
         if local.task.service and (paths := image_volumes(found)):
             why = (
                 "the image declares a VOLUME, whose data goes with the task unless a volume is mounted there"

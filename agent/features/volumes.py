@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
+from contextlib import suppress
+
+import trio
 
 from agent.decide.model import LocalTask
+from agent.docker.api import DockerApi, DockerError
+from agent.docker.outsiders import OF_PROJECTS, compose_containers
 from agent.features import Context, Feature
 from agent.serve.listener import Route
 from agent.volumes.both import BothStores
-from agent.volumes.keeper import VolumeKeeper
+from agent.volumes.keeper import RETRY_S, VolumeKeeper
 from agent.volumes.serve import PATH, VolumeServer
+from agent.volumes.store import VolumeError
 from cluster.records.pins import shared_volumes
+from journal.errors import JournalError
 
 
 class Volumes(Feature):
@@ -31,7 +38,39 @@ class Volumes(Feature):
         )
 
     async def run(self) -> None:
+        if self.context.engine is not None:
+            self.context.nursery.start_soon(self._watch_compose, self.context.engine)
         await self._keeper.run(self.context.agent.presence.has_connected)
+
+    async def _watch_compose(self, engine: DockerApi) -> None:
+        """Report Compose's containers at once: `synod apply` may follow `docker compose` within a second."""
+        await self.context.agent.presence.has_connected.wait()
+        changed = trio.Event()
+
+        async def report() -> None:
+            nonlocal changed
+            while True:
+                await changed.wait()
+                changed = trio.Event()
+                try:
+                    if (containers := await compose_containers(engine)) != self._keeper.of_compose:
+                        self._keeper.of_compose = containers
+                        with suppress(VolumeError, JournalError):  # the keeper tries again
+                            await self._keeper.report()
+                except DockerError:
+                    await trio.sleep(RETRY_S)
+                    changed.set()
+
+        filters = {
+            "type": ["container"],
+            "label": [OF_PROJECTS],
+            "event": ["create", "start", "die", "destroy"],
+        }
+        self.context.nursery.start_soon(report)
+        while True:
+            with suppress(DockerError):  # the runtime reports an engine that is away
+                await engine.events(filters, lambda _event: changed.set())
+            await trio.sleep(RETRY_S)
 
     def routes(self) -> Mapping[str, Route]:
         context = self.context

@@ -8,6 +8,7 @@ import os
 import re
 import stat
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -15,7 +16,7 @@ from typing import Final
 import trio
 
 from agent.decide import sdk
-from agent.decide.model import Given, LocalTask
+from agent.decide.model import NOTHING_GIVEN, PREPARATION, Given, LocalTask
 from agent.decide.volumes import Unfit
 from agent.task_hooks import HookRunner
 from cluster import keys
@@ -24,18 +25,22 @@ from cluster.secrets import store
 from cluster.secrets.policies import from_task, why_denied
 from cluster.secrets.references import (
     CREDENTIALS,
+    Need,
     SecretMissing,
     find_all,
     needs,
     needs_of,
     parse,
     records_of,
+    registry_secret,
     text_of,
 )
 from journal.client import Journal
-from journal.errors import PermissionDenied, VaultClosed
+from journal.errors import JournalError, PermissionDenied, VaultClosed
 
 FILE_BYTES_MAX: Final = 1024 * 1024
+LOGIN_S_MAX: Final = 3.0
+"""A public image is pulled without the journal, too."""
 REGION: Final = "us-east-1"
 METADATA_URI: Final = "ECS_CONTAINER_METADATA_URI_V4"
 _BUCKET: Final = "arn:aws:s3:::"
@@ -55,21 +60,36 @@ class Giver:
         """Return all that the containers of a task are given, or why they cannot have it. Raises
         ``JournalError`` where that is not known at present."""
         try:
-            if (given := await self.hooks.prepare(local)).problem:
-                return given
-            return replace(given, texts={**await self._secrets(local), **await self._files(local)})
+            given = await self.hooks.prepare(local)
+        except (PermissionDenied, VaultClosed) as error:
+            return Given(problem=str(SecretMissing(str(error))))
+        return given if given.problem else await self.texts(local, given)
+
+    async def texts(self, local: LocalTask, given: Given = NOTHING_GIVEN) -> Given:
+        """The same, of its secrets and environment files alone."""
+        try:
+            secrets = await self._secrets(local, list(needs(local.definition)))
+            return replace(given, texts={**secrets, **await self._files(local)})
         except SecretMissing as missing:
             return Given(problem=str(missing))
         except (PermissionDenied, VaultClosed) as error:
             return Given(problem=str(SecretMissing(str(error))))
 
-    async def _secrets(self, local: LocalTask) -> dict[str, str]:
-        wanted = list(needs(local.definition))
+    async def cluster_login(self, local: LocalTask, image: str) -> dict[str, str] | None:
+        """Return what `synod secret login` has stored for an image's registry. A tenant does not get it."""
+        name = registry_secret(self.cluster, image)
+        with trio.move_on_after(LOGIN_S_MAX), suppress(SecretMissing, JournalError):
+            if not local.task.confined:
+                return _login_in((await self._secrets(local, [Need("", CREDENTIALS, "", name)]))[name])
+        return None
+
+    async def _secrets(self, local: LocalTask, wanted: Sequence[Need]) -> dict[str, str]:
         places = list(dict.fromkeys(key for need in wanted for key in records_of(parse(need.value_from))))
         records = (await self.journal.get_many(places)).records if places else []
         there = {key: at.value for key, at in zip(places, records, strict=True) if at is not None}
         found = find_all(wanted, there.get, REGION)
-        reason = keys.task(self.cluster, self.instance, local.id)
+        kind = keys.Kind.PREPARATION if local.is_preparation else keys.Kind.TASK
+        reason = kind.key(self.cluster, self.instance, local.id.removeprefix(PREPARATION))
         texts = {}
         for value_from, place in found.items():
             if why := why_denied(place.record, there.get, from_task(local.id, local.task, local.definition)):
@@ -156,14 +176,17 @@ def login_of(local: LocalTask, container: ContainerDefinition) -> dict[str, str]
     wanted = next((need for need in needs_of(container) if need.member == CREDENTIALS), None)
     if wanted is None:
         return None
-    try:
-        told = json.loads(local.given.texts[wanted.value_from])
-        user, password = told["username"], told["password"]
-    except (ValueError, TypeError, KeyError, RecursionError):
-        user = password = ""
-    if not (isinstance(user, str) and isinstance(password, str) and user and password):
-        raise Unfit(f"repositoryCredentials: the secret {wanted.value_from} has no username and password")
-    return {"username": user, "password": password}
+    if login := _login_in(local.given.texts.get(wanted.value_from, "")):
+        return login
+    raise Unfit(f"repositoryCredentials: the secret {wanted.value_from} has no username and password")
+
+
+def _login_in(secret: str) -> dict[str, str] | None:
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        login = {name: json.loads(secret)[name] for name in ("username", "password")}
+        if all(isinstance(value, str) and value for value in login.values()):
+            return login
+    return None
 
 
 def _lines(file: EnvironmentFile, texts: Mapping[str, str]) -> Iterator[tuple[str, str]]:

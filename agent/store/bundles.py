@@ -124,8 +124,10 @@ class Bundles:
         for directory in path.parents[:4]:
             sync_path(directory)
 
-    def unpack(self, team: str, manifest: Manifest, target: Path, owner: tuple[int, int] | None) -> None:
-        """Create a directory, whole or not at all. Any user may write to it; its parent keeps others out."""
+    def unpack(
+        self, team: str, manifest: Manifest, target: Path, owner: tuple[int, int] | None, umask: int = 0
+    ) -> None:
+        """Create a directory, whole or not at all. Any user may use it; its parent keeps others out."""
         staging = target.with_suffix(".partial")
         remove(staging)
         top = os.fsencode(staging)
@@ -141,7 +143,7 @@ class Bundles:
                 os.utime(path, (entry.modified_at, entry.modified_at))
             else:
                 os.mkdir(path)  # noqa: PTH102
-            os.chmod(path, 0o666 if entry.type is Type.FILE else 0o777)  # noqa: PTH101
+            os.chmod(path, (0o666 if entry.type is Type.FILE else 0o777) & ~umask)  # noqa: PTH101
             if owner is not None:
                 os.chown(path, *owner)
         staging.rename(target)

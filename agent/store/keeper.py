@@ -84,7 +84,14 @@ class BundleKeeper:
         return await transfer.receive(end, arriving, partial(self.blobs.add, name.team))
 
     async def fetch(
-        self, name: Name, *, is_kept: bool = False, job: str = "", task: str = "", wait_s: float = 0.0
+        self,
+        name: Name,
+        *,
+        is_kept: bool = False,
+        job: str = "",
+        service: str = "",
+        task: str = "",
+        wait_s: float = 0.0,
     ) -> Manifest:
         """Have a bundle here, once for all who ask. Call it within ``Bundles.using``."""
         until = trio.current_time() + wait_s
@@ -92,13 +99,13 @@ class BundleKeeper:
             try:
                 async with self._turns.setdefault(name, trio.Lock()):
                     manifest = await trio.to_thread.run_sync(self.bundles.whole, name)
-                    return manifest or await self._download(name, job, task, is_kept=is_kept)
+                    return manifest or await self._download(name, job, service, task, is_kept=is_kept)
             except Away:
                 if trio.current_time() >= until:
                     raise
             await trio.sleep(RETRY_S)
 
-    async def _download(self, name: Name, job: str, task: str, *, is_kept: bool) -> Manifest:
+    async def _download(self, name: Name, job: str, service: str, task: str, *, is_kept: bool) -> Manifest:
         record = await self.journal.get(name.key)
         if record is None or (bundle := Bundle.unpack(record.value)).digest != name.digest:
             raise StoreError("they have been deleted")
@@ -110,7 +117,7 @@ class BundleKeeper:
         for instance in self.likeliest(it for it in known if known[it].status is not InstanceStatus.INACTIVE):
             remote = Remote.at(self.access, instance, known[instance].logs, PATH)
             try:
-                async with asking(remote, name.request(Operation.GET, instance, job, task)) as end:
+                async with asking(remote, name.request(Operation.GET, instance, job, task, service)) as end:
                     manifest = await self.receive(end, name, is_kept=is_kept)
             except StoreError as error:
                 self.note_failure(instance)

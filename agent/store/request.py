@@ -35,12 +35,13 @@ class BundleRequest(Record):
     team: str = ""
     digest: str
     job: str = ""
+    service: str = ""
     task: str = ""
-    """For which an agent asks."""
+    """For which an agent asks. A service without a task: for a preparation."""
 
     def problem(self) -> str | None:
-        if not all(NAME.fullmatch(name or "-") for name in (self.team, self.job, self.task)):
-            return "team, job and task must be names"
+        if not all(NAME.fullmatch(name or "-") for name in (self.team, self.job, self.service, self.task)):
+            return "team, job, service and task must be names"
         is_key = len(self.key) <= KEY_BYTES_MAX and all(map(NAME.fullmatch, self.key.split("/")))
         return None if is_key and DIGEST.fullmatch(self.digest) else "expected a key and a SHA-256"
 
@@ -53,10 +54,19 @@ class Name(NamedTuple):
     team: str
     digest: str
 
-    def request(self, operation: Operation, instance: str, job: str = "", task: str = "") -> BundleRequest:
+    def request(
+        self, operation: Operation, instance: str, job: str = "", task: str = "", service: str = ""
+    ) -> BundleRequest:
         key, team, digest = self.key.decode(), self.team, self.digest
         return BundleRequest(
-            operation=operation, instance=instance, key=key, team=team, digest=digest, job=job, task=task
+            operation=operation,
+            instance=instance,
+            key=key,
+            team=team,
+            digest=digest,
+            job=job,
+            service=service,
+            task=task,
         )
 
 
@@ -76,6 +86,9 @@ def agent_may(
         return False
     if instance in bundle.homes:
         return True
+    step = work[0].step(work[1].step) if work and work[1].instance == instance else None
+    if step and step.run.project_files and not bundle.team:
+        return step.run.project_files.digest == bundle.digest
     if job is None or work is None:
         return False
     is_checkpoint = (bundle.job, bundle.step, bundle.index) == (asked.job, work[1].step, work[1].index)

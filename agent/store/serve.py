@@ -16,8 +16,10 @@ from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
 from cluster.codec import RecordInvalid
+from cluster.records import Service, ServiceTask
 from cluster.records.bundles import Bundle
 from cluster.records.jobs import Attempt, Job, recent_job
+from cluster.records.preparations import Preparation
 from journal.errors import JournalError
 from journal.http import Reply, Request
 from journal.security.audit import Audit
@@ -38,12 +40,31 @@ class BundleServer:
         if keeper.access is not None and (who is None or who.role not in (Role.OPERATOR, Role.API)):
             if who is None or who.role is not Role.AGENT:
                 raise Forbidden("files are for the roles operator, api and agent, over TLS")
-            if not agent_may(who.name, keeper.cluster, asked, *await self._records(asked)):
+            if asked.service:
+                is_allowed = asked.operation is Operation.GET and await self._mounts(who.name, asked)
+            else:
+                is_allowed = agent_may(who.name, keeper.cluster, asked, *await self._records(asked))
+            if not is_allowed:
                 raise Forbidden(f"instance {who.name} has no reason to {asked.operation} these files")
         if asked.instance != keeper.instance:
             raise Misdirected(f"this is the agent of instance {keeper.instance}")
         if not asked.key.encode().startswith(keeper.prefixes):
             raise Misdirected(f"this agent is of cluster {keeper.cluster}")
+
+    async def _mounts(self, instance: str, asked: BundleRequest) -> bool:
+        """Say whether an instance has a task of a deployment with these files, or prepares for one."""
+        cluster, service = self.keeper.cluster, asked.service
+        wanted = [
+            keys.service(cluster, service),
+            keys.Kind.SERVICE_TASK.key(cluster, service, asked.task or "-"),
+        ]
+        wanted.append(keys.Kind.PREPARATION.key(cluster, instance, service))
+        stored, line, preparation = (await self.keeper.journal.get_many(wanted)).records
+        mounted = [Preparation.unpack(preparation.value).task.project_files] if preparation else []
+        if stored and line and (task := ServiceTask.unpack(line.value)).instance == instance:
+            deployments = Service.unpack(stored.value).deployments
+            mounted += (it.project_files for it in deployments if it.id == task.deployment)
+        return not asked.team and any(files and files.digest == asked.digest for files in mounted)
 
     async def _records(self, asked: BundleRequest) -> tuple[Bundle | None, tuple[Job, Attempt] | None]:
         cluster, job = self.keeper.cluster, asked.job or "-"

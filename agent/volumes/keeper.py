@@ -28,6 +28,7 @@ from cluster.keys import Kind
 from cluster.records import DockerVolume, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
+from cluster.records.volumes import ComposeContainer
 from cluster.state import At
 from cluster.storage.volumes import SHOWN, as_recorded, in_use
 from cluster.update import transact
@@ -64,6 +65,8 @@ class VolumeKeeper:
     release: Callable[[str], Awaitable[bool]]
     strays: Callable[[str], Sequence[LocalTask]]
     log: FilteringBoundLogger
+    of_compose: tuple[ComposeContainer, ...] = ()
+    """As last seen."""
 
     def __post_init__(self) -> None:
         self._seeding = self.folder / SEEDING
@@ -81,7 +84,7 @@ class VolumeKeeper:
         async def step() -> None:
             nonlocal known, due_at
             await self._claim_used()
-            now = await self._survey()
+            now = await self._survey(), self.of_compose
             if now != known or trio.current_time() >= due_at:
                 await self.report()
                 known, due_at = now, trio.current_time() + REPORT_S
@@ -120,7 +123,9 @@ class VolumeKeeper:
         unclaimed = {name for name, each in found.items() if not each.is_claimed}
         after = surveyed(before, store, ids, self.instance, homes, elsewhere, unclaimed)
         labels = {name: each.labels for name, each in found.items() if name in after.volumes}
-        after = replace(after, partial=self._partial(), of_images=of_images(labels))
+        after = replace(
+            after, partial=self._partial(), of_images=of_images(labels), of_compose=self.of_compose
+        )
         if at is None or after != before:
             transaction.put(key, after.pack())
         return before, after
@@ -331,6 +336,9 @@ class VolumeKeeper:
 
     async def _seed(self, volume: Pinned, home: VolumeHome | None) -> Export | None:
         """Return the data that a new volume starts with. Raises ``VolumeError`` if that is unavailable."""
+        if home is not None and home.starts_from:
+            await self.require_idle(home.starts_from)
+            return partial(self.store.export, home.starts_from)
         if home is not None and not home.has_predecessor:
             return None
         found = await self._predecessor(as_recorded(volume, home))

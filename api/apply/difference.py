@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Any, NamedTuple
 
+from cluster.records.container_options import OPTIONS_LABEL, options_in
 from journal.text import printable
 
 SHOWN_MAX = 200
+HIDDEN = "(hidden)"
+_SECRET_VARIABLE = re.compile(r"\[[^\]]*(PASS|SECRET|TOKEN|KEY)[^\]]*(?<!_FILE)\]\.value$", re.IGNORECASE)
+_PASSWORD_IN_URL = re.compile(r"(?<=:)[^\s:/@]{1,200}(?=@)")
 
 
 class Change(NamedTuple):
@@ -39,6 +45,26 @@ def changes(before: Any, after: Any, place: str = "") -> Iterator[Change]:
             yield from changes([], after, place)
         else:
             yield Change(place, before, after)
+
+
+def without_secrets(change: Change) -> Change:
+    """Return a change without the contents of files, and the values that look like secrets."""
+    before, after = (_hidden(change.place, value) for value in (change.before, change.after))
+    return Change(change.place, before, f"{after}, changed" if before == after == HIDDEN else after)
+
+
+def _hidden(place: str, value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {name: _hidden(f"{place}.{name}", inner) for name, inner in value.items()}
+    if isinstance(value, list) and (named := _by_name(value)):
+        return [_hidden(f"{place}[{name}]", item) for name, item in named.items()]
+    if not isinstance(value, str) or not value:
+        return value
+    if place.endswith(OPTIONS_LABEL) and (options := options_in(value)).files:
+        return replace(options, files=tuple(replace(it, content=HIDDEN) for it in options.files)).label()
+    if ".environment[" in place:
+        return HIDDEN if _SECRET_VARIABLE.search(place) else _PASSWORD_IN_URL.sub(HIDDEN, value)
+    return value
 
 
 def _says_nothing(value: Any) -> bool:

@@ -9,26 +9,33 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
-from api.apply import adoption, steps
+from api.apply import adoption, history, steps, takeover
+from api.apply.before import definition_before
 from api.apply.difference import Change, changes
 from api.apply.rehearsal import Rehearsal
 from api.apply.steps import CREATE, KEEP, REMOVE, UPDATE, PlanInvalid, Step
 from api.auth.policy.charging import check_service_change, denied, shown_families
 from api.aws.errors import ApiError
 from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
+from api.compose.translate.section import listed
+from api.ecs.amended import as_release, is_deployed
 from api.ecs.definitions import checked_definition
 from api.ecs.find import require_cluster
 from cluster import keys, offers
 from cluster.autoscaling.scaling import scaled
 from cluster.containers.confinement import owner_of
+from cluster.containers.runtimes import needs_container
 from cluster.deployments.projects import is_active, projects_of, service_name, services_of
+from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import Kind, check_name
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
 from cluster.offers.tasks import stopping
-from cluster.records import LoadBalancer, Service, ServiceStatus, StopCode, TaskDefinition
+from cluster.records import Deployment, RolloutState, Service, ServiceStatus, StopCode, TaskDefinition
+from cluster.records.preparations import NOT_PREPARED
 from cluster.records.projects import Project, ProjectMember
 from cluster.records.services import Condition, Dependency
 from cluster.state import ServiceView
@@ -51,6 +58,8 @@ _CONFIGURATION_DEFAULTS: Mapping[str, Any] = {
 }
 """What a parameter returns to when the file no longer has it."""
 _OWN_GRACES = (None, 0, GRACE_S)
+_IF_NEWER = "a new one, if the registry has a newer image"
+_DEPLOYING = {"taskDefinition", "forceNewDeployment", "loadBalancers", "serviceRegistries"}
 
 
 @dataclass(slots=True)
@@ -59,6 +68,7 @@ class Plan:
     steps: list[Step] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     definitions: list[TaskDefinition] = field(default_factory=list)
+    runs_jobs: bool = False
     hands_over: bool = False
     """Whether a member must wait for another writer of its data to stop."""
 
@@ -84,14 +94,28 @@ def check_spec(spec: ProjectSpec) -> None:
         seen[name] = member.name
 
 
-async def plan_project(rehearsal: Rehearsal, spec: ProjectSpec, team: str) -> Plan:
+class Wishes(NamedTuple):
+    """What an apply asks for beyond its file."""
+
+    team: str = ""
+    pull: bool = False
+    take_over: bool = False
+    is_administrator: bool = False
+    """Only such a caller may have containers from outside stopped, and their data copied."""
+    releases: Mapping[str, Deployment] = MappingProxyType({})
+    """Of a rollback: by service, what it is to run again."""
+
+
+async def plan_project(rehearsal: Rehearsal, spec: ProjectSpec, wishes: Wishes) -> Plan:
     """Return what makes a project as ``spec`` has it. Raises ``PlanInvalid`` and ``ApiError``."""
-    return await _Planning(rehearsal, spec, team).result()
+    return await _Planning(rehearsal, spec, wishes).result()
 
 
 class _Planning:
-    def __init__(self, rehearsal: Rehearsal, spec: ProjectSpec, team: str) -> None:
-        self._do, self._spec, self._team = rehearsal, spec, team
+    def __init__(self, rehearsal: Rehearsal, spec: ProjectSpec, wishes: Wishes) -> None:
+        self._do, self._spec, self._wishes, self._team = rehearsal, spec, wishes, wishes.team
+        self._taken: dict[str, takeover.Predecessor] = {}
+        """By service, what it takes over from Docker Compose."""
         self._state, self._cluster = rehearsal.state, rehearsal.cluster
         self._members = {service_name(spec.name, member.name): member for member in spec.members}
         self._record = projects_of(self._state, self._cluster).get(spec.name)
@@ -102,8 +126,6 @@ class _Planning:
         self._idle: list[ServiceView] = []
         """Those of profiles that are not active."""
         self._deployed: set[str] = set()
-        self._routes: set[LoadBalancer] = set()
-        """Those that the members have."""
 
     async def result(self) -> Plan:
         described = {name: await self._do.describe_service(name) for name in self._members}
@@ -116,6 +138,7 @@ class _Planning:
         self._check_name()
         await self._find_services()
         self._choose_team()
+        pinned = self._take_over()
         moves = handover(self._state, self._views, self._wanted)
         self._plan.hands_over = bool(moves.awaited)
         self._plan.notes += adoption.image_data_notes(self._state, self._views, self._wanted)
@@ -126,14 +149,12 @@ class _Planning:
         pins, notes = adoption.host_path_data(
             self._state, self._cluster, self._spec.name, self._views, self._wanted
         )
-        self._do.offers += pins
+        self._do.offers += () if pinned else pins
         self._plan.notes += notes
         for view in self._views:
             if view.name not in self._members and is_active(view):
                 await self._do.delete(_of_project(view, self._spec.name))
                 self._plan.steps.append(Step("service", view.name, REMOVE, ""))
-                if not self._routes.issuperset(view.service.load_balancers):
-                    self._plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
         self._plan.offer = await self._offer()
         return self._plan
 
@@ -186,6 +207,43 @@ class _Planning:
             raise PlanInvalid(f"project {self._spec.name} is charged to {whom}; to change that, take it down")
         self._team = self._team or max(teams, default="")
 
+    def _take_over(self) -> bool:
+        """Find what Docker Compose has of the project; say whether services take that over."""
+        name, wishes, state = self._spec.name, self._wishes, self._state
+        existing = {view.name for view in self._views if is_active(view)}
+        wanted = {it: self._wanted[it] for it in self._wanted if wishes.take_over or it not in existing}
+        wanted = {it: definition for it, definition in wanted.items() if needs_container(definition)}
+        if wishes.take_over and not wishes.is_administrator:
+            raise denied("Only an administrator may take a project over from Docker Compose.")
+        if self._do.call.who.tenant_of(self._cluster) or not wanted or wishes.releases:
+            return False
+        if (former := takeover.predecessor(state, self._cluster, name)) is None:
+            if wishes.take_over:
+                raise PlanInvalid(f"no machine of the cluster has a project {name} of Docker Compose's")
+            return False
+        parts = {it: former.of(definition) for it, definition in wanted.items()}
+        if not wishes.take_over and any(part.running for part in parts.values()):
+            raise takeover.refusal(name, former)
+        # Stopped containers are the past of a service that has run here.
+        known = {view.name for view in self._views}
+        is_past = self._record is not None or bool(known)
+        parts = {it: part for it, part in parts.items() if part.running or (part.containers and not is_past)}
+        if parts and not wishes.is_administrator:
+            self._plan.notes.append(
+                "Docker Compose's anonymous volumes are taken over only for an administrator"
+            )
+        elif parts:
+            self._taken = {it: former.of(wanted[it]) for it in wanted if it in parts or it not in existing}
+            pins, notes = takeover.pins(
+                state, self._cluster, name, former, {it: wanted[it] for it in self._taken}
+            )
+            self._do.offers += pins
+            self._plan.notes += notes
+            stopped = {running for part in self._taken.values() for running in part.running}
+            if left := set(former.running) - stopped:
+                self._plan.notes.append(f"these containers of Docker Compose keep running: {listed(left)}")
+        return bool(self._taken)
+
     async def _definition(self, member: Member) -> TaskDefinition:
         family = member.definition["family"]
         there = await self._do.describe_definition(family)
@@ -217,6 +275,9 @@ class _Planning:
         params |= member.service
         if scaled(self._state, self._cluster, name):
             params.pop("desiredCount", None)
+        has_breaker = "deploymentCircuitBreaker" in member.service.get(_CONFIGURATION, ())
+        if view and is_active(view) and view.service.load_balancers and not has_breaker:
+            params[GRACE] = GRACE_S  # as `synod expose` has set it
         if view and is_active(view) and view.service.health_check_grace_period_seconds not in _OWN_GRACES:
             params.pop(GRACE, None)
         if reset := {key: value for key, value in _CONFIGURATION_DEFAULTS.items() if key in stated}:
@@ -235,12 +296,13 @@ class _Planning:
             self._plan.steps.append(await self._update(member, view, step, moves))
             return
         new = self._as_member(await self._do.create(calls["CreateService"]), member, moves)
+        new = await self._deploying(new, member, {})
         known = view.desired if view else None
         replaced: dict[str, Any] = {"before": known.record, "revision": known.revision} if known else {}
         self._do.offers.append(offers.create_service(self._cluster, new, at=self._state.revision, **replaced))
         self._deployed.add(name)
         self._team = new.team
-        found = (*step.changes, *changes({}, _rules(new)))
+        found = (*step.changes, *changes({}, _rules(new)), *changes({}, self._sources(new)))
         self._plan.steps.append(replace(step, changes=found))
 
     async def _update(self, member: Member, view: ServiceView, step: Step, moves: Handover) -> Step:
@@ -249,7 +311,17 @@ class _Planning:
         if "taskDefinition" not in params and (why := self._why_again(member, view)):
             params["forceNewDeployment"] = True
             found.append(Change("deployment", None, f"a new one, because {why}"))
+        pulls, present = self._pulls(member, view), before.deployments[0]
+        is_refresh = pulls and not params.keys() & _DEPLOYING and not present.refreshes
+        if is_refresh := is_refresh and bool(present.image_digests):
+            params["forceNewDeployment"] = True
+            found.append(Change("deployment", None, _IF_NEWER))
         new = await self._do.update(view, params) if params else before
+        if is_deployed(before, new):
+            digests = {} if pulls else kept_digests(self._state, before, self._wanted[view.name])
+            new = await self._deploying(new, member, digests, present.id if is_refresh else "")
+            new = new if pulls or new.takes_over else resumed(self._state, view, new)
+            found += changes(self._sources(before), self._sources(new))
         new = self._without(self._as_member(new, member, moves), moves)
         found += changes(_rules(before), _rules(new))
         if not found and new.deployments == before.deployments and _givers(new) <= _givers(before):
@@ -260,19 +332,73 @@ class _Planning:
             check_service_change(self._do.call.who, self._cluster, new)
         assert view.desired is not None
         self._do.offers.append(offers.change_service(self._cluster, before, new, view.desired.revision))
-        if new.primary and before.primary and new.primary.id != before.primary.id:
+        if new.deployments[0].id not in {it.id for it in before.deployments} and not is_refresh:
             self._deployed.add(view.name)
         return replace(step, action=UPDATE, changes=tuple(found))
 
+    @property
+    def _only_refreshes(self) -> bool:
+        """Such an apply may change nothing, and must not make the present release the one before."""
+        return all(change.after == _IF_NEWER for step in self._plan.steps for change in step.changes) and all(
+            step.action in (KEEP, UPDATE) for step in self._plan.steps
+        )
+
+    def _pulls(self, member: Member, view: ServiceView) -> bool:
+        return (self._wishes.pull or bool(member.pulls)) and view.name not in self._taken
+
+    async def _deploying(
+        self, service: Service, member: Member, digests: Mapping[str, str], refreshes: str = ""
+    ) -> Service:
+        """Return a service whose new deployment has what it is to run."""
+        name = service.service_name
+        if former := self._taken.get(name):
+            service, digests = (
+                replace(service, takes_over=former.takeover()),
+                former.digests(self._wanted[name]),
+            )
+        if release := self._wishes.releases.get(name):
+            return as_release(service, release)
+        job = await self._definition_before(member) if member.before else ""
+        service = with_primary(service, image_digests=digests, project_files=member.files)
+        return with_primary(service, refreshes=refreshes, before=job)
+
+    async def _definition_before(self, member: Member) -> str:
+        params = definition_before(member.definition, member.before)
+        there = await self._do.describe_definition(params["family"])
+        if params["family"] in self._members:
+            raise PlanInvalid(f"{member.name}: its command needs the family of service {params['family']}")
+        step = steps.definition_step(params, "", there)
+        self._plan.runs_jobs = True
+        return (await self._do.register(step.calls[0][1])).name if step.calls else step.name
+
+    def _sources(self, service: Service) -> dict[str, Any]:
+        """Return the files that a deployment has and the containers that it stops, as they are shown."""
+        files, former = service.deployments[0].project_files, self._taken.get(service.service_name)
+        return {
+            "files": f"{listed(files.sent)} ({files.digest[:12]})" if files and files.digest else None,
+            "stops": former.running if former and service.takes_over else None,
+        }
+
     def _why_again(self, member: Member, view: ServiceView) -> str:
         """Return why a member that has not changed is deployed all the same; "" if it is not."""
+        if view.name in self._taken:
+            return "it takes over from Docker Compose"
+        primary, release = view.service.deployments[0], self._wishes.releases.get(view.name)
+        if release and release.image_digests not in ({}, primary.image_digests):
+            return "it ran another image"
+        if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
+            return "the command before it failed"
+        had, has = primary.project_files, member.files
+        if (has and has.digest) and has.digest != (had and had.digest):
+            return "its files have changed"
+        if progress_of(view).last_failure.startswith(NOT_PREPARED) and progress_of(view).failed_tasks:
+            return "it could not start"
         if (progress := progress_of(view)).given_up:
             return f"it exited with code {progress.exit_code}"
         return next((f"{name} is updated" for name in member.restarts_with if name in self._deployed), "")
 
     def _as_member(self, service: Service, member: Member, moves: Handover) -> Service:
         """Return a service with what ECS has no parameters for."""
-        self._routes.update(service.load_balancers)
         own = {*self._members, *(view.name for view in self._idle)}
         givers = {name for name in _givers(service) if lingering(self._state, self._cluster, name)}
         givers |= moves.awaited.get(service.service_name, set())
@@ -301,7 +427,7 @@ class _Planning:
         name, state, now = self._spec.name, self._state, self._do.call.now()
         before = self._record.record if self._record else Project(name=name, created_at=now)
         members = [
-            ProjectMember(name=it.name, service=service, stated=_stated(it))
+            ProjectMember(name=it.name, service=service, stated=_stated(it), settings=history.settings_of(it))
             for service, it in self._members.items()
         ]
         idle = {view.name for view in self._idle if is_active(view)}
@@ -311,7 +437,9 @@ class _Planning:
         if not self._do.offers:  # the record alone changes
             for service in self._members:
                 await self._do.allowed("UpdateService", {"cluster": self._cluster, "service": service})
-        record = replace(before, members=tuple(members), team=self._team, updated_at=now)
+        is_release = any(step.action != KEEP for step in self._plan.steps) and not self._only_refreshes
+        earlier = history.earlier_after_change(state, self._cluster, before) if is_release else before.earlier
+        record = replace(before, members=tuple(members), earlier=earlier, team=self._team, updated_at=now)
         revision = self._record.revision if self._record else 0
         read = {*self._members, *(view.name for view in self._views)}
         unchanged = Offer(

@@ -5,16 +5,16 @@ So a change of many services is one offer, and needs what each of its calls woul
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from api import ecs
-from api.auth.policy.needs import Need
 from api.aws import model, shapes
 from api.aws.parameters import check_declared
 from api.core import calls
 from api.ecs import present, present_services
+from api.ecs.amended import Require
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.definitions import checked_definition
@@ -26,7 +26,6 @@ from cluster.records import Service, TaskDefinition, deployment_id
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
 
-Require = Callable[[Iterable[Need]], Awaitable[None]]
 Json = Mapping[str, Any]
 
 
@@ -96,7 +95,7 @@ class Rehearsal:
 
     async def update(self, view: ServiceView, params: Json) -> Service:
         call = await self.allowed("UpdateService", {**params, "cluster": self.cluster, "service": view.name})
-        return self._logging(updated(call, self.state, view, self._deployment(), {}))
+        return self._logging(updated(call, self.state, view, self._deployment()))
 
     async def delete(self, view: ServiceView) -> None:
         await self.allowed("DeleteService", {"cluster": self.cluster, "service": view.name})

@@ -27,7 +27,7 @@ from api.ecs.rights import to_run
 from api.secretsmanager.lookup import exactly
 from cluster import update
 from cluster.codec import Record, RecordInvalid
-from cluster.deployments.rollback import digests_of
+from cluster.deployments.rollback import as_it_ran
 from cluster.offers import together
 from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Release, environment_key
 from cluster.state import ClusterState
@@ -177,7 +177,7 @@ async def roll_back(visit: Visit, name: str) -> Reply:
     environment, _ = await _read(visit, name, "UpdateService")
     definition = reverted(environment).release.task_definition
     view = service_of(visit.api.live.state, environment)
-    digests = await digests_of(visit.api.journal, view, definition) if view else {}
+    digests = (await as_it_ran(visit.api.journal, view, definition)).image_digests if view else {}
     return await _deploy(visit, name, reverted, {definition: digests})
 
 

@@ -25,7 +25,15 @@ DELETED_AT_ONCE = 500
 COPIED_AT_ONCE = 4
 CONFIRM_S = 3_600.0
 """How often machines are asked whether they still have their results: a low disk deletes copies."""
-_REFERRING = (Kind.JOB, Kind.JOB_STATUS, Kind.STEP, Kind.JOB_TEMPLATE, Kind.SCHEDULE)
+_REFERRING = (
+    Kind.JOB,
+    Kind.JOB_STATUS,
+    Kind.STEP,
+    Kind.JOB_TEMPLATE,
+    Kind.SCHEDULE,
+    Kind.SERVICE,
+    Kind.ROLLOUT,
+)
 
 
 class BundleUpkeep(Calling):

@@ -16,13 +16,17 @@ from api.console.viewer import Viewer
 from api.ecs.arns import EcsArns
 from cluster.deployments.rollback import NothingEarlier, previous_release
 from cluster.records import LastStatus
+from cluster.records.preparations import NOT_PREPARED
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.status.health import last_failed
-from cluster.status.progress import Cause, cause_of
+from cluster.status.lifecycle import progress_of
+from cluster.status.progress import Cause, cause_in, cause_of
 
 _LOGS = "See `synod logs --service {name}`"
 _HINTS = {
     Cause.IMAGE: "Check the image's name and tag: `synod service update {name} --image IMAGE`.",
+    Cause.LOGIN: "If the image is private: `synod secret login REGISTRY --username NAME`. Otherwise, check"
+    " its name: `synod service update {name} --image IMAGE`.",
     Cause.START: "Change what it names with `synod service update {name}`.",
     Cause.BALANCER_CHECK: _LOGS + ". If it listens elsewhere: `synod service update {name} --port PORT`;"
     " if it needs longer: --health-start-period 2m. What is not HTTP needs -p in place of --expose.",
@@ -37,6 +41,13 @@ async def advise(session: Session, state: ClusterState, view: ServiceView) -> Js
     primary = view.service.primary.id if view.service.primary else ""
     ended = state.tasks(view.cluster, started_by=primary, last=LastStatus.STOPPED)
     task = last_failed(state, view) or next(reversed(ended), None)  # exit code 0 ends a service's task too
+    if view.service.primary and view.service.primary.rolls_back:
+        return {
+            "hint": f"It is back at {view.service.task_definition}. " + _LOGS.format(name=view.name) + ".",
+            "log": [],
+        }
+    if (why := progress_of(view).last_failure).startswith(NOT_PREPARED):
+        return {"hint": _HINTS[cause_in(why)].format(name=view.name), "log": []}
     if task is None:
         return {"hint": f"See `synod service show {view.name}`.", "log": []}
     cause = cause_of(task)

@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Annotated
 
+from api.apply.before import definition_before
 from api.auth.policy.charging import stored_payer
 from api.aws import model
 from api.commands.expose import PORTS
@@ -20,16 +21,21 @@ from api.commands.services import outcome, permitted_service
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.tasks import placement_of, pools_of, require_docker
 from api.ecs import present
+from api.ecs.amended import is_deployed, update_amended, with_digests
 from api.ecs.balancing import following
 from api.ecs.definitions import checked_definition
 from api.ecs.services import COUNT_MAX
+from api.ecs.staging import check_stageable, has_old_release, share_of
 from cluster import offers
+from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
 from cluster.ops import find_definition, find_service
-from cluster.records import RolloutState, ServiceStatus, TaskDefinition
+from cluster.records import RolloutState, Service, ServiceStatus, TaskDefinition
 from cluster.records.pins import pinned_volumes
 from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.records.preparations import NOT_PREPARED
 from cluster.records.shares import TEAM_TAG
+from cluster.records.staging import WHOLE, Staging
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ClusterState, ServiceView
@@ -138,17 +144,23 @@ async def edit_service(
     lost_after_s: Annotated[int | None, SECONDS] = None,
     pools: tuple[str, ...] = (),
     force: bool = False,
+    canary: float | None = None,
+    before: tuple[str, ...] = (),
     wait: bool = False,
 ) -> Json:
     """Deploy a changed copy of a service's task definition. Returns as ``services.outcome``.
 
     ``pools``: in place of its capacity provider strategy; one empty string removes that.
+    ``canary``: the percent of the requests that it gets until it is promoted. ``before``: a job's command.
     """
     view = await permitted_service(session, cluster, name, "UpdateService")
     if view.service.status is not ServiceStatus.ACTIVE:
         raise Rejected(f"service {name} was deleted")
     if count is not None and not view.service.is_replica:
         raise Misused(f"service {name} runs one task on each instance: leave out --count")
+    staging = None if canary is None else await _canary(session, view, canary)
+    if before:
+        await session.require_new_schedulers(["--before"])
     given = {"desiredCount": count, "healthCheckGracePeriodSeconds": grace_s}
     request: Json = {key: value for key, value in given.items() if value is not None}
     if pools:
@@ -160,12 +172,33 @@ async def edit_service(
     record = find_definition(state, request.get("taskDefinition", view.service.task_definition))
     if (entries := following(view.service.load_balancers, record)) != view.service.load_balancers:
         request["loadBalancers"] = [entry.to_map() for entry in entries]
-    before = progress_of(view)
-    is_failing = before.failed_tasks and before.rollout_state is not RolloutState.COMPLETED
+    known = progress_of(view)
+    is_failing = known.failed_tasks and known.rollout_state is not RolloutState.COMPLETED
     # Try again at once, and not after the scheduler's backoff: the image may be there now.
     if force or (is_failing and (grace_s is not None or (edits is not None and edits.image is not None))):
         request["forceNewDeployment"] = True
-    await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
+    if (staging or before) and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
+        raise Misused("--canary and --before need a new release: give an option such as --image, or --force")
+    job = ""
+    if before:
+        job = await _register(
+            session, definition_before(await _parameters(session, record), before, container)
+        )
+    is_pulled_again = force or (edits is not None and edits.image is not None)
+    digests = {} if is_pulled_again else kept_digests(state, view.service, record)
+
+    def amend(present: Service, new: Service) -> Service:
+        new = with_digests(digests, present, new)
+        if staging:
+            check_stageable(state, cluster, new)
+        if staging or job:
+            return with_primary(new, staging=staging or new.deployments[0].staging, before=job)
+        return resumed(state, view, new) if is_deployed(present, new) and not force else new
+
+    if digests or staging or job or view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED):
+        await update_amended(await session.context(), view, request, amend, session.permissions.require_all)
+    else:
+        await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
     if healthy_after_s is not None or lost_after_s is not None:
         await _set_times(session, cluster, name, healthy_after_s, lost_after_s)
     if count is not None or (edits is not None and edits.volumes):
@@ -177,6 +210,30 @@ async def edit_service(
     return await outcome(session, cluster, name, wait, quiet=True, fail_fast=True)
 
 
+async def _canary(session: Session, view: ServiceView, percent: float) -> Staging:
+    state = (await session.feed()).state
+    if not view.service.load_balancers:
+        raise Rejected(f"no balancer sends requests to service {view.name}", "See `synod expose`.")
+    if not has_old_release(state, view):
+        raise Rejected(f"service {view.name} has no working task to compare a canary with")
+    if (share := share_of(percent, 0.1, "--canary")) == WHOLE:
+        raise Misused("--canary must be below 100")
+    check_stageable(state, view.cluster, view.service)
+    await session.require_new_schedulers(["--canary"])
+    return Staging(shares=(share,))
+
+
+async def _parameters(session: Session, definition: TaskDefinition) -> Json:
+    """Return those of RegisterTaskDefinition for a copy."""
+    asked = {"taskDefinition": definition.name, "include": ["TAGS"]}
+    shown = await session.call("ecs", "DescribeTaskDefinition", asked)
+    accepted = model.load("ecs").operations["RegisterTaskDefinition"].input.members
+    params = {key: value for key, value in shown["taskDefinition"].items() if key in accepted}
+    if tags := [tag for tag in shown.get("tags") or () if not tag["key"].startswith("aws:")]:
+        params["tags"] = tags
+    return params
+
+
 async def _revised(session: Session, view: ServiceView, edits: Edits, container: str | None) -> str:
     """Register the service's definition with ``edits`` and return its name; empty if they change nothing."""
     state = (await session.feed()).state
@@ -184,13 +241,7 @@ async def _revised(session: Session, view: ServiceView, edits: Edits, container:
     if before.sandbox is not None or before.mesos_sandbox is not None:
         kind = "a sandbox" if before.sandbox else "a Marathon app"
         raise Rejected(f"service {view.name} is {kind}", "Change it the way that it was created.")
-    shown = await session.call(
-        "ecs", "DescribeTaskDefinition", {"taskDefinition": before.name, "include": ["TAGS"]}
-    )
-    accepted = model.load("ecs").operations["RegisterTaskDefinition"].input.members
-    params = {key: value for key, value in shown["taskDefinition"].items() if key in accepted}
-    if tags := [tag for tag in shown.get("tags") or () if not tag["key"].startswith("aws:")]:
-        params["tags"] = tags
+    params = await _parameters(session, before)
     after = edited(params, edits, container)
     if edits.image is not None:
         require_docker(state, view.cluster)
@@ -227,15 +278,17 @@ async def _checked(session: Session, params: Json) -> TaskDefinition:
 
 async def _require_secrets(session: Session, edits: Edits) -> None:
     for value_from in edits.secrets.values():
-        await session.permissions.require_secret(value_from)
-        try:
-            is_there = await store.locate(session.journal, value_from) is not None
-        except SecretMissing:
-            is_there = False
-        if not is_there:
-            raise Rejected(
-                f"--secret: there is no secret {value_from[:300]}", "Store it with `synod secret put`."
-            )
+        await require_secret(session, value_from, "--secret")
+
+
+async def require_secret(session: Session, value_from: str, place: str) -> None:
+    await session.permissions.require_secret(value_from)
+    try:
+        is_there = await store.locate(session.journal, value_from) is not None
+    except SecretMissing:
+        is_there = False
+    if not is_there:
+        raise Rejected(f"{place}: there is no secret {value_from[:300]}", "Store it with `synod secret put`.")
 
 
 async def _register(session: Session, params: Json) -> str:

@@ -13,6 +13,7 @@ import itertools
 import re
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated
 
 from api.aws.errors import invalid
@@ -20,8 +21,10 @@ from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import Failed, Json, Misused, Session
 from api.commands.waiting import wait_showing
+from api.compose.project import GRACE, GRACE_S
 from api.console.viewer import BALANCERS
 from api.core.quotas import share_refusal
+from api.ecs.amended import update_amended, with_digests
 from api.ecs.balancing import GROUPS_MAX
 from api.elbv2.actions import check_form, conditions_of
 from api.elbv2.listeners import LISTENERS_MAX, RULES_MAX, SSL_POLICY, check_certificates, checked
@@ -39,10 +42,13 @@ from cluster.records import (
     LoadBalancer,
     NetworkMode,
     Rule,
+    Service,
     TaskDefinition,
 )
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from cluster.state import ClusterState, ServiceView
+from cluster.status.lifecycle import progress_of
+from cluster.storage.volumes import volumes_of_service
 from journal.offers import Delete, Mutation
 
 DRAIN_S = 30
@@ -54,6 +60,7 @@ NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
 WITH_SERVICE_TAG = "synod:goes-with-service"
 """Of a target group that was created together with its service."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
+_NO_ANSWER = "Does it listen at that port? A slow start needs `synod service update --health-start-period`."
 _PORT_HINTS = {
     "Address already in use": "Choose another port; `synod doctor --port {port}` says who has this one.",
     "Permission denied": "Only a balancer that runs as root can have a port below 1024. Choose a higher one.",
@@ -136,10 +143,20 @@ async def expose_service(
         awaited = group if view.service.desired_count else ""
         await wait_showing(
             session,
-            lambda state: is_served(state, port, awaited),
+            lambda state: is_served(
+                state, port, awaited, may_be_starting=_may_be_starting(session, state, view)
+            ),
             lambda state: progress_lines(state, cluster, [name]),
         )
     return await list_routes(session, port=port)
+
+
+def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -> bool:
+    now = state.service(view.cluster, view.name)
+    if now is None or progress_of(now).failed_tasks:
+        return False
+    began = session.wall() - (now.service.health_check_grace_period_seconds or 0)
+    return any(task.task.created_at > began for task in state.service_tasks(view.cluster, view.name))
 
 
 async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposure) -> str:
@@ -157,9 +174,25 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
         session, call, wish, name, port, by_address=at.record.network_mode is NetworkMode.AWSVPC
     )
     entry = LoadBalancer(target_group_arn=arn, container_name=container, container_port=port)
-    if entry not in view.service.load_balancers:
-        await _set_entries(session, view, [*entries, entry])
+    if entry in view.service.load_balancers:
+        return name
+    if len(entries) < len(view.service.load_balancers) or not _is_stopped_first(call.state, view):
+        await _set_entries(session, view, [*entries, entry], patient=bool(view.service.project))
+    else:
+        params = _with_entries(view, [*entries, entry], patient=True)
+        await update_amended(call, view, params, _in_place, session.permissions.require_all)
     return name
+
+
+def _is_stopped_first(state: ClusterState, view: ServiceView) -> bool:
+    """Say whether a deployment would stop a task before its successor runs."""
+    writes = any(volume.writes for volume in volumes_of_service(state, view))
+    return writes or view.service.maximum_percent <= 100
+
+
+def _in_place(before: Service, new: Service) -> Service:
+    """The present tasks join the group, and are judged there once they have passed its check."""
+    return replace(new, deployments=before.deployments)
 
 
 def _group_for(state: ClusterState, view: ServiceView, container: str, port: int, wish: Exposure) -> str:
@@ -279,9 +312,23 @@ def groups_of(rule: Rule) -> list[str]:
     return [to.group for action in rule.actions for to in action.forward]
 
 
-async def _set_entries(session: Session, view: ServiceView, entries: list[LoadBalancer]) -> None:
-    params = {"cluster": view.cluster, "service": view.name, "loadBalancers": [it.to_map() for it in entries]}
-    await session.call("ecs", "UpdateService", params)
+async def _set_entries(
+    session: Session, view: ServiceView, entries: list[LoadBalancer], *, patient: bool = False
+) -> None:
+    params, primary = _with_entries(view, entries, patient=patient), view.service.primary
+    if digests := primary and primary.image_digests:
+        call, require = await session.context(), session.permissions.require_all
+        await update_amended(call, view, params, partial(with_digests, digests), require)
+    else:
+        await session.call("ecs", "UpdateService", {**params, "cluster": view.cluster, "service": view.name})
+
+
+def _with_entries(view: ServiceView, entries: list[LoadBalancer], *, patient: bool) -> Json:
+    """``patient``: its tasks may start slowly, and the check must not end them for that."""
+    service, params = view.service, {"loadBalancers": [entry.to_map() for entry in entries]}
+    breaker = service.deployment_configuration.deployment_circuit_breaker
+    has_limit = service.health_check_grace_period_seconds or (breaker and breaker.enable)
+    return {**params, GRACE: GRACE_S} if patient and not has_limit else params
 
 
 def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, int]:
@@ -478,7 +525,7 @@ def _is_abandoned(call: Call, rule: Rule) -> bool:
     return bool(groups) and not any(name in served or call.state.registered_targets(name) for name in groups)
 
 
-def is_served(state: ClusterState, port: int, group: str) -> bool:
+def is_served(state: ClusterState, port: int, group: str, *, may_be_starting: bool = False) -> bool:
     """Say whether a request would be answered now. Raises ``Failed`` if waiting will not help."""
     processes = [at.record for at in state.balancer_processes.values()]
     for process in processes:
@@ -489,8 +536,11 @@ def is_served(state: ClusterState, port: int, group: str) -> bool:
     health = list(health_in(state, group).values())
     states = {each["State"] for each in health}
     if "unhealthy" in states and "healthy" not in states:
-        why = next(each["Description"] for each in health if each["State"] == "unhealthy")
-        raise Failed(f"no task is healthy: {why}", "Is --health-path right?")
+        ill = next(each for each in health if each["State"] == "unhealthy")
+        has_answered = ill["Reason"] == "Target.ResponseCodeMismatch"
+        if has_answered or not may_be_starting:
+            hint = "Is --health-path right?" if has_answered else _NO_ANSWER
+            raise Failed(f"no task is healthy: {ill['Description']}", hint)
     return (
         bool(processes) and all(port in one.ports for one in processes) and (not group or "healthy" in states)
     )

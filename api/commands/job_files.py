@@ -1,10 +1,10 @@
-"""Gets the files beside a job's file into the agents' store, before the job is submitted."""
+"""Gets a job's or a project's files into the agents' store, before it is submitted."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from api.auth.policy.charging import on_new_family
+from api.auth.policy.charging import denied, on_new_family
 from api.bundles.copies import add_copies, is_lost
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.submission import check_cluster, family_of, payer_for
@@ -23,22 +23,33 @@ SENDERS_MAX = 8
 
 
 async def keep_files(
-    session: Session, *, cluster: str, name: str, digest: str, team: str = "", sent_to: str = ""
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    digest: str,
+    team: str = "",
+    sent_to: str = "",
+    of_service: bool = False,
 ) -> Json:
-    """Have two agents keep the files of a job of this ``name``.
+    """Have two agents keep the files of a job of this ``name``, or those that a service mounts.
 
     If none has them, returns the agents to ``send_to``, of which one is enough, with what they have to be
     told. Then call it again, with the one that they were ``sent_to``.
     """
     with validating():
         check_name(cluster, "cluster")
-        check_name(name, "job")
+        check_name(name, noun := "service" if of_service else "job")
     if not DIGEST.fullmatch(digest):
         raise Misused("digest: expected a SHA-256")
     feed, permissions = await session.feed(), session.permissions
-    team = payer_for(session, feed.state, cluster, team)[0].team
-    family = family_of(session, cluster, team, name)
-    permissions.check_share(cluster, family)
+    if of_service:  # they take the place of host paths, which no tenant has
+        team, family = "", name
+        if permissions.who.tenant_of(cluster):
+            raise denied(f"Teams that only have a share of cluster {cluster} cannot mount files.")
+    else:
+        team = payer_for(session, feed.state, cluster, team)[0].team
+        permissions.check_share(cluster, family := family_of(session, cluster, team, name))
     await permissions.require_all([on_new_family(permissions.arns, cluster, family)])
     key, access = bundles.files_key(cluster, team, digest), session.agent_access()
     known = None if sent_to else bundles.files_of(feed.state, cluster, team, digest)
@@ -58,7 +69,9 @@ async def keep_files(
             new = replace(new, senders=(*dict.fromkeys((permissions.who.label, *old.senders)),)[:SENDERS_MAX])
         if not 0 <= session.wall() - old.used_at < bundles.FRESH_S:
             new = replace(new, used_at=session.wall())
-        return put_if(key, at.revision if at else 0, new, f"files of job {name}") if new != old else None, new
+        return put_if(
+            key, at.revision if at else 0, new, f"files of {noun} {name}"
+        ) if new != old else None, new
 
     bundle, state = await change(session.journal, feed, decide), feed.state
     staying = bundles.staying(state, cluster, bundle)
@@ -70,5 +83,5 @@ async def keep_files(
     if not copies:
         raise Failed(why or f"instance {sent_to[:60]} cannot keep them")
     if why:
-        session.note(f"synod: warning: only one machine has the job's files so far: {why}")
+        session.note(f"synod: warning: only one machine has the {noun}'s files so far: {why}")
     return {}

@@ -8,8 +8,13 @@ from functools import partial
 import trio
 
 from api.apply.adoption import earlier_services, runs_as_processes
-from api.apply.project import MEMBERS_MAX, Plan, check_spec, plan_project
+from api.apply.difference import without_secrets
+from api.apply.history import earlier_spec
+from api.apply.project import MEMBERS_MAX, Plan, Wishes, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
+from api.apply.steps import REMOVE, PlanInvalid
+from api.auth.policy.needs import Need
+from api.commands.deploy import require_secret
 from api.commands.removal import close_routes
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
@@ -47,7 +52,14 @@ UP, STARTING, FAILED = "up", "starting", "failed"
 
 
 async def apply_project(
-    session: Session, *, cluster: str, spec: str, team: str = "", dry_run: bool = False
+    session: Session,
+    *,
+    cluster: str,
+    spec: str,
+    team: str = "",
+    dry_run: bool = False,
+    pull: bool = False,
+    take_over: bool = False,
 ) -> Json:
     """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``."""
     with validating():
@@ -58,7 +70,7 @@ async def apply_project(
         if not isinstance(given, dict):
             raise Misused("spec: expected a JSON object")
         wanted = ProjectSpec.from_map(given)
-    return await _apply(session, cluster, wanted, team, dry_run)
+    return await _apply(session, cluster, wanted, Wishes(team, pull, take_over), dry_run)
 
 
 async def apply_compose(
@@ -78,9 +90,20 @@ async def apply_compose(
         state, model = (await session.feed()).state, loaded.model
         stays = runs_as_processes(state, cluster, model["name"], model["services"], start_first(model))
         made = await _off_loop(lambda: project_of(files, loaded, processes=stays))
-    result = await _apply(session, cluster, made.spec, team, dry_run)
+    result = await _apply(session, cluster, made.spec, Wishes(team), dry_run)
     said = ["the project runs as processes, and stays so until `synod apply --containers`"] if stays else []
     return result | {"notes": [*made.notes, *said, *result["notes"]]}
+
+
+async def roll_back_project(session: Session, *, cluster: str, name: str, dry_run: bool = False) -> Json:
+    """Apply a project's earlier release, with its images and files. Returns as ``apply_project``."""
+    await list_projects(session, cluster=cluster, name=name)
+    state = (await session.feed()).state
+    try:
+        spec, releases = earlier_spec(state, _find(session, state, cluster, name))
+    except PlanInvalid as error:
+        raise Rejected(str(error), "Apply the earlier file instead.") from None
+    return await _apply(session, cluster, spec, Wishes(releases=releases), dry_run)
 
 
 async def describe_project_runtime(
@@ -96,24 +119,36 @@ async def describe_project_runtime(
     return {"processes": runs_as_processes(state, cluster, name, names, start_first)}
 
 
-async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, dry_run: bool) -> Json:
+async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wishes, dry_run: bool) -> Json:
     with validating():
         check_name(cluster, "cluster")
         check_spec(spec)
     await session.feed()
-    call = await session.context()
+    call, wishes = (
+        await session.context(),
+        wishes._replace(is_administrator=session.permissions.allows(Need("*"))),
+    )
 
     async def decide(_state: ClusterState) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
         with validating(hint=UNCHANGED):
-            plan = await plan_project(rehearsal, spec, team)
+            plan = await plan_project(rehearsal, spec, wishes)
         plan.notes += rehearsal.warnings
+        for name in {
+            it.content
+            for one in plan.definitions
+            for c in one.container_definitions
+            for it in c.options.secret_files
+        }:
+            await require_secret(session, name, "external: true")
         if any(map(needs_container, plan.definitions)) and (why := no_docker(rehearsal.state, cluster)):
             if plan.offer is not None and not dry_run:
                 way_out = "To run the file's commands as processes instead: `synod apply --processes`."
                 raise Rejected(why, f"{UNCHANGED} {way_out}")
             plan.notes.append(why)
+        if plan.runs_jobs:
+            await session.require_new_schedulers(["the command before a release"])
         if plan.hands_over and plan.offer is not None:
             await _require_new_schedulers(session)
         return None if dry_run else plan.offer, plan
@@ -121,9 +156,16 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
     plan = await call.change(decide)
     if plan.offer is not None and not dry_run:
         await session.warn_no_scheduler()
+    if not dry_run:  # also of those that an interrupted command has removed
+        removed = {step.name for step in plan.steps if step.action == REMOVE}
+        for view in services_of((await session.feed()).state, cluster, spec.name):
+            if not is_active(view):
+                await close_routes(
+                    session, view, hosts_too=not call.api.teams.names(), is_quiet=view.name not in removed
+                )
     steps = [
         {"kind": it.kind, "name": it.name, "action": it.action, "is_new": it.is_new}
-        | {"changes": [change._asdict() for change in it.changes]}
+        | {"changes": [without_secrets(change)._asdict() for change in it.changes]}
         for it in plan.steps
     ]
     return {"cluster": cluster, "project": spec.name, "dry_run": dry_run, "steps": steps, "notes": plan.notes}

@@ -60,10 +60,18 @@ async def delete_services(
     return listed(state, cluster, remaining(state))
 
 
-async def close_routes(session: Session, view: ServiceView, *, also_added: bool = True) -> None:
+async def close_routes(
+    session: Session,
+    view: ServiceView,
+    *,
+    also_added: bool = True,
+    hosts_too: bool = False,
+    is_quiet: bool = False,
+) -> None:
     """Remove a service's own groups and their routes; ``also_added``: those of ``synod expose`` too.
 
-    Routes for a host stay: they are the claim that keeps other teams from a name that may still point here.
+    Routes for a host stay, unless ``hosts_too``: they are the claim that keeps other teams from a name that
+    may still point here.
     """
     if not view.service.load_balancers:
         return
@@ -77,9 +85,9 @@ async def close_routes(session: Session, view: ServiceView, *, also_added: bool 
         try:
             if also_added or any(tag.key == WITH_SERVICE_TAG for tag in at.record.tags):
                 await session.permissions.require(f"{SERVICE}:DeleteRule", group_resource(call, group))
-                await change(call, partial(_without_routes, call, group))
+                await change(call, partial(_without_routes, call, group, hosts_too))
                 await delete_unused(session, call, group)
-            for listener, rule in _routes_to(call.state, group):
+            for listener, rule in () if is_quiet else _routes_to(call.state, group):
                 given = (
                     f"--{it.field.partition('-')[0]} {shlex.quote(it.values[0])}" for it in rule.conditions
                 )
@@ -111,8 +119,10 @@ def _routes_to(state: ClusterState, group: str) -> Iterator[tuple[Listener, Rule
         )
 
 
-def _without_routes(call: Call, group: str) -> tuple[list[Mutation], None]:
+def _without_routes(call: Call, group: str, hosts_too: bool) -> tuple[list[Mutation], None]:
     routes = _routes_to(call.state, group)
-    for_any_host = (it for it in routes if all(each.field != "host-header" for each in it[1].conditions))
-    by_listener = itertools.groupby(for_any_host, key=lambda route: route[0])
+    doomed = (
+        it for it in routes if hosts_too or all(each.field != "host-header" for each in it[1].conditions)
+    )
+    by_listener = itertools.groupby(doomed, key=lambda route: route[0])
     return [without_rules(listener, [rule for _, rule in same]) for listener, same in by_listener], None

@@ -10,14 +10,20 @@ from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
 from cluster.autoscaling.scaling import scaled
-from cluster.deployments.rollback import NothingEarlier, digests_of, previous_release
+from cluster.deployments import steering
+from cluster.deployments.projects import why_rolled_back
+from cluster.deployments.rollback import NothingEarlier, as_it_ran, previous_release
 from cluster.deployments.service_warnings import missing_roles
 from cluster.ops import find_definition, find_service
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
+from cluster.records.services import BY_USER
 from cluster.state import ClusterState, Phase, ServiceView
+from cluster.state.stages import awaits_person, present_step
 from cluster.status.health import State, service_health, tasks_health
 from cluster.status.lifecycle import awaited, left_to_run, progress_of
 from cluster.status.progress import awaited_check, keeps_failing, service_progress, tasks_progress
+from cluster.update import change
+from journal.offers import Offer
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
 
@@ -81,7 +87,7 @@ async def roll_back_service(
     quiet: bool = False,
 ) -> Json:
     """Deploy an earlier task definition with the image digests that it ran with. Returns as ``outcome``."""
-    from api.console.rollback import redeploy
+    from api.ecs.amended import redeploy
 
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     present = view.service.task_definition
@@ -93,17 +99,42 @@ async def roll_back_service(
             known = ", ".join(at.record.name for at in call.state.revisions(family)[-5:])
             hint = f"Name the task definition with --to; the latest of {family}: {known or 'none'}."
             raise Rejected(str(error), hint) from None
-        definition, digests = release.task_definition, release.image_digests
+        definition = release.task_definition
     else:
         with session.suggesting("ecs:ListTaskDefinitions"):
             definition = find_definition(
                 call.state, to, shown_families(session.permissions.who, call.state)
             ).name
-        digests = await digests_of(session.journal, view, definition)
+        release = await as_it_ran(session.journal, view, definition)
     if to is None or definition != present:
-        await redeploy(call, view, definition, digests, session.permissions.require_all)
+        await redeploy(call, view, release, session.permissions.require_all)
     if definition != present and not quiet:
         session.note(f"rolling {name} back from {present} to {definition}")
+    if wait and steering.give_up(view, call.now()):  # the scheduler makes the old release PRIMARY again
+        await wait_showing(
+            session, lambda now: not _is_given_up(find_service(now, cluster, name)), lambda _now: []
+        )
+    return await outcome(session, cluster, name, wait, quiet)
+
+
+def _is_given_up(view: ServiceView) -> bool:
+    return progress_of(view).rollout_state_reason == BY_USER and len(view.service.deployments) > 1
+
+
+async def promote_service(
+    session: Session, *, cluster: str, name: str, wait: bool = False, quiet: bool = False
+) -> Json:
+    """Give a staged release all requests, without its further waits and pauses. Returns as ``outcome``."""
+    await permitted_service(session, cluster, name, "UpdateService")
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        view = find_service(state, cluster, name)
+        if present_step(view) is None:
+            why = why_rolled_back(view) or "no canary is under way"
+            raise Rejected(f"service {name} has nothing to promote: {why}")
+        return steering.promote(view), None
+
+    await change(session.journal, await session.feed(), decide)
     return await outcome(session, cluster, name, wait, quiet)
 
 
@@ -171,6 +202,8 @@ async def _settled(
         return _failure(view, deployment) or crashes or _held_for_good(state, view)
 
     def is_done(state: ClusterState, view: ServiceView) -> bool:
+        if fail_fast and awaits_person(view):
+            return True
         return _is_rolled_out(state, view, deployment) and not (fail_fast and _is_being_checked(state, view))
 
     def is_settled(state: ClusterState) -> bool:
@@ -230,6 +263,8 @@ def _failure(view: ServiceView, deployment: str) -> str:
         return f"service {view.name} was deleted"
     if progress is not None and progress.rollout_state is RolloutState.FAILED:
         return progress.rollout_state_reason or f"deployment {deployment} failed"
+    if primary is not None and primary.rolls_back == deployment:
+        return why_rolled_back(view) or BY_USER
     if primary is None or primary.id != deployment:
         return f"a newer deployment of service {view.name} replaced this one"
     return ""
@@ -296,4 +331,5 @@ def _row(state: ClusterState, view: ServiceView) -> Json:
         "health": str(health.state),
         "health_reason": health.reason,
         "health_since": health.since,
+        **({"awaits": awaits} if (awaits := awaits_person(view)) else {}),
     }

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cluster.codec import Record
+from cluster.records.bundles import ProjectFiles
 from cluster.records.services import Dependency, Restart
 
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
@@ -30,6 +31,11 @@ class Member(Record):
     """None: a task is replaced however it ends."""
     restarts_with: tuple[str, ...] = ()
     """Services whose update restarts this one: ``depends_on`` with ``restart: true``."""
+    pulls: bool | None = None
+    """``pull_policy: always``"""
+    files: ProjectFiles | None = None
+    before: tuple[str, ...] = ()
+    """The command of a job that each of its releases runs first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

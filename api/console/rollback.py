@@ -5,26 +5,17 @@ UpdateService has no parameter for digests, so this is a route of its own, with 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import replace
-from functools import partial
-from typing import Any
+from collections.abc import Iterable
 
 from api.auth.policy.needs import Need
 from api.aws.errors import invalid, translate
 from api.console import wire
 from api.console.rows import Json
-from api.core.calls import Call
 from api.core.routes import Visit
-from api.ecs.balancing import following
+from api.ecs.amended import UPDATE, redeploy
 from api.ecs.find import definition_of
-from api.ecs.rights import RIGHTS, checking_logs
-from api.ecs.services import update_service
 from api.secretsmanager.lookup import exactly
-from cluster.deployments.rollback import NothingEarlier, digests_of, previous_release
-from cluster.state import ServiceView
-
-UPDATE = "UpdateService"
+from cluster.deployments.rollback import NothingEarlier, as_it_ran, previous_release
 
 
 async def respond(visit: Visit) -> Json:
@@ -40,33 +31,16 @@ async def respond(visit: Visit) -> Json:
         definition = definition_of(state, viewer.arns, named).name
         if definition == view.service.task_definition:
             return {"definition": definition, "isSame": True}
-        digests = await digests_of(visit.api.journal, view, definition)
+        back = await as_it_ran(visit.api.journal, view, definition)
     else:
         with translate(NothingEarlier, invalid, "There is nothing to roll back to: {}."):
             back = await previous_release(visit.api.journal, view)
-        definition, digests = back.task_definition, back.image_digests
+        definition = back.task_definition
     if is_change:
         call = wire.call_of(visit)
 
         async def require(needs: Iterable[Need]) -> None:
             visit.require(*[await exactly(call, need) for need in needs])
 
-        await redeploy(call, view, definition, digests, require)
+        await redeploy(call, view, back, require)
     return {"definition": definition, "isSame": definition == view.service.task_definition}
-
-
-async def redeploy(
-    call: Call[Any],
-    view: ServiceView,
-    definition: str,
-    digests: Mapping[str, str],
-    require: Callable[[Iterable[Need]], Awaitable[None]],
-) -> None:
-    """Deploy a task definition with these image digests, if ``require`` allows that UpdateService."""
-    params: Json = {"cluster": view.cluster, "service": view.name, "taskDefinition": definition}
-    entries, at = view.service.load_balancers, call.state.definition(definition)
-    if at is not None and (moved := following(entries, at.record)) != entries:
-        params["loadBalancers"] = [entry.to_map() for entry in moved]
-    call = replace(call, operation=UPDATE, params={**params, "forceNewDeployment": True})
-    await require(RIGHTS[UPDATE](call))
-    await checking_logs(partial(update_service, image_digests=digests))(call)

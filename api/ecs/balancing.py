@@ -71,7 +71,7 @@ def following(entries: Sequence[LoadBalancer], definition: TaskDefinition) -> tu
 def to_register(call: Call) -> Iterator[Need]:
     """Need to be allowed to register targets: a service in somebody's group gets their requests."""
     for entry in call.get("loadBalancers", []):
-        arn = entry.get("targetGroupArn") or ""
-        if group_of_arn(arn):
+        alternate = (entry.get("advancedConfiguration") or {}).get("alternateTargetGroupArn")
+        for arn in filter(group_of_arn, (entry.get("targetGroupArn") or "", alternate or "")):
             resource = call.arns.arn("elasticloadbalancing", arn.rpartition(":")[2])
             yield Need("elasticloadbalancing:RegisterTargets", resource)

@@ -11,17 +11,22 @@ from typing import Any, NamedTuple
 
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
-from api.ecs.errors import invalid
+from api.ecs.errors import ApiError, invalid
 from api.ecs.find import SERVICES, cluster_of, found_and_missing
 from api.ecs.present import maps
 from api.ecs.present_services import brought_by, counts, desired
+from cluster.deployments import steering
 from cluster.deployments.outcomes import outcomes
 from cluster.deployments.revisions import REGISTRIES
 from cluster.records.services import DeploymentOutcome, DeploymentStatus
-from cluster.state import ServiceView
+from cluster.records.staging import Stage
+from cluster.state import ClusterState, ServiceView
+from cluster.state.stages import position_of, present_step
+from journal.offers import Offer
 
 DESCRIBED_MAX = 20
 LISTED = 20
+AWAITING = "AWAITING_ACTION"
 DEPLOYMENT, REVISION = "service-deployment", "service-revision"
 
 
@@ -65,6 +70,46 @@ async def describe_service_revisions(call: Call) -> Mapping[str, Any]:
     return {"serviceRevisions": [_revision(call, one) for one in found], "failures": failures}
 
 
+@acts_on("serviceDeploymentArn hookId action")
+async def continue_service_deployment(call: Call) -> Mapping[str, Any]:
+    """End the pause at which a deployment is, or roll it back."""
+    arn = call.get("serviceDeploymentArn", "")
+
+    def decide(_state: ClusterState) -> Offer | None:
+        if (one := _find(call, arn, DEPLOYMENT)) is None:
+            raise ApiError("ServiceDeploymentNotFoundException", "The service deployment was not found.")
+        hooks = _stage(one).get("lifecycleHookDetails") or ()
+        if not any(hook["hookId"] == call.get("hookId") and hook["status"] == AWAITING for hook in hooks):
+            raise invalid("The deployment is not paused at a hook with this hookId.")
+        is_rollback = call.get("action") == "ROLLBACK"
+        return steering.give_up(one.view, call.now()) if is_rollback else steering.end_pause(one.view)
+
+    await call.commit(decide)
+    return {"serviceDeploymentArn": arn}
+
+
+def _stage(one: Found) -> dict[str, Any]:
+    """Return the members of a ``ServiceDeployment`` that only a staged one has."""
+    view, primary = one.view, one.view.service.primary
+    if primary is None or primary.id != one.outcome.deployment.id or (step := present_step(view)) is None:
+        return {}
+    is_before_shift = step.stage is Stage.PRE_PRODUCTION_TRAFFIC_SHIFT  # only a hook can have that stage
+    shown: dict[str, Any] = {
+        "lifecycleStage": Stage.PRODUCTION_TRAFFIC_SHIFT if is_before_shift else step.stage
+    }
+    position = position_of(view.rollout.deployment(primary.id))
+    if step.pause and position.since:
+        hook = {
+            "hookId": f"{_number(primary.id)}-{position.step}",
+            "targetType": "PAUSE",
+            "status": "SUCCEEDED" if position.is_continued or position.is_promoted else AWAITING,
+            "expiresAt": position.since + step.pause.timeout_s,
+            "timeoutAction": "CONTINUE" if step.pause.continues else "ROLLBACK",
+        }
+        shown["lifecycleHookDetails"] = [hook]
+    return shown
+
+
 def _find(call: Call, arn: str, kind: str) -> Found | None:
     """Return the deployment behind an ARN; None if there is none. Raises ``ApiError``."""
     parts = call.arns.resource_of(arn).split("/")
@@ -91,6 +136,7 @@ def _deployment(call: Call, one: Found) -> dict[str, Any]:
     """Return a ``ServiceDeployment``."""
     view, outcome = one
     record, back = outcome.deployment, outcome.rolled_back_to
+    step = present_step(view) if (stage := _stage(one)) else None
     running, pending = counts(call, view).get(record.id, (0, 0))
     rollback = {"reason": outcome.reason, "serviceRevisionArn": _arn(call, REVISION, view, back)}
     return {
@@ -107,7 +153,10 @@ def _deployment(call: Call, one: Found) -> dict[str, Any]:
             "requestedTaskCount": desired(call, view) if record.id == view.service.deployments[0].id else 0,
             "runningTaskCount": running,
             "pendingTaskCount": pending,
+            "requestedProductionTrafficWeight": step and step.share / 10,
+            "requestedTestTrafficWeight": step and 100.0 * step.is_tested,
         },
+        **stage,
         "status": outcome.status,
         "statusReason": outcome.reason or None,
         "rollback": rollback if back else None,

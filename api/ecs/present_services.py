@@ -132,8 +132,8 @@ _WORDS = {
 def _configuration(record: Service) -> dict[str, Any]:
     return {
         "deploymentCircuitBreaker": {"enable": False, "rollback": False},
-        **record.deployment_configuration.to_map(),
         "strategy": "ROLLING",
+        **record.deployment_configuration.to_map(),
         "maximumPercent": record.maximum_percent,
         "minimumHealthyPercent": record.minimum_healthy_percent,
     }

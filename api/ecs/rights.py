@@ -320,6 +320,7 @@ RIGHTS: Mapping[str, Needs] = {
     "UpdateService": all_of(
         on("service", "service"), to_deploy, to_pass, to_be_named, to_register, to_watch, to_join
     ),
+    "ContinueServiceDeployment": on_named("serviceDeploymentArn"),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

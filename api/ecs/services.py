@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -30,6 +30,7 @@ from api.ecs.run_task import (
     warn_of_image,
 )
 from api.ecs.security_groups import check_network, membership_for
+from api.ecs.staging import check_given, check_stageable, has_old_release, require_new_schedulers, staging_of
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
@@ -49,6 +50,9 @@ from cluster.state import ClusterState, ServiceView
 from cluster.storage.handover import takes_back
 from journal.offers import Offer
 from schedulers.service.view import still_needed
+
+Amend = Callable[[Service, Service], Service]
+"""Gets a service as it is and as a call would leave it, and returns what is to be written."""
 
 DESCRIBED_MAX = 10
 LISTED = 10
@@ -83,12 +87,16 @@ _service_parameters = acts_on(
     deploymentController.type availabilityZoneRebalancing {NETWORK}
     deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
         alarms(alarmNames enable rollback) bakeTimeInMinutes
+        canaryConfiguration(canaryPercent canaryBakeTimeInMinutes)
+        linearConfiguration(stepPercent stepBakeTimeInMinutes)
+        lifecycleHooks(targetType lifecycleStages timeoutConfiguration(timeoutInMinutes action))
         deploymentCircuitBreaker(enable rollback resetOnHealthyTask thresholdConfiguration(type value)))
-    loadBalancers(targetGroupArn containerName containerPort)
+    loadBalancers(targetGroupArn containerName containerPort
+        advancedConfiguration(alternateTargetGroupArn productionListenerRule testListenerRule))
     serviceRegistries(registryArn port containerName containerPort)
     serviceConnectConfiguration(enabled namespace
         services(portName discoveryName clientAliases(port dnsName)))""",
-    stored="""platformVersion role loadBalancers.advancedConfiguration
+    stored="""platformVersion role loadBalancers.advancedConfiguration.roleArn
     serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
         services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
     ignored={
@@ -99,8 +107,7 @@ _service_parameters = acts_on(
     unenforced=UNENFORCED,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
     serviceConnectConfiguration.services.tls
-    deploymentConfiguration(lifecycleHooks linearConfiguration canaryConfiguration
-        earlySuccessCriteria)""",
+    deploymentConfiguration(earlySuccessCriteria lifecycleHooks(hookTargetArn roleArn hookDetails))""",
 )
 
 
@@ -176,7 +183,9 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     _check_pools(call, state, record)
     check_targets(call.get("loadBalancers", []), definition)
     check_groups(state, record.load_balancers, definition)
-    return replace(record, deployments=(_deployment(call, record, deployment, {}),), tags=tags_of(call))
+    if record.deployment_configuration.is_staged:
+        check_stageable(state, cluster_of(call), record)
+    return replace(record, deployments=(_deployment(call, record, deployment),), tags=tags_of(call))
 
 
 def _updated(call: Call, before: Mapping[str, Any]) -> Service:
@@ -194,7 +203,10 @@ def _updated(call: Call, before: Mapping[str, Any]) -> Service:
         fields["placementStrategy"] = present.maps(strategy_of(call))
     fields["deploymentConfiguration"] = fields.get("deploymentConfiguration", {}) | _configuration(call)
     with translate(RecordInvalid, invalid):
-        return Service.from_map(fields)
+        service = Service.from_map(fields)
+    check_given(_configuration(call), service.deployment_configuration.strategy)
+    staging_of(service)
+    return service
 
 
 def _check_pools(call: Call, state: ClusterState, service: Service) -> None:
@@ -204,7 +216,7 @@ def _check_pools(call: Call, state: ClusterState, service: Service) -> None:
         raise invalid(f"The daemon scheduling strategy does not support capacityProviderStrategy. {how}")
 
 
-def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[str, str]) -> Deployment:
+def _deployment(call: Call, service: Service, deployment: str) -> Deployment:
     now, fields = call.now(), service.to_map() | call.given(*BROUGHT)
     at, earlier = (
         call.state.definition(service.task_definition),
@@ -221,7 +233,7 @@ def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[
         launch_type=service.launch_type,
         capacity_provider_strategy=service.capacity_provider_strategy,
         load_balancers=service.load_balancers,
-        image_digests=digests,
+        project_files=service.primary.project_files if service.primary else None,
         membership=membership,
         extra={name: fields[name] for name in BROUGHT if fields.get(name)},
     )
@@ -240,20 +252,18 @@ def _is_same(before: Service, wanted: Service) -> bool:
 
 
 @_service_parameters
-async def update_service(call: Call, *, image_digests: Mapping[str, str] | None = None) -> Mapping[str, Any]:
-    """Change what is wanted of a service; another definition, or force, makes a new deployment.
-
-    ``image_digests``: of an earlier deployment, for a rollback. Else a new one resolves its tags again.
-    """
+async def update_service(call: Call, *, amend: Amend = lambda _before, new: new) -> Mapping[str, Any]:
+    """Change what is wanted of a service; another definition, or force, makes a new deployment."""
     cluster = cluster_of(call)
     view = SERVICES.require(call, cluster, call.get("service", ""))
     deployment = deployment_id(call.api.rng.getrandbits(63))
+    await require_new_schedulers(call, view.service)
 
     def decide(state: ClusterState) -> Offer | None:
         now = SERVICES.require(call, cluster, view.name)
         if now.desired is None or now.service.status is not ServiceStatus.ACTIVE:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
-        new = updated(call, state, now, deployment, image_digests or {})
+        new = amend(now.service, updated(call, state, now, deployment))
         if why := takes_back(state, now, new.task_definition):
             raise invalid(f"Task definition {new.task_definition} {why}. Change the Compose file instead.")
         if new == now.service:
@@ -264,19 +274,15 @@ async def update_service(call: Call, *, image_digests: Mapping[str, str] | None 
     return _shown(call, cluster, view.name)
 
 
-def updated(
-    call: Call, state: ClusterState, view: ServiceView, deployment: str, digests: Mapping[str, str]
-) -> Service:
+def updated(call: Call, state: ClusterState, view: ServiceView, deployment: str) -> Service:
     """Return the record that a call of UpdateService asks for, checked. Raises ``ApiError``."""
-    new = _changed(call, state, view, deployment, digests)
+    new = _changed(call, state, view, deployment)
     refuse_unsupported(call)
     check_names(state, view.cluster, new, view.service)
     return new
 
 
-def _changed(
-    call: Call, state: ClusterState, view: ServiceView, deployment: str, digests: Mapping[str, str]
-) -> Service:
+def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str) -> Service:
     """Return a service's record with the call's changes. Raises ``ApiError``."""
     before, given = view.service, call.get("taskDefinition")
     if call.get("desiredCount") is not None and not before.is_replica:
@@ -308,13 +314,23 @@ def _changed(
             check_launch(at.record, new.launch_type, fields.get("networkConfiguration"))
         if new.load_balancers != before.load_balancers:
             check_groups(state, new.load_balancers, at.record, before.load_balancers)
-    if call.get("forceNewDeployment") or is_deployed:
-        latest = _deployment(call, new, deployment, digests)
+    is_deployed = is_deployed or bool(call.get("forceNewDeployment"))
+    if new.deployment_configuration.is_staged and (is_deployed or call.get("deploymentConfiguration")):
+        check_stageable(state, view.cluster, new)
+    if is_deployed:
+        latest = _deployment(call, new, deployment)
+        # A group that the old tasks are not in would have none for its share of the requests.
+        if has_old_release(state, view) and _groups(new) <= _groups(before):
+            latest = replace(latest, staging=staging_of(new))
         return replace(new, deployments=(latest, *still_needed(state, view)))
     if new != before and before.deployments:
         primary = replace(before.deployments[0], updated_at=call.now())
         return replace(new, deployments=(primary, *before.deployments[1:]))
     return new
+
+
+def _groups(service: Service) -> set[str]:
+    return {entry.target_group_arn for entry in service.load_balancers}
 
 
 def _deployed(service: Service) -> list[Any]:
@@ -425,11 +441,6 @@ def _configuration(call: Call) -> dict[str, Any]:
         raise invalid("maximumPercent must be between 1 and 20000.")
     if (most if most is not None else 200) == 100 and least == 100:
         raise invalid("maximumPercent 100 and minimumHealthyPercent 100 would block every deployment.")
-    if given.get("strategy", "ROLLING") != "ROLLING":
-        raise unsupported("deploymentConfiguration.strategy: only ROLLING is supported here.")
-    for name in ("lifecycleHooks", "linearConfiguration", "canaryConfiguration"):
-        if given.get(name):
-            raise unsupported(f"deploymentConfiguration.{name} is not supported here.")
     if given.get("earlySuccessCriteria", {}).get("enable"):
         raise unsupported(
             "deploymentConfiguration.earlySuccessCriteria is not supported here, unless it is off."

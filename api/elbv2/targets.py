@@ -8,6 +8,7 @@ from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.elbv2.lookup import Answer, Call, Decision, changes, group_of
 from cluster import keys
+from cluster.network.shifts import splits_of
 from cluster.network.targets import balanced_services, instance_named, targets_of, used_groups, verdict
 from cluster.records import RegisteredTarget, SeenTarget, TargetGroup, TargetState, TargetType
 from cluster.state import ClusterState
@@ -101,7 +102,7 @@ def health_in(state: ClusterState, group: str) -> dict[Named, Answer]:
         for one in (one for at in holds.values() for one in at.record.targets if one.group == group):
             seen.setdefault((one.id, one.port), {})[name] = one
     found = {named: _DRAINING for named, by in seen.items() if by.keys() & state.balancer_processes.keys()}
-    is_used = group in used_groups(state)
+    is_used = group in used_groups(state) or any(it.alternate == group for it in splits_of(state))
     for target in targets_of(state, group, balanced_services(state)):
         if target.leaving_since is None:
             by = seen.get((target.id, target.port), {})

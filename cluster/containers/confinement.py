@@ -44,7 +44,7 @@ SCHEDULING_LIMITS = frozenset({"rtprio", "nice"})
 OPTIONS = frozenset(
     {
         *("cpuLimit", "cpuset", "noEntrypoint", "stopSignal", "groupAdd", "domainname", "dnsOptions"),
-        *("hostAddresses", "networkOf", "health", "files", "mountOptions", "logDriver"),
+        *("hostAddresses", "networkOf", "health", "files", "secretFiles", "mountOptions", "logDriver"),
     }
 )
 """Of ``ContainerOptions``, those that are safe with any value."""
@@ -170,9 +170,9 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
             yield f"an image's id in place of its name (container {container.name})"
         elif repository.startswith(BUILT) and repository != repository_of(definition.family):
             family, is_rewritten, _ = repository.removeprefix(BUILT).partition(".")
-            names = {other: plain_name(other) if is_rewritten else other for other in teams}
-            owner = owner_of(family, names.values(), "-")
-            if [other for other in names if names[other] == owner] != [team]:
+            prefixes = {other: plain_name(other) if is_rewritten else other for other in teams}
+            owner = owner_of(family, prefixes.values(), "-")
+            if [other for other in prefixes if prefixes[other] == owner] != [team]:
                 yield f"the image that was built for {_quoted(family)}, which is not named {team}-*"
 
 

@@ -31,6 +31,8 @@ def trust_in(progress: DeploymentRollout | None, desired: int) -> Trust:
         return Trust.NONE
     if progress.rollout_state is RolloutState.COMPLETED:
         return Trust.GOOD
+    if progress.position is not None and not progress.position.is_cleaning_up:  # a canary is on trial
+        return Trust.NONE
     keeps_failing = progress.failed_tasks >= max(FAILURES_MIN, desired + 1)
     if progress.was_healthy:
         return Trust.FAILING if keeps_failing else Trust.GOOD

@@ -8,10 +8,10 @@ from cluster.deployments.fallback import FAILURES_MIN
 from cluster.keys import Kind
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
-from cluster.records.services import Condition
+from cluster.records.services import BY_USER, Condition
 from cluster.state import At, ClusterState, ServiceView
-from cluster.status.health import Health, State
-from cluster.status.lifecycle import awaited
+from cluster.status.health import TARGET_CHECK, Health, State
+from cluster.status.lifecycle import awaited, progress_of
 from cluster.status.progress import keeps_failing
 
 
@@ -43,6 +43,17 @@ def is_up(health: Health, *, is_one_shot: bool) -> bool:
     return health.state is State.FINISHED or (health.state is State.STEADY and not is_one_shot)
 
 
+def why_rolled_back(view: ServiceView) -> str:
+    """Return "" unless a service is back at an earlier release, which nobody has asked for."""
+    failed = view.service.primary.rolls_back if view.service.primary else ""
+    reason = "".join(it.reason for it in view.rollout.outcomes if it.deployment.id == failed)
+    if not failed or reason.startswith(BY_USER):
+        return ""
+    return (
+        f"its deployment failed, and it is back at {view.service.task_definition}{reason and f': {reason}'}"
+    )
+
+
 def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
     """Return why a member will not be up unless somebody changes something; "" if it still may.
 
@@ -50,8 +61,11 @@ def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
     """
     if not is_active(view):
         return "it was deleted"
-    if view.service.primary is not None and view.service.primary.rolls_back:
-        return f"its deployment failed, and it is back at {view.service.task_definition}"
+    if why := why_rolled_back(view):
+        return why
+    may_be_starting = view.service.health_check_grace_period_seconds and not progress_of(view).failed_tasks
+    if may_be_starting and TARGET_CHECK in health.reason:  # Compose would not see a balancer's check
+        return ""
     if health.state in (State.EXITED, State.FAILED, State.UNHEALTHY):
         return health.reason or str(health.state)
     if health.state is State.FAILING:

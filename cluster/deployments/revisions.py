@@ -7,12 +7,15 @@ so it does not matter which API, or which release, made it.
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from cluster.network.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.network.names import registries_of
 from cluster.network.targets import group_of_arn, has_group
-from cluster.records import Deployment, Service
-from cluster.state import ClusterState
+from cluster.records import Deployment, Service, TaskDefinition
+from cluster.records.preparations import NOT_PREPARED
+from cluster.state import ClusterState, ServiceView
+from cluster.status.lifecycle import progress_of
 
 REGISTRIES = "serviceRegistries"
 _CONNECT = "serviceConnectConfiguration"
@@ -32,6 +35,51 @@ def as_deployed(service: Service) -> Deployment:
         load_balancers=service.load_balancers,
         extra={REGISTRIES: [], **extra},
     )
+
+
+def with_primary(service: Service, **changes: Any) -> Service:
+    return replace(
+        service, deployments=(replace(service.deployments[0], **changes), *service.deployments[1:])
+    )
+
+
+def kept_digests(state: ClusterState, before: Service, definition: TaskDefinition) -> dict[str, str]:
+    """Return the digests of the images that a new definition names as the service's deployments do.
+
+    So a change of anything else is no upgrade, wherever a tag has moved meanwhile.
+    """
+    wanted, digests = {(it.name, it.image) for it in definition.container_definitions}, dict[str, str]()
+    for deployment in reversed(before.deployments):
+        at = state.definition(deployment.task_definition)
+        if at is not None and at.record.runtime_platform == definition.runtime_platform:
+            same = {it.name for it in at.record.container_definitions if (it.name, it.image) in wanted}
+            digests |= {name: digest for name, digest in deployment.image_digests.items() if name in same}
+    return digests
+
+
+def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
+    """Return a newly deployed service. If that only takes back a release which never got to stop a task, as
+    after a mistyped tag, the deployment that still runs is PRIMARY again."""
+    known, wanted = progress_of(view), as_deployed(new)
+    if known.was_running or not (view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED)):
+        return new
+    running = {task.task.started_by for task in state.service_tasks(view.cluster, view.name)}
+
+    def content(deployment: Deployment) -> tuple[object, ...]:
+        at = state.definition(deployment.task_definition)
+        accidental = ("revision", "registeredAt", "registeredBy", "status", "deregisteredAt")
+        fields = {
+            name: it for name, it in (at.record.to_map() if at else {}).items() if name not in accidental
+        }
+        settings = deployment.load_balancers, deployment.capacity_provider_strategy, deployment.extra
+        return fields, deployment.release[1], *settings
+
+    for back in new.deployments[1:]:
+        has_digests = wanted.image_digests in ({}, back.image_digests)
+        if running == {back.id} != {known.id} and has_digests and content(back) == content(wanted):
+            others = (it for it in new.deployments[1:] if it.id != back.id)
+            return replace(new, deployments=(replace(back, task_definition=wanted.task_definition), *others))
+    return new
 
 
 def rolled_back(service: Service, back: Deployment, now: float) -> Service:

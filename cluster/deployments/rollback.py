@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 
 from cluster import keys
@@ -22,13 +22,13 @@ class NothingEarlier(ClusterError):
 
 
 async def previous_release(journal: Journal, view: ServiceView) -> Deployment:
-    """Return the deployment to fall back on, of those with another task definition or other images than the
-    present one. Raises ``NothingEarlier``, and what ``Journal.get_many`` raises."""
+    """Return the deployment to fall back on, of those with another definition, or other files or
+    images, than the present one. Raises ``NothingEarlier``, and what ``Journal.get_many`` raises."""
     present = view.service.primary or Deployment(id="", task_definition=view.service.task_definition)
 
     def is_other(deployment: Deployment) -> bool:
         has_other_images = deployment.image_digests not in ({}, present.image_digests)
-        is_same = deployment.task_definition == present.task_definition and not has_other_images
+        is_same = deployment.release[:2] == present.release[:2] and not has_other_images
         return deployment.id != present.id and not is_same
 
     return await _best_earlier(journal, view, is_other)
@@ -39,12 +39,13 @@ async def release_of(journal: Journal, view: ServiceView, definition: str) -> De
     return await _best_earlier(journal, view, lambda one: one.task_definition == definition)
 
 
-async def digests_of(journal: Journal, view: ServiceView, definition: str) -> Mapping[str, str]:
-    """Return the image digests with which a service ran a task definition; none if that is not known."""
+async def as_it_ran(journal: Journal, view: ServiceView, definition: str) -> Deployment:
+    """The same. If there is none, one with the present files and no digests."""
     try:
-        return (await release_of(journal, view, definition)).image_digests
+        return await release_of(journal, view, definition)
     except NothingEarlier:
-        return {}
+        files = view.service.primary.project_files if view.service.primary else None
+        return Deployment(id="", task_definition=definition, project_files=files)
 
 
 async def versions_of(journal: Journal, view: ServiceView) -> AsyncGenerator[tuple[Service, Rollout], None]:

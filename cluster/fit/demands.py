@@ -26,6 +26,7 @@ from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.records import NetworkMode, TaskDefinition, TaskOverride
 from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
+from cluster.records.preparations import PREPARES
 from cluster.storage.bundles import KEEPS_FILES
 from cluster.syntax.networks import REACH
 
@@ -81,6 +82,7 @@ BUILT_IMAGES = Demand(
 )
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
+PROJECT_FILES = Demand(PREPARES, None, reason="cannot mount a project's files: its agent is too old")
 HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
 OPTIONS = Demand(
     "synod.container-options", None, reason="cannot set a container's options: its agent is too old"

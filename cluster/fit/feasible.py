@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from cluster.containers.runtimes import processes_under, runtimes_of
-from cluster.fit.demands import SECURITY_GROUPS, Demand, demands_of
+from cluster.fit.demands import PROJECT_FILES, SECURITY_GROUPS, Demand, demands_of
 from cluster.fit.strategies import allowed_pools
 from cluster.kinds import Kind
 from cluster.network.reach import Reach
@@ -130,7 +130,7 @@ def need_of(
 
 
 def need_of_service(service: Service, definition: TaskDefinition) -> Need:
-    return need_of(
+    need = need_of(
         definition,
         group=service.group,
         constraints=service.placement_constraints,
@@ -141,6 +141,8 @@ def need_of_service(service: Service, definition: TaskDefinition) -> Need:
         launch_type=service.launch_type,
         membership=service.primary.membership if service.primary else None,
     )
+    files = service.primary.project_files if service.primary else None
+    return replace(need, demands=(*need.demands, PROJECT_FILES)) if files and files.digest else need
 
 
 def allowance(state: ClusterState, cluster: str, need: Need) -> int:

@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import NamedTuple
 
 from cluster.kinds import NAME, Kind
+from cluster.network.shifts import alternate_arn, group_named
+from cluster.network.shifts import group_of_arn as group_of_arn
 from cluster.records import (
     Action,
     InstanceStatus,
@@ -24,6 +26,7 @@ from cluster.records import (
     TargetType,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
+from cluster.state.stages import is_apart, step_of
 
 
 class Target(NamedTuple):
@@ -40,12 +43,6 @@ class Target(NamedTuple):
     """Empty: it was registered by hand."""
     leaving_since: float | None = None
     """When its task was told to stop; None: it takes requests."""
-
-
-def group_of_arn(arn: str) -> str:
-    """Return the name in a target group's ARN: ``…:targetgroup/NAME/ID``."""
-    parts = arn.rpartition(":")[2].split("/")
-    return parts[1] if len(parts) == 3 and parts[0] == "targetgroup" else ""
 
 
 def has_group(state: ClusterState, arn: str) -> bool:
@@ -66,34 +63,56 @@ def deployed_with(service: Service, task: TaskView) -> tuple[LoadBalancer, ...]:
     return next((one.load_balancers for one in service.deployments if one.id == task.task.started_by), ())
 
 
+def serves_for(service: Service, task: TaskView) -> tuple[LoadBalancer, ...]:
+    """Return those for which it gets requests. It need not be replaced first if the service had no balancer
+    when it started, or has gained one without a deployment."""
+    own = deployed_with(service, task)
+    is_primary = service.primary is not None and service.primary.id == task.task.started_by
+    return tuple(dict.fromkeys((*own, *service.load_balancers))) if is_primary or not own else own
+
+
+def arns_of(state: ClusterState, service: Service, task: TaskView, entry: LoadBalancer) -> list[str]:
+    """Return the groups that a task is in for an entry: see ``cluster.network.shifts``."""
+    deployment = next((it for it in service.deployments if it.id == task.task.started_by), None)
+    if deployment is None or deployment.staging is None:
+        return [entry.target_group_arn]
+    view = state.service(task.cluster, service.service_name)
+    known = view.rollout.deployment(deployment.id) if view else None
+    is_shifted_to = deployment is service.primary and step_of(deployment, known) is not None
+    return [entry.target_group_arn] * (not is_apart(deployment, known)) + [
+        alternate_arn(entry)
+    ] * is_shifted_to
+
+
 def balanced_services(state: ClusterState) -> Mapping[str, list[ServiceView]]:
     """Return by target group the services whose tasks are its targets."""
     found: dict[str, list[ServiceView]] = {}
     for cluster in state.cluster_names():
         for view in state.services(cluster):
             if view.desired and view.service.status is not ServiceStatus.INACTIVE:
-                for group in {group_of_arn(entry.target_group_arn) for entry in entries_of(view.service)}:
+                arns = [entry.target_group_arn for entry in entries_of(view.service)]
+                if view.service.primary and view.service.primary.staging:
+                    arns += map(alternate_arn, view.service.load_balancers)
+                for group in set(map(group_of_arn, arns)):
                     found.setdefault(group, []).append(view)
     return found
 
 
 def targets_of(state: ClusterState, group: str, services: Mapping[str, list[ServiceView]]) -> list[Target]:
     """Return the targets of a group, in a fixed order. ``services``: ``balanced_services``."""
-    at = state.target_groups.get(group)
-    if at is None:
+    if (record := group_named(state, group)) is None:
         return []
     found = [
         target
         for view in services.get(group, ())
         for task in state.tasks(view.cluster, group=view.service.group, last=LastStatus.RUNNING)
-        # Tasks from before the service had any balancer serve at once, and need not be replaced first.
-        for entry in deployed_with(view.service, task) or view.service.load_balancers
-        if group_of_arn(entry.target_group_arn) == group
-        for target in targets_of_task(state, at.record, task, entry)
+        for entry in serves_for(view.service, task)
+        if group in map(group_of_arn, arns_of(state, view.service, task, entry))
+        for target in targets_of_task(state, record, task, entry)
     ]
     for registered in state.registered_targets(group).values():
         target = registered.record
-        by_address = at.record.target_type is TargetType.IP
+        by_address = record.target_type is TargetType.IP
         if address := target.id if by_address else address_of(instance_named(state, target.id)):
             found.append(Target(group, target.id, address, target.port))
     return sorted(found, key=lambda target: (target.task, target.address, target.port))
@@ -126,19 +145,24 @@ def judged_groups(state: ClusterState) -> set[str]:
 
 
 def health_of(
-    state: ClusterState, service: Service, task: TaskView, judged: Set[str]
+    state: ClusterState,
+    service: Service,
+    task: TaskView,
+    judged: Set[str],
+    entries: Iterable[LoadBalancer] | None = None,
 ) -> dict[str, TargetState]:
-    """Return a task's health in each of its groups, by ARN. ``judged``: ``judged_groups``."""
+    """Return a task's health in its groups, or these ``entries``, by ARN. See ``judged_groups``."""
     found = {}
-    for entry in deployed_with(service, task):
-        if (group := group_of_arn(entry.target_group_arn)) in judged:
+    for entry in deployed_with(service, task) if entries is None else entries:
+        is_judged = group_of_arn(entry.target_group_arn) in judged
+        for arn in arns_of(state, service, task, entry) if is_judged else ():
             seen = {
                 name: target.state
                 for name, at in state.seen(task.cluster, task.id).items()
                 for target in at.record.targets
-                if target.group == group and target.state is not TargetState.DRAINING
+                if target.group == group_of_arn(arn) and target.state is not TargetState.DRAINING
             }
-            found[entry.target_group_arn] = verdict(state, seen)
+            found[arn] = verdict(state, seen)
     return found
 
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.records.common import Tag
+from cluster.records.staging import Shift
 
 DEREGISTRATION_DELAY_S = 300
 CHECK_NUMBER_MAX = 86_400
@@ -273,6 +274,8 @@ class BalancerProcess(Record):
     """Where it serves its history of requests, ``host:port``."""
     enforces_groups: bool = False
     """Those of release 0.2.0 do not."""
+    shifts: Mapping[str, Shift] | None = None
+    """By staged deployment. None: it is of an earlier release, and knows none."""
 
     @property
     def reached_at(self) -> str:

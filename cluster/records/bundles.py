@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from dataclasses import dataclass
 from enum import StrEnum
@@ -42,8 +43,38 @@ class JobFiles(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectFiles(Record):
+    """What a service mounts from the directory of its Compose file. Paths are as its definition has them."""
+
+    directory: str
+    host: str = ""
+    inode: int = 0
+    """These three tell the real directory from another at that path. The inode has 63 bits."""
+    sent: tuple[str, ...] = ()
+    digest: str = ""
+    """Of the operator's bundle with the ``sent`` paths."""
+    sent_at: int = 0
+    expected: tuple[str, ...] = ()
+    """Those that have content and were not sent. A task does not start on a machine without them."""
+
+    def problem(self) -> str | None:
+        top = self.directory.rstrip("/") + "/"
+        for path in (self.directory, *self.sent, *self.expected):
+            is_plain = posixpath.normpath(path) == path and "\0" not in path
+            if not (is_plain and top.startswith("/") and f"{path}/".startswith(top)):
+                return f"{path[:200]!r} is not in the project's directory"
+        if not 0 <= self.sent_at < 1 << 40:
+            return "sentAt is out of range"
+        return (
+            None
+            if DIGEST.fullmatch(self.digest) or not (self.digest or self.sent)
+            else "digest: expected a SHA-256"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Bundle(Record):
-    """A job's files, the checkpoint that a running task was last seen with, or some of a step's results."""
+    """A job's or a service's files, a running task's last checkpoint, or some of a step's results."""
 
     digest: str
     """Of its manifest. That of results changes whenever there are more."""

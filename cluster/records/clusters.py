@@ -8,6 +8,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import PRIORITY_MAX
+from cluster.records.bundles import ProjectFiles
 from cluster.records.common import ClusterStatus, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.containers import TaskOverride
 from cluster.records.memberships import Membership
@@ -96,6 +97,9 @@ class QueuedRun(Record):
     reference_id: str = ""
     network_configuration: Mapping[str, Any] = empty_map()
     membership: Membership | None = None
+    image_digests: Mapping[str, str] = empty_map()
+    project_files: ProjectFiles | None = None
+    """Both as in its tasks."""
     team: str = ""
     """Who is charged; empty: the operator. The run of a job's step has the job's team."""
     confined: bool = False

@@ -80,6 +80,10 @@ class ContainerOptions(Record):
     health: CheckTimes | None = None
     """Replaces the numbers of ``healthCheck``. Without a ``healthCheck``, the image's own check counts."""
     files: tuple[File, ...] = ()
+    secret_files: tuple[File, ...] = ()
+    """The ``content`` of each names the secret whose value it gets."""
+    never_pulls: bool = False
+    """Its image must be on the machine."""
     mount_options: Mapping[str, tuple[str, ...]] = empty_map()
     """By ``containerPath``."""
     log_driver: str = ""

@@ -28,6 +28,10 @@ REPLACES = "io.synod.replaces"
 IMAGE_VOLUME_OF = "io.synod.image-volume-of"
 """Has the ``own_family`` of the container for whose image's ``VOLUME`` an agent has created a volume."""
 COMPOSE_PROJECT, COMPOSE_VOLUME = "com.docker.compose.project", "com.docker.compose.volume"
+SHARES_DATA = "io.synod.shares-data"
+"""The label of a container, Synod's or not, whose data one of the other kind may write at the same time."""
+OF_THE_SYSTEM = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/", "/lib/modules/", "/etc/localtime/")
+"""Each machine has its own, and none holds a service's data."""
 COMPOSE_MEMORY_MIB = 256
 """What ``synod apply`` reserved, before there was the label, for a Compose service that names no memory."""
 
@@ -148,6 +152,11 @@ def anonymous_name(project: str, container: str, path: str) -> str:
     """Return the name of the volume at a path of a Compose service, whether its file or its image asks for
     it. That is how its data is found again: it must never change."""
     return derived_name(project, path_name(f"{container}-{path}"), f"{container}:{posixpath.normpath(path)}")
+
+
+def holds_data(path: str) -> bool:
+    """Say whether a host path can be a service's data: no part of the system, nor all of the machine."""
+    return path.startswith("/") and path != "/" and not f"{path}/".startswith(OF_THE_SYSTEM)
 
 
 def host_paths_name(project: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from cluster.codec import Record
+from cluster.records.services import Deployment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,6 +15,10 @@ class ProjectMember(Record):
     service: str
     stated: tuple[str, ...] = ()
     """The service's parameters that the file set. One that it no longer sets returns to its default."""
+    settings: str = ""
+    """What else the file said of it, as JSON."""
+    release: Deployment | None = None
+    """In ``Project.earlier``, what it ran."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +30,8 @@ class Project(Record):
 
     name: str
     members: tuple[ProjectMember, ...] = ()
+    earlier: tuple[ProjectMember, ...] = ()
+    """The release to roll back to."""
     team: str = ""
     created_at: float = 0.0
     updated_at: float = 0.0

@@ -8,9 +8,11 @@ from enum import StrEnum
 
 from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import NameInvalid, check_name
+from cluster.records.bundles import ProjectFiles
 from cluster.records.clusters import CapacityProviderStrategyItem
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.memberships import Membership
+from cluster.records.staging import Position, Staging
 
 COUNT_MAX = 5_000
 """Tasks that the APIs let a service ask for, as ECS does."""
@@ -22,6 +24,7 @@ UNABLE = "was unable to place a task"
 STUCK = "was unable to stop or start tasks during a deployment"
 SCALED, STAYS = "was scaled from", "stays at"
 WARNING = "has a warning:"
+BY_USER = "Deployment was rolled back on request."
 FAILED_HEALTH_CHECKS = ("failed container health checks", "failed ELB health checks")
 """ECS's wording of events and stop reasons: the scheduler writes it, ``cluster.status.health`` reads it."""
 
@@ -102,6 +105,12 @@ class DeploymentConfiguration(Record):
     alarms: DeploymentAlarms | None = None
     bake_time_in_minutes: int | None = None
     """How long alarms are still watched when all tasks are replaced. None: as long as they take to react."""
+    strategy: str = ""
+    """What goes with it is in ``extra``. A deployment has what follows from all that, as its ``staging``."""
+
+    @property
+    def is_staged(self) -> bool:
+        return self.strategy not in ("", "ROLLING")
 
     @property
     def watched_alarms(self) -> tuple[str, ...]:
@@ -164,6 +173,28 @@ class Deployment(Record):
     image_digests: Mapping[str, str] = empty_map()
     """By container, the digest that its first task reported. All its later tasks run that."""
     membership: Membership | None = None
+    project_files: ProjectFiles | None = None
+    refreshes: str = ""
+    """An earlier deployment. This one is dropped if its tags still have the digests of that."""
+    staging: Staging | None = None
+    """None: a rolling update. It is removed when the deployment is complete."""
+    before: str = ""
+    """The task definition of a job that has yet to succeed before its first task starts."""
+
+    @property
+    def release(self) -> tuple[object, ...]:
+        """What its tasks run. A restart has the same."""
+        files = self.project_files.digest if self.project_files else ""
+        return self.task_definition, files, *sorted(self.image_digests.items())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Takeover(Record):
+    """The containers that Docker Compose runs for a service."""
+
+    instance: str
+    containers: tuple[str, ...] = ()
+    """Their ids."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,6 +242,8 @@ class Service(Record):
     """Not ECS's. What each deployment waits for before its first task: see ``cluster.status.lifecycle``."""
     restart: Restart | None = None
     """Not ECS's, and not for a daemon. None: a task is replaced however it ends."""
+    takes_over: Takeover | None = None
+    """Not ECS's. No task starts until those have stopped: see ``schedulers.service.preparing``."""
 
     @property
     def primary(self) -> Deployment | None:
@@ -296,6 +329,8 @@ class DeploymentRollout(Record):
     """Those that made it fail."""
     last_failure: str = ""
     """Why the last of ``failed_tasks`` stopped."""
+    position: Position | None = None
+    """Of a staged deployment."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -317,7 +352,7 @@ class DeploymentOutcome(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollout(Record):
-    """What the service scheduler knows of a service. Others write it only to stop a deployment."""
+    """What the service scheduler knows of a service. Others write it only to stop or steer a deployment."""
 
     deployments: tuple[DeploymentRollout, ...] = ()
     events: tuple[ServiceEvent, ...] = ()
@@ -344,6 +379,8 @@ class Rollout(Record):
     """Those that hold: see ``cluster.deployments.service_warnings``."""
     postponed: tuple[str, ...] = ()
     """The warnings that returned too soon after their last event, and are still to be announced."""
+    preparing: tuple[str, ...] = ()
+    """The instances that have a ``Preparation`` of the service."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

@@ -9,7 +9,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
 from cluster.kinds import NAME
-from cluster.records.bundles import FilesUse
+from cluster.records.bundles import FilesUse, ProjectFiles
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
 from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
@@ -140,6 +140,8 @@ class Task(Record):
     reference_id: str = ""
     image_digests: Mapping[str, str] = empty_map()
     """By container, the digest to run in place of its image's tag: that of its service's deployment."""
+    project_files: ProjectFiles | None = None
+    """Those of its deployment."""
     replaced_volumes: Mapping[str, str] = empty_map()
     """By task-scoped volume of its definition, the pinned volume that it mounts instead."""
     image_volumes_of: str = ""

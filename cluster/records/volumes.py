@@ -26,6 +26,8 @@ class VolumeHome(Record):
     """The task-scoped volume, of other revisions of ``family``, whose place it takes."""
     has_predecessor: bool = False
     """It is created with the data of such a volume on ``instance``, or not at all."""
+    starts_from: str = ""
+    """Or with that of this anonymous volume of Docker Compose's, likewise."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +45,21 @@ class VolumeCopy(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ComposeContainer(Record):
+    """A container that Docker Compose has created on a machine."""
+
+    id: str
+    name: str = ""
+    project: str = ""
+    service: str = ""
+    is_running: bool = False
+    image: str = ""
+    image_digest: str = ""
+    anonymous_volumes: Mapping[str, str] = empty_map()
+    """By path in the container."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeInventory(Record):
     """The volumes on an instance that outlive tasks. Its agent reports one before a task writes to it."""
 
@@ -55,3 +72,5 @@ class VolumeInventory(Record):
     """Volumes whose copying has begun here and was not verified. They are not among ``volumes``."""
     of_images: Mapping[str, tuple[str, ...]] = empty_map()
     """By family, the volumes that were created for the ``VOLUME`` of its images."""
+    of_compose: tuple[ComposeContainer, ...] = ()
+    """What `synod apply` can take over."""

@@ -1,7 +1,7 @@
 """Which secrets an agent may open: those that a task on its own instance refers to, and no others. PURE.
 
-The reason that it gives is the task's key. So a machine that was taken over shows what its own tasks were
-given, and nothing of what runs elsewhere.
+The reason that it gives is the key of the task, or of the preparation for one. So a machine that was taken
+over shows what its own tasks were given, and nothing of what runs elsewhere.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.records import Listener, Task, TaskDefinition
+from cluster.records.preparations import Preparation
 from cluster.records.tasks import TAKEN_IN
 from cluster.secrets.policies import BALANCER, from_task, why_denied
-from cluster.secrets.references import SecretMissing, find, needs, parse
+from cluster.secrets.references import SecretMissing, find, needs, parse, registry_secret
 from cluster.secrets.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
 
@@ -26,13 +27,13 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     anything, so these are no reason.
     """
     at = keys.parse(reason)
-    if at is None or at.kind is not Kind.TASK or at.instance != instance:
+    if at is None or at.kind not in (Kind.TASK, Kind.PREPARATION) or at.instance != instance:
         return "its reason must be a task that is placed on its own instance"
-    record = read(reason)
+    record, at = read(reason), at._replace(task=at.task or at.service)
     if record is None:
         return f"there is no task {at.task} on its instance"
     try:
-        task = Task.unpack(record)
+        task = Task.unpack(record) if at.kind is Kind.TASK else Preparation.unpack(record).task
         definition = read(keys.task_definition(task.task_definition))
         if task.started_by == TAKEN_IN or definition is None:
             return f"task {at.task} was not placed by a scheduler"
@@ -45,6 +46,10 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     if role and name == role_secret_key(role):
         return ""
     wanted = {need.value_from for need in needs(defined)}
+    if not task.confined:
+        wanted |= {
+            registry_secret(at.cluster, container.image) for container in defined.container_definitions
+        }
     if secret := _record_among(name, wanted, read):
         return why_denied(secret, read, from_task(at.task, task, defined))
     return f"task {at.task} does not refer to it"

@@ -66,9 +66,9 @@ class Need(NamedTuple):
 
     container: str
     member: str
-    """``secrets``, ``secretOptions`` or ``repositoryCredentials``."""
+    """``secrets``, ``secretOptions``, ``secretFiles`` or ``repositoryCredentials``."""
     name: str
-    """The variable or log option that gets the value; empty for credentials."""
+    """The variable, log option or file that gets the value; empty for credentials."""
     value_from: str
 
 
@@ -97,9 +97,20 @@ def needs_of(container: ContainerDefinition) -> Iterator[Need]:
     if container.log_configuration is not None:
         for option in container.log_configuration.secret_options:
             yield Need(container.name, "secretOptions", option.name, option.value_from)
+    for file in container.options.secret_files:
+        yield Need(container.name, "secretFiles", file.path, file.content)
     credentials = container.extra.get(CREDENTIALS)
     if isinstance(credentials, Mapping) and credentials.get("credentialsParameter"):
         yield Need(container.name, CREDENTIALS, "", str(credentials["credentialsParameter"]))
+
+
+def registry_secret(cluster: str, image: str) -> str:
+    """Return the name of the secret with a cluster's login at an image's registry."""
+    host, slash, _ = image.lower().partition("/")
+    is_host = slash and ("." in host or ":" in host or host == "localhost")
+    if not is_host or host in ("index.docker.io", "registry-1.docker.io"):
+        host = "docker.io"
+    return f"synod/registry/{cluster}/{re.sub('[^a-z0-9.-]', '_', host)}"
 
 
 def parse(value_from: str) -> Reference:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from cluster.network import targets
 from cluster.records import HealthStatus, InstanceStatus, LastStatus, RolloutState, ServiceStatus, TargetState
+from cluster.records.preparations import NOT_PREPARED
 from cluster.records.services import (
     FAILED_HEALTH_CHECKS,
     SCALED,
@@ -22,7 +23,9 @@ from cluster.records.services import (
     DeploymentRollout,
 )
 from cluster.state import ClusterState, InstanceView, Phase, ServiceView, TaskView
+from cluster.state.stages import awaits_person
 from cluster.status.lifecycle import awaited, left_to_run
+from cluster.status.preparations import preparing
 
 
 class State(StrEnum):
@@ -67,6 +70,7 @@ class Health(NamedTuple):
 
 
 AGENT_AWAY = "agent away"
+TARGET_CHECK = "the health check of target group"
 HAPROXY_MAY_RUN = "its HAProxy may still be running"
 _RUNNING = Health(State.RUNNING)
 
@@ -137,9 +141,9 @@ def _as_target(state: ClusterState, view: TaskView, judged: Set[str]) -> Health 
     if group := groups.get(TargetState.UNHEALTHY):
         seen = (each for at in state.seen(view.cluster, view.id).values() for each in at.record.targets)
         why = min((each.description for each in seen if each.group == group and each.description), default="")
-        return Health(State.UNHEALTHY, f"the health check of target group {group} fails{why and f': {why}'}")
+        return Health(State.UNHEALTHY, f"{TARGET_CHECK} {group} fails{why and f': {why}'}")
     if group := groups.get(TargetState.INITIAL):
-        return Health(State.STARTING, f"the health check of target group {group} has not passed yet")
+        return Health(State.STARTING, f"{TARGET_CHECK} {group} has not passed yet")
     return None
 
 
@@ -171,6 +175,8 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
     failure = _failure(state, view, rollout, desired, is_whole) if rollout.failed_tasks and desired else None
     if failure is not None and failure.state is not State.RECOVERING:
         return failure
+    if reason := preparing(state, view) or awaits_person(view):
+        return Health(State.DEPLOYING, reason)
     waiting = _waiting(view, desired - sum(sizes), desired - newest.running - newest.pending)
     if away := _some(tasks, State.AWAY):
         return away._replace(state=State.DEGRADED, unplaced=waiting.unplaced if waiting else 0)
@@ -221,6 +227,8 @@ def _failure(
         reason += f": {_ended(last).reason}{'' if exit_code is None else f' (exit code {exit_code})'}"
         if _was_unhealthy(last):
             return None if is_whole else Health(State.UNHEALTHY, reason)
+    elif rollout.last_failure.startswith(NOT_PREPARED):
+        reason = rollout.last_failure
     return Health(State.RECOVERING if is_whole and rollout.failed_tasks <= desired else State.FAILING, reason)
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from cluster.records import HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
+from cluster.kinds import digest
+from cluster.records import Deployment, HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
 from cluster.records.services import Condition, Dependency, DeploymentRollout
 from cluster.state import ClusterState, ServiceView
 from cluster.storage.handover import lingering
@@ -28,6 +29,11 @@ def progress_of(view: ServiceView) -> DeploymentRollout:
     """Return how far a service's primary deployment is."""
     name = view.service.primary.id if view.service.primary else ""
     return view.rollout.deployment(name) or DeploymentRollout(id=name)
+
+
+def job_before(service: str, deployment: Deployment) -> str:
+    """Return the id of the job that runs a deployment's ``before``."""
+    return f"{service[:100]}-before-{digest(deployment.id)[:8]}"
 
 
 def left_to_run(desired: int, progress: DeploymentRollout) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from enum import Enum, auto
@@ -9,13 +10,19 @@ from enum import Enum, auto
 from cluster.containers.runtimes import needs_container
 from cluster.network.targets import group_of_arn
 from cluster.records import HealthStatus, StopCode
+from cluster.records.preparations import NOT_PREPARED
 from cluster.records.services import FAILED_HEALTH_CHECKS
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
+from cluster.state.stages import awaits_person
 from cluster.status.health import Health, State, last_failed, service_health, tasks_health
 from cluster.status.lifecycle import awaited, progress_of
+from cluster.status.preparations import preparing
 
 PULLING, HEALTHY = "pulling", "healthy"
 _ORDER = (PULLING, State.STARTING, State.RUNNING, HEALTHY, State.UNHEALTHY, State.AWAY, State.STOPPING)
+_NOT_LOGGED_IN = re.compile(
+    "no basic auth|unauthorized|access denied|authoriz[a-z]+ failed|denied:", re.IGNORECASE
+)
 _ENDED = (State.STOPPED, State.FAILED)
 
 
@@ -23,6 +30,7 @@ class Cause(Enum):
     """Why a task failed."""
 
     IMAGE = auto()
+    LOGIN = auto()
     START = auto()
     BALANCER_CHECK = auto()
     OWN_CHECK = auto()
@@ -32,7 +40,7 @@ class Cause(Enum):
 def task_steps(state: ClusterState, views: Sequence[TaskView]) -> Iterator[str]:
     """Yield each task's step: pulling, starting, then running or healthy; else its ``State``.
 
-    Agents report nothing before a container runs, so a task counts as ``pulling`` until then, unless another
+    Agents report only a long pull, so a task counts as ``pulling`` until it runs, unless another
     of ``views`` already runs its definition on that instance. ``healthy`` takes a health check, the
     container's or a balancer's.
     """
@@ -45,7 +53,7 @@ def _step(state: ClusterState, view: TaskView, health: Health, *, has_image: boo
     if health.state is State.PENDING:
         at = state.definition(view.task.task_definition)
         is_pulling = at and needs_container(at.record) and not (has_image or health.reason)
-        return PULLING if is_pulling else State.STARTING
+        return PULLING if is_pulling or health.reason.startswith(PULLING) else State.STARTING
     if health.state is State.RUNNING:
         service = state.service(view.cluster, view.task.service) if view.task.service else None
         is_balanced = service is not None and service.service.load_balancers and state.balancer_processes
@@ -75,7 +83,11 @@ def service_progress(state: ClusterState, view: ServiceView, desired: int) -> st
     is_blocked = health.state is State.WAITING and not health.reason.endswith("not placed yet")
     if is_blocked or health.state in (State.FAILING, State.UNHEALTHY, State.DEGRADED):
         parts.append(health.reason)
-    elif held := next((it.reason for it in tasks_health(state, new) if it.state is State.PENDING), ""):
+    elif (
+        held := preparing(state, view)
+        or awaits_person(view)
+        or next((it.reason for it in tasks_health(state, new) if it.state is State.PENDING), "")
+    ):
         parts.append(held)
     return f"{view.name}: {'; '.join(parts)}"
 
@@ -117,9 +129,16 @@ def cause_of(view: TaskView) -> Cause:
     reason = (view.task.stopped_reason or "").removeprefix("Task ")
     if reason.startswith(FAILED_HEALTH_CHECKS):
         return Cause.BALANCER_CHECK if reason.startswith("failed ELB") else Cause.OWN_CHECK
-    if "CannotPullContainerError" in why_ended(view):
-        return Cause.IMAGE
-    return Cause.START if view.status.stop_code is StopCode.TASK_FAILED_TO_START else Cause.EXIT
+    cause = cause_in(why_ended(view))
+    has_started = cause is Cause.START and view.status.stop_code is not StopCode.TASK_FAILED_TO_START
+    return Cause.EXIT if has_started else cause
+
+
+def cause_in(reason: str) -> Cause:
+    """Return why a task could not start."""
+    if "CannotPullContainerError" not in reason:
+        return Cause.START
+    return Cause.LOGIN if _NOT_LOGGED_IN.search(reason) else Cause.IMAGE
 
 
 def why_ended(view: TaskView) -> str:
@@ -141,6 +160,8 @@ def keeps_failing(state: ClusterState, view: ServiceView, crashes_max: int) -> s
     failed, last = progress_of(view).failed_tasks, last_failed(state, view)
     if not failed:
         return ""
+    if (why := progress_of(view).last_failure).startswith(NOT_PREPARED):
+        return why
     cause = cause_of(last) if last else Cause.EXIT
     if failed < crashes_max and cause in (Cause.START, Cause.EXIT):
         return ""

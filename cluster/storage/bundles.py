@@ -113,7 +113,13 @@ def in_use(state: ClusterState, cluster: str) -> set[bytes]:
     ]
     jobs += (at.record for at in state.templates(cluster).values())
     jobs += (view.schedule.job for view in state.schedules(cluster).values())
-    return {files_key(cluster, job.team, job.files.digest) for job in jobs if job and job.files}
+    used = {files_key(cluster, job.team, job.files.digest) for job in jobs if job and job.files}
+    views = (view for view in state.services(cluster) if view.service.project)
+    deployments = [it for view in views for it in (*view.service.deployments, *view.rollout.retired)]
+    projects = (at.record for at in state.records(Kind.PROJECT, cluster).values())
+    deployments += (member.release for it in projects for member in it.earlier if member.release)
+    mounted = (deployment.project_files for deployment in deployments)
+    return used | {files_key(cluster, "", files.digest) for files in mounted if files and files.digest}
 
 
 def resumable(state: ClusterState, cluster: str) -> set[bytes]:

@@ -9,6 +9,8 @@ from cluster.syntax.dns_names import name_problem
 
 NETWORKS_LABEL = "io.synod.networks"
 """A container's Docker label: its networks, each with its names there: ``shop_default=web,www;back=web``."""
+TRAEFIK_NETWORK = "traefik.docker.network"
+"""A label that names a network to a program which asks the engine. There, the network has another name."""
 INTERNAL_LABEL = NETWORKS_LABEL + ".internal"
 """Another one: those of its networks that do not lead outside, separated by commas."""
 REACH = "synod.networks"

@@ -36,9 +36,11 @@ many as have a replacement are asked to stop (whenever their agent comes back it
 longer count. The others may well run, and are wanted if they do. While no agent is there, none is lost.
 
 Modules, all PURE: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
-``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
-``registrations`` (events of targets), ``images`` (one digest for each deployment),
-``zones`` and ``moves`` (rebalancing), ``view`` (records to members), ``making``, ``daemon``, ``reconcile``,
-``offer``; ``controller`` runs them, and wakes services by their ``references``.
+``placing`` (where they go), ``preparing`` (what a machine gets before an old task stops), ``rollout``
+(failures, breaker, completion), ``events`` (what people read), ``registrations`` (events of targets),
+``staging`` (blue/green and canaries), ``before`` (the command before a release),
+``images`` (one digest for each deployment), ``zones`` and ``moves`` (rebalancing), ``view`` (records to
+members), ``making``, ``daemon``, ``reconcile``, ``offer``; ``controller`` runs them, and wakes services by
+their ``references``.
 ``absences`` and ``secrets`` are controllers of their own.
 """

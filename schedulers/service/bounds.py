@@ -25,6 +25,8 @@ OUTLIVE_MAX_S = 300.0
 BACKOFF_FREE_PERCENT = 10
 BACKOFF_FIRST_S = 1.0
 BACKOFF_MAX_S = 900.0
+BACKOFF_MAX_S_OF_PROJECTS = 60.0
+"""As Docker's."""
 
 
 def minimum_healthy(desired: int, percent: int) -> int:

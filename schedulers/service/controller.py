@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 
 from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.deployments.projects import services_of
 from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus, ServiceStatus
@@ -25,7 +26,7 @@ from schedulers.service.reconcile import STARTS_MAX, reconcile
 from schedulers.service.references import REFERENCED, References
 from schedulers.service.zones import LOOK_AGAIN_S
 
-_OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
+_OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK, Kind.PREPARED)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
@@ -35,7 +36,17 @@ _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategie
 
 class ServiceController(Controller):
     name = "service"
-    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, *REFERENCED, Kind.SEEN_REGISTERED, Kind.ALARM_STATE)
+    kinds = (
+        *_OWN,
+        *_TASK,
+        *_INSTANCE,
+        *_VOLUME,
+        *_ROOM,
+        *REFERENCED,
+        Kind.SEEN_REGISTERED,
+        Kind.ALARM_STATE,
+        Kind.JOB_STATUS,
+    )
 
     def __init__(
         self, *, grace_s: float = GRACE_S_DEFAULT, healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
@@ -49,6 +60,8 @@ class ServiceController(Controller):
         """Services with a task that has no room."""
         self._dependents: dict[Key, set[Key]] = {}
         """By service, those that wait for it to be ready."""
+        self._after_jobs: dict[Key, Key] = {}
+        """By job, the service whose release waits for it."""
         self._uneven_until: dict[Key, float] = {}
         """Monotonic. Services that found no room in another zone: looking costs a pass over all instances."""
 
@@ -58,6 +71,9 @@ class ServiceController(Controller):
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         state, kind, cluster = context.state, changed.kind, changed.cluster
+        if kind is Kind.JOB_STATUS:
+            waiting = self._after_jobs.pop((cluster, changed.job), None)
+            return [waiting] if waiting else []
         if kind in _OWN:
             return self._and_dependents((cluster, changed.service))
         if kind in _HOLDS and not (state.balancer_processes or state.holds):
@@ -130,8 +146,12 @@ class ServiceController(Controller):
             self._uneven_until[key] = monotonic + LOOK_AGAIN_S / 2
         if step.why:
             self._waiting.add(key)
-        for dependency in step.service.starts_after if step.awaits else ():
-            self._dependents.setdefault((cluster, dependency.service), set()).add(key)
+        self._after_jobs |= {(cluster, job): key for job in step.awaited_jobs}
+        awaited = [dependency.service for dependency in step.service.starts_after if step.awaits]
+        if step.service.takes_over:
+            awaited += (member.name for member in services_of(state, cluster, step.service.project))
+        for service in awaited:
+            self._dependents.setdefault((cluster, service), set()).add(key)
         next_loss_at = min(
             self._next_loss_at, inf if grace_s is None else self._losses.wake_at(monotonic, grace_s)
         )

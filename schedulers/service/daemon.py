@@ -9,6 +9,7 @@ from cluster.records import Deployment, DesiredStatus, InstanceStatus
 from cluster.state import TaskView
 from schedulers.service import placing
 from schedulers.service.making import Making, definition_of, new_task, service_for
+from schedulers.service.preparing import those_replaceable
 from schedulers.service.rolling import Member, Phase, daemon_starts, daemon_stops, keeps
 
 
@@ -39,6 +40,9 @@ def reconcile_daemon(making: Making) -> None:
     if not held:
         _start_on(making, progress.primary, new)
     stopping = daemon_stops(members, goal, held=held, starting=bool(making.starts))
+    if stopping and not held:
+        unwanted = [member for member in stopping if member.leaving]
+        stopping = those_replaceable(making, stopping, [*unwanted, *daemon_stops(members, goal, held=True)])
     # On an instance that was not checked, no task would follow.
     making.stop_members([member for member in stopping if member.instance not in unchecked])
     making.tasks = replace(making.tasks, members=tuple(members))

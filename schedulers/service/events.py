@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from cluster.records.services import FAILED_HEALTH_CHECKS, WARNING
 from cluster.records.services import STUCK as STUCK
 from cluster.records.services import UNABLE as UNABLE
+from cluster.records.staging import Shift
 
 TASKS_NAMED_MAX = 10
 """Tasks that one event names; of more it says how many."""
@@ -38,6 +39,27 @@ def completed(service: str, deployment: str) -> str:
 
 def failed(service: str, deployment: str) -> str:
     return f"(service {service}) (deployment {deployment}) deployment failed: tasks failed to start."
+
+
+def newer_images(service: str, digests: Mapping[str, str]) -> str:
+    images = ", ".join(f"{container} {digest}" for container, digest in sorted(digests.items()))
+    return f"(service {service}) has pulled a newer image: {images}."
+
+
+def taken_over(service: str, instance: str) -> str:
+    return f"(service {service}) has taken over from Docker Compose on instance {instance}."
+
+
+def of_deployment(service: str, deployment: str, text: str) -> str:
+    return f"(service {service}) (deployment {deployment}) {text.removesuffix('.')}."
+
+
+def error_rates(counts: Shift) -> str:
+    def rate(errors: int, requests: int) -> str:
+        return f"{errors} of {requests} requests ({errors / requests:.1%})"
+
+    old = rate(counts.old_errors, counts.old_requests)
+    return f"{rate(counts.new_errors, counts.new_requests)} got a 5xx, against {old} of the old release."
 
 
 def alarmed(service: str, deployment: str, alarms: Sequence[str]) -> str:

@@ -12,6 +12,7 @@ from cluster.fit.strategies import ANY_MACHINE, placed_of
 from cluster.offers import Placing
 from cluster.records import Deployment, Service, TaskDefinition, task_of
 from cluster.records.instances import workload_name
+from cluster.records.preparations import Preparation
 from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
@@ -56,6 +57,22 @@ class Making:
     awaits: bool = False
     rebalances: bool = True
     stays_uneven: bool = False
+    jobs: list[Offer] = field(default_factory=list)
+    awaited_jobs: list[str] = field(default_factory=list)
+    asked: dict[str, bool] = field(default_factory=dict)
+    """The instances that prepare for the primary, each with whether it is ready."""
+    preparations: dict[str, Preparation | None] = field(default_factory=dict)
+    """Those that do after this step. None: as they were asked before."""
+
+    @property
+    def has_not_begun(self) -> bool:
+        return bool(
+            self.service.takes_over or self.progress.primary.refreshes or self.progress.primary.before
+        )
+
+    @property
+    def prepared(self) -> list[str]:
+        return [instance for instance, is_ready in self.asked.items() if is_ready]
 
     @property
     def service(self) -> Service:
@@ -157,7 +174,7 @@ class Making:
     def settle(self, goal: Goal) -> bool:
         """Complete the deployment if all is done. Not in the step of a rollback, so that it shows."""
         members = self.tasks.members
-        if self.starts or self.stops or self.abandoned or self.progress.broke:
+        if self.starts or self.stops or self.abandoned or self.progress.broke or self.has_not_begun:
             return False
         is_settled = len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members)
         if is_settled:
@@ -228,6 +245,7 @@ def new_task(
     task = replace(
         task,
         image_digests=deployment.image_digests,
+        project_files=deployment.project_files,
         replaced_volumes=replaced,
         image_volumes_of=project,
         membership=deployment.membership,

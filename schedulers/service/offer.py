@@ -20,7 +20,7 @@ def offer_of(step: Step) -> Offer:
     assert not step.empty, f"service {step.before.name}: there is nothing to offer"
     cluster, name = step.cluster, step.before.name
     assert step.before.desired is not None
-    parts = list(step.releases)
+    parts = [*step.releases, *step.jobs]
     parts += [
         offers.place(
             cluster, start.instance, start.task_id, start.task, at=step.at, by=name, alone=start.alone
@@ -34,7 +34,7 @@ def offer_of(step: Step) -> Offer:
         for stop in step.abandoned
     ]
     parts.append(
-        Offer(mutations=(), ranges=(prefix_range(keys.service_tasks_of(cluster, name)),), at=step.at)
+        Offer(step.preparations, ranges=(prefix_range(keys.service_tasks_of(cluster, name)),), at=step.at)
     )
     parts.append(
         offers.put_rollout(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from cluster.fit.feasible import Judge, Need, need_of_service, over_quota
@@ -45,12 +45,14 @@ def choose(
     lost: frozenset[str] = frozenset(),
     placed: Placed | None = None,
     waiting: int = 0,
+    prepared: Collection[str] = (),
 ) -> Chosen:
     """Choose instances for ``count`` more tasks of a service, as far as there is room.
 
     A service that names no strategy is spread over zones, as ECS does, and within a zone over instances.
     ``leaving`` counts its tasks that are about to go, by instance: what stays is to be even.
     ``lost``: see ``Need``; ``placed`` and ``waiting``: see ``Request``.
+    ``prepared``: instances that go first, if they have room.
     """
     request = Request(
         cluster=cluster,
@@ -62,7 +64,13 @@ def choose(
         waiting=waiting,
     )
     try:
-        plan = place_over_offers(state, request, rng, now, to_spread=True)
+        plan = None
+        if prepared:
+            others = frozenset(view.id for view in state.instances(cluster)).difference(prepared)
+            first = replace(request, need=replace(request.need, avoid=others))
+            plan = place_over_offers(state, first, rng, now, to_spread=True)
+        if plan is None or plan.unplaced:
+            plan = place_over_offers(state, request, rng, now, to_spread=True)
     except (QueryInvalid, StrategyInvalid) as error:
         return Chosen((), str(error))
     return Chosen(plan.placements, plan.why if plan.unplaced else "", plan.alone, plan.volumes, plan.rescinds)

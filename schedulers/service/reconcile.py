@@ -10,8 +10,10 @@ from __future__ import annotations
 import random
 from collections import Counter
 from dataclasses import dataclass, replace
+from functools import partial
 
 from cluster.deployments.service_warnings import warnings_of
+from cluster.network.targets import health_of, judged_groups
 from cluster.offers import Placing, release_hold
 from cluster.records import (
     Deployment,
@@ -20,15 +22,17 @@ from cluster.records import (
     Rollout,
     Service,
     ServiceStatus,
+    TargetState,
     TaskDefinition,
 )
 from cluster.state import ClusterState, ServiceView, TaskView
 from cluster.state.planned import PlannedState
+from cluster.state.stages import is_apart
 from cluster.status.lifecycle import WAITS, awaited, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service
-from journal.offers import Offer
+from journal.offers import Mutation, Offer
 from journal.types import Revision
-from schedulers.service import alarms, events, images, placing
+from schedulers.service import alarms, before, events, images, placing, preparing, staging
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.daemon import reconcile_daemon
 from schedulers.service.making import (
@@ -44,7 +48,7 @@ from schedulers.service.moves import begin_moves, follow_moves
 from schedulers.service.registrations import announce
 from schedulers.service.rolling import STOPS_MAX, Goal, keeps, lacking, starts, stops
 from schedulers.service.rollout import Progress
-from schedulers.service.view import Lost, ends_of, healthy_after, running_since, tasks_of
+from schedulers.service.view import Lost, Tasks, ends_of, healthy_after, running_since, tasks_of
 
 UNREADABLE_AGAIN_S = 30.0
 """How often a service with an invalid task record is reconciled: deleting that record names no service."""
@@ -72,6 +76,9 @@ class Step:
     """Of the service's own holds whose room ``starts`` take."""
     rescinds: tuple[Offer, ...] = ()
     """Of the resource offers whose room ``starts`` take."""
+    preparations: tuple[Mutation, ...] = ()
+    jobs: tuple[Offer, ...] = ()
+    awaited_jobs: tuple[str, ...] = ()
     now: float = 0.0
     wake_at: float | None = None
     """When to ask again though nothing changed (seconds since the epoch)."""
@@ -84,7 +91,10 @@ class Step:
 
     @property
     def empty(self) -> bool:
-        return not (self.starts or self.stops or self.abandoned or self.volumes or self.changes_records)
+        has_work = (
+            self.starts or self.stops or self.abandoned or self.volumes or self.preparations or self.jobs
+        )
+        return not (has_work or self.changes_records)
 
     @property
     def changes_records(self) -> bool:
@@ -110,14 +120,22 @@ def reconcile(
     ``rebalances``: whether to look for room in other zones. The same arguments give the same step.
     """
     view = state.service(cluster, name)
-    if view is None or view.service.status is ServiceStatus.INACTIVE or not view.service.deployments:
+    if view is None:
         return None
-    progress = Progress(view.service, view.rollout, now, rng)
+    is_over = view.service.status is ServiceStatus.INACTIVE or not view.service.deployments
+    if is_over and not (view.desired and view.rollout.preparing):
+        return None
+    progress, asked = Progress(view.service, view.rollout, now, rng), {}
+    if is_over:
+        return _step(
+            Making(state, cluster, view, Tasks(members=(), lost=(), views={}), progress, now, rng, batch)
+        )
     healthy_after_s = healthy_after(view.service, healthy_after_s)
     # Ends and digests come first: they decide which tasks count as healthy, and which run the wrong image.
     if view.service.status is ServiceStatus.ACTIVE:
         _count_ends(state, cluster, progress, healthy_after_s)
         progress.ran_last = ran_last(state, view)
+        asked = preparing.take_answers(state, view, progress)
         images.pin(state, cluster, progress)
     tasks = tasks_of(
         state,
@@ -128,7 +146,9 @@ def reconcile(
         healthy_after_s=healthy_after_s,
         outlive_s=progress.outlive_s,
     )
-    making = Making(state, cluster, view, tasks, progress, now, rng, batch, rebalances=rebalances)
+    making = Making(
+        state, cluster, view, tasks, progress, now, rng, batch, rebalances=rebalances, asked=asked
+    )
     for task in tasks.views.values():
         making.wake(task.task.protected_until)
     making.wake(tasks.changes_at)
@@ -146,13 +166,21 @@ def reconcile(
         # Evidence before verdicts: a healthy task can reset the failures, or make its deployment a fallback.
         progress.observe(tasks.members)
         _look_at_health(making)
+        _join_added_groups(making)
         # The breaker is the last verdict, because it also rolls back what exits and alarms have failed.
         progress.fail_on_exit(tasks.members)
         alarms.watch(state, progress)
+        staging.judge(making)
+        before.judge(making)
         progress.break_circuit(state, cluster)
-        # A rollback changes the primary, so all that depends on the primary follows it.
+        if progress.broke:
+            making.asked.clear()
+        preparing.look_for_newer_images(making)
+        # Both of those can change the primary, so all that depends on the primary follows them.
+        preparing.take_over(making)
         making.wake(progress.warn(warnings_of(state, cluster, progress.service)))
         _await_others(making)
+        before.run(making)
         progress.drop_superseded({member.deployment for member in tasks.members})
         if view.service.is_replica:
             _replicas(making)
@@ -165,7 +193,7 @@ def reconcile(
 
 
 def _step(making: Making) -> Step:
-    progress = making.progress
+    progress, preparations = making.progress, tuple(preparing.changes(making))
     if making.starts or making.stops or making.abandoned:
         progress.steady = False
     if making.starts:
@@ -186,6 +214,9 @@ def _step(making: Making) -> Step:
         volumes=tuple(making.volumes),
         releases=tuple(making.releases),
         rescinds=tuple(making.rescinds),
+        preparations=preparations,
+        jobs=tuple(making.jobs),
+        awaited_jobs=tuple(making.awaited_jobs),
         now=making.now,
         wake_at=making.wake_at,
         why=making.why,
@@ -289,9 +320,30 @@ def _look_at_health(making: Making) -> None:
         making.wake(making.progress.tell_unhealthy([member.id for member in ill], how))
 
 
+def _join_added_groups(making: Making) -> None:
+    """Have groups that were added without a deployment judge the primary, once its tasks are healthy there.
+
+    Until then a wrong health check cannot end the tasks that worked before it.
+    """
+    service, primary = making.service, making.progress.primary
+    if not set(primary.load_balancers) < set(service.load_balancers):
+        return
+    judged = judged_groups(making.state)
+    own = (view for view in making.tasks.views.values() if view.task.started_by == primary.id)
+    verdicts = {
+        verdict
+        for view in own
+        for verdict in health_of(making.state, service, view, judged, service.load_balancers).values()
+    }
+    if verdicts == {TargetState.HEALTHY}:
+        making.progress.change_primary(load_balancers=service.load_balancers)
+
+
 def _await_others(making: Making) -> None:
     """Hold the primary back until the services that it starts after are ready; from then on, never."""
     if not making.service.starts_after or making.progress.current.is_released or making.progress.broke:
+        return
+    if making.awaits:  # for its machine: what it starts after may be ready now, and no longer then
         return
     if wait := awaited(making.state, making.before):
         making.awaits = True
@@ -301,6 +353,11 @@ def _await_others(making: Making) -> None:
 
 
 def _replicas(making: Making) -> None:
+    if staging.stop_given_up(making):
+        return
+    if is_apart(making.progress.primary, making.progress.current):
+        staging.run_both(making, partial(_start, making))
+        return
     follow_moves(making)
     members, progress = making.tasks.members, making.progress
     goal = making.goal_for(making.progress.wanted)
@@ -313,6 +370,8 @@ def _replicas(making: Making) -> None:
     if wanted.count and not held:
         short += _start(making, progress.primary, wanted.count)
     chosen = stops(members, goal, 0 if held else short, starting=bool(making.starts))
+    if chosen and short and not held:
+        chosen = preparing.those_replaceable(making, chosen, stops(members, goal, 0))
     making.stop_members(chosen)
     for member in chosen:
         progress.moves.pop(member.id, None)  # no longer needed, which says nothing about its zone
@@ -336,7 +395,7 @@ def _start(making: Making, deployment: Deployment, count: int) -> int:
     asked = making.cluster, service_for(making, deployment), definition
     state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
     lost = frozenset(view.instance for view in making.tasks.lost)
-    turns = placed_by_pool(making, deployment), waiting
+    turns = placed_by_pool(making, deployment), waiting, making.prepared
     chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
     for instance in chosen.instances:
         if making.awaits_first_task(deployment, definition, instance):

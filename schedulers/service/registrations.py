@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Set
 
-from cluster.network.targets import deployed_with, entries_of
+from cluster.network.targets import entries_of, serves_for
 from cluster.records import LastStatus
 from cluster.state import TaskView
 from schedulers.service import events
@@ -24,7 +24,7 @@ def announce(progress: Progress, tasks: Iterable[TaskView], leaving: Set[str] = 
     members: dict[str, set[str]] = {}
     for short, view in running.items():
         if not view.is_to_stop and view.id not in leaving:
-            for entry in deployed_with(service, view) or service.load_balancers:
+            for entry in serves_for(service, view):
                 if entry.target_group_arn:
                     members.setdefault(entry.target_group_arn, set()).add(short)
     left: set[str] = set()

@@ -13,7 +13,7 @@ from typing import Any
 
 from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.deployments.outcomes import to_record
-from cluster.deployments.revisions import rolled_back, without_lost_groups, without_lost_names
+from cluster.deployments.revisions import rolled_back, with_primary, without_lost_groups, without_lost_names
 from cluster.records import (
     Deployment,
     DeploymentRollout,
@@ -23,11 +23,19 @@ from cluster.records import (
     ServiceEvent,
     service_events,
 )
+from cluster.records.services import BY_USER
+from cluster.records.staging import Position
 from cluster.state import ClusterState
 from cluster.status.lifecycle import left_to_run
 from journal.clocks import is_future
 from schedulers.service import events
-from schedulers.service.bounds import SHORT_RUN_S, backoff_s, breaker_threshold, outlive_s
+from schedulers.service.bounds import (
+    BACKOFF_MAX_S_OF_PROJECTS,
+    SHORT_RUN_S,
+    backoff_s,
+    breaker_threshold,
+    outlive_s,
+)
 from schedulers.service.rolling import Member, Phase
 
 EVENT_AGAIN_S = 300.0
@@ -44,6 +52,11 @@ ALARMED = "ECS deployment failed: alarm detected."
 ALARMED_BACK = "ECS deployment alarm: rolling back to deploymentId {id}."
 BACK = "ECS deployment circuit breaker: rolling back to deploymentId {id}."
 EXITED = "a task exited with code {code}, and is not restarted"
+ERRORS = "Deployment failed for its errors:"
+TIMED_OUT = "Deployment failed: nobody continued it"
+COMMAND_FAILED = "Deployment failed, because the command before it did"
+_ALWAYS_ROLLED_BACK = (ERRORS, TIMED_OUT, COMMAND_FAILED, BY_USER)
+OTHERWISE_BACK = "Rolling back to deploymentId {id}."
 RETIRED_MAX = 5
 
 
@@ -65,6 +78,7 @@ class Progress:
         self.bake_s = 0.0
         """How long the primary stays in progress when nothing else is left to do: see ``alarms``."""
         self._before = rollout
+        self.preparing = rollout.preparing
         self.moves = dict(rollout.moves)
         self.unmoved_until = rollout.unmoved_until
         self._listed = service.deployments
@@ -131,6 +145,7 @@ class Progress:
             outcomes=to_record((*listed, *dropped), self.of, self._before.outcomes) if listed else (),
             ran_last=self.ran_last,
             moves=self.moves,
+            preparing=self.preparing,
             warnings=self._warnings,
             postponed=self._postponed,
             unmoved_until=self.unmoved_until,
@@ -143,7 +158,7 @@ class Progress:
         good = (one for one in dropped if trust_in(self._deployments[one.id], desired) is Trust.GOOD)
         by_release: dict[object, Deployment] = {}  # restarts of one release must not push the others out
         for one in (*good, *self._before.retired):
-            by_release.setdefault((one.task_definition, *sorted(one.image_digests.items())), one)
+            by_release.setdefault(one.release, one)
         return tuple(by_release.values())[:RETIRED_MAX]
 
     # -- events ---------------------------------------------------------------------
@@ -226,6 +241,14 @@ class Progress:
         )
         self.service = replace(self.service, deployments=deployments)
 
+    def change_primary(self, **changes: Any) -> None:
+        self.service = with_primary(self.service, **changes)
+
+    def withdraw_primary(self) -> None:
+        """Forget a deployment that would change nothing, and has had no task."""
+        self._listed = tuple(one for one in self._listed if one.id != self.primary.id)
+        self.service = replace(self.service, deployments=self.service.deployments[1:])
+
     # -- Compose's order and restarts ---------------------------------------------------
 
     def release(self) -> None:
@@ -298,6 +321,8 @@ class Progress:
             return
         failures = known.failed_tasks + count
         wait_s = backoff_s(failures, self.service.desired_count)
+        if self.service.project:
+            wait_s = min(wait_s, BACKOFF_MAX_S_OF_PROJECTS)
         self._update(
             deployment,
             failed_tasks=failures,
@@ -342,6 +367,20 @@ class Progress:
         self._update(self.primary.id, triggered_alarms=tuple(firing))
         self.tell(events.alarmed(self.service.service_name, self.primary.id, firing))
 
+    def give_up(self, reason: str) -> None:
+        """``reason`` begins with one of ``_ALWAYS_ROLLED_BACK``."""
+        self.broke = True
+        self._set(self.primary.id, RolloutState.FAILED, reason)
+        self.tell(
+            events.of_deployment(self.service.service_name, self.primary.id, reason[0].lower() + reason[1:])
+        )
+
+    def move_to(self, position: Position) -> None:
+        self._update(self.primary.id, position=position)
+
+    def begin_baking(self) -> None:
+        self._update(self.primary.id, baking_since=self._now)
+
     def break_circuit(self, state: ClusterState, cluster: str) -> None:
         """Give the primary up if its circuit breaker says so; make the fallback PRIMARY again if it is to be
         rolled back, now or as soon as there is one."""
@@ -354,10 +393,14 @@ class Progress:
             self.tell(events.failed(self.service.service_name, current.id))
         # Nothing has tripped if a user stopped it.
         tripped = {FAILED: breaker, ALARMED: configuration.alarms}.get(self.current.rollout_state_reason)
-        back = self.fallback if self.stalled and tripped and tripped.enable and tripped.rollback else None
+        is_asked = self.current.rollout_state_reason.startswith(_ALWAYS_ROLLED_BACK)
+        rolls_back = is_asked or (tripped and tripped.enable and tripped.rollback)
+        back = self.fallback if self.stalled and rolls_back else None
         if back is None:
             return
-        if tripped is configuration.alarms:  # healthy tasks prove nothing here: only a bake time does
+        if (
+            tripped and tripped is configuration.alarms
+        ):  # healthy tasks prove nothing here: only a bake time does
             baked = (one for one, known in self._older() if known.rollout_state is RolloutState.COMPLETED)
             back = next(baked, back)
         self.broke = True
@@ -367,7 +410,7 @@ class Progress:
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED
         self._update(back.id, failed_tasks=0, next_attempt_at=0.0, was_healthy=was_healthy)
-        reason = ALARMED_BACK if tripped is configuration.alarms else BACK
+        reason = OTHERWISE_BACK if is_asked else ALARMED_BACK if tripped is configuration.alarms else BACK
         self._set(back.id, RolloutState.IN_PROGRESS, reason.format(id=back.id))
         self.tell(events.rolling_back(self.service.service_name, back.id))
         if lost := lost_groups + lost_names:
@@ -398,11 +441,11 @@ class Progress:
             return None
         name = self.service.service_name
         current = self.current
-        if self.bake_s and (baked_at := self._bake()) > self._now:
+        if self.primary.staging is not None:  # it has baked beside the old release
+            self.change_primary(staging=None)
+        elif self.bake_s and (baked_at := self._bake()) > self._now:
             return baked_at
-        if self.unevaluated:
-            message = events.unevaluated(name, current.id, self.unevaluated[0])
-            self.tell_again(message, message)
+        elif self.awaits_alarms():
             return self._now + UNEVALUATED_AGAIN_S
         if len(self.service.deployments) > 1:
             self.service = replace(self.service, deployments=self.service.deployments[:1])
@@ -420,6 +463,13 @@ class Progress:
             self._update(current.id, outlive_s=0.0)
             self.tell(events.steady(name))
         return None
+
+    def awaits_alarms(self) -> bool:
+        """Say whether a bake time that is over goes on, until an alarm has been evaluated."""
+        for alarm in self.unevaluated[:1]:
+            message = events.unevaluated(self.service.service_name, self.primary.id, alarm)
+            self.tell_again(message, message)
+        return bool(self.unevaluated)
 
     def _bake(self) -> float:
         """Begin the bake time unless it has begun; return when it ends."""

@@ -56,6 +56,7 @@ class SecretController(Controller):
             load_balancers=primary.load_balancers,
             capacity_provider_strategy=primary.capacity_provider_strategy,
             membership=primary.membership,
+            project_files=primary.project_files,
             extra=primary.extra,
         )
         new = replace(service, deployments=(latest, *still_needed(context.state, view)))

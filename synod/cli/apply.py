@@ -50,6 +50,7 @@ DESCRIBED_MAX = 10
     epilog=examples(
         "synod apply --wait                            this folder's compose.yaml, until it is up",
         "synod apply compose.yaml prod.yaml --dry-run  what would change",
+        "synod apply --take-over --wait                in place of the running `docker compose up`",
         "synod apply taskdef.json service.json",
         "synod apply app.json                          a Marathon app or group",
         "aws ecs describe-task-definition --task-definition web | synod apply -",
@@ -67,6 +68,12 @@ DESCRIBED_MAX = 10
 )
 @option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
 @option("--wait", is_flag=True, help="Wait until all is up; exit code 1 if one fails.")
+@option(
+    "--pull", is_flag=True, help="Pull a project's tags again, and update the services whose image is newer."
+)
+@option(
+    "--take-over", is_flag=True, help="Replace the project that Docker Compose runs on one of the machines."
+)
 @option(
     "--project-name",
     "-p",
@@ -102,6 +109,8 @@ def apply(
     more_files: Sequence[str],
     dry_run: bool,
     wait: bool,
+    pull: bool,
+    take_over: bool,
     project_name: str,
     env_files: Sequence[str],
     profiles: Sequence[str],
@@ -149,12 +158,18 @@ def apply(
             raise InputInvalid(
                 "-p, --env-file, --compose-profile, --processes and --containers need a Compose file"
             )
+        if not described.compose and (pull or take_over):
+            raise InputInvalid("--pull and --take-over need a Compose file")
         runtime = as_now if processes is None else processes
         projects = compose.projects_in(described.compose, source, processes=runtime, build=build)
         _check_distinct(described, projects, cluster)
     report = Report(dry_run, as_json)
-    report.note(note for project in projects for note in project.notes)
-    target = find_api()
+    try:
+        target = find_api()
+        projects = [compose.with_sent_files(it, target, cluster, dry_run=dry_run) for it in projects]
+    finally:  # a file can be checked without a cluster
+        report.note(note for project in projects for note in project.notes)
+    apply_project = partial(compose.apply_project, target, pull=pull, take_over=take_over)
     apply_apps = partial(_apply_apps, target, described, cluster, team)
     with api_client("ecs", target) as api:
         there = _look(api, described)
@@ -163,13 +178,13 @@ def apply(
             steps = plan(described, there, team)
         of_apps = apply_apps(dry_run=True)
         for project in projects if not dry_run and len([*steps, *of_apps, *projects]) > 1 else ():
-            compose.apply_project(target, project, cluster, team, dry_run=True)  # so that it is checked first
+            apply_project(project, cluster, team, dry_run=True)  # so that it is checked first
         with report.failing():
             for step in steps:
                 report.add(step, step.name if dry_run else _do(api, step, report.registered, report.warn))
     with report.failing():
         for project in projects:
-            steps, notes = compose.apply_project(target, project, cluster, team, dry_run=dry_run)
+            steps, notes = apply_project(project, cluster, team, dry_run=dry_run)
             report.note(notes)
             for step in steps:
                 report.add(step, step.name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -16,6 +16,15 @@ from synod.cli.output import emit
 
 UNCHANGED = "Nothing was changed."
 _DONE = {REGISTER: "registered", CREATE: "created", UPDATE: "updated", KEEP: "unchanged", REMOVE: "removed"}
+
+
+def steps_in(result: Mapping[str, Any], source: str) -> list[Step]:
+    """Return those of the API's answer to ApplyProject."""
+    return [
+        Step(step["kind"], step["name"], step["action"], source, changes, is_new=step["is_new"])
+        for step in result["steps"]
+        for changes in [tuple(Change(**change) for change in step["changes"])]
+    ]
 
 
 class Report:

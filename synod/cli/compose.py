@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from api.apply.difference import Change
 from api.apply.steps import Step
 from api.commands import SERVICE
 from api.compose.builds import builds_of, with_images
@@ -17,11 +16,13 @@ from api.compose.files import project_of, start_first
 from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
 from api.compose.project import ProjectSpec
+from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
 from journal.text import printable
 from synod.apply.projects import ComposeFile, by_project
 from synod.cli.api_client import KeyTarget
+from synod.cli.apply_report import steps_in
 from synod.cli.client import call
 from synod.cli.common import read_input, shown_path
 from synod.cli.failures import CommandFailed, misuse
@@ -36,6 +37,8 @@ class Project:
     source: str
     """Its files, as errors call them."""
     notes: tuple[str, ...]
+    directory: str = ""
+    """Of its first file; empty if it runs as processes."""
 
 
 def absolute(path: str) -> str:
@@ -97,8 +100,20 @@ def projects_in(
             loaded = replace(loaded, model=model, notes=(*loaded.notes, *notes))
         made = project_of(written, loaded, processes=is_processes)
         notes = [*made.notes, *_absent_files(loaded.model)]
-        found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in notes)))
+        directory = "" if is_processes else own[0].folder
+        found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in notes), directory))
     return found
+
+
+def with_sent_files(project: Project, target: KeyTarget, cluster: str, *, dry_run: bool) -> Project:
+    lack = f"{project.source}: {NOT_COPIED}"
+    kept = [note for note in project.notes if not note.startswith(lack)]
+    if len(kept) == len(project.notes) or not project.directory:
+        return project
+    from synod.cli.apply_files import with_files
+
+    spec, notes = with_files(project.spec, project.directory, target, cluster, dry_run=dry_run)
+    return replace(project, spec=spec, notes=(*kept, *(f"{project.source}: {note}" for note in notes)))
 
 
 def _check(files: Sequence[File], loaded: Loaded) -> None:
@@ -123,17 +138,15 @@ def runs_as_processes(target: KeyTarget, cluster: str, model: Mapping[str, Any])
 
 
 def apply_project(
-    target: KeyTarget, project: Project, cluster: str, team: str, *, dry_run: bool
+    target: KeyTarget, project: Project, cluster: str, team: str, *, dry_run: bool, **asked: bool
 ) -> tuple[list[Step], list[str]]:
-    """Have the API apply a project; return what that changes, and its notes."""
+    """Have the API apply a project; return what that changes, and its notes.
+
+    ``asked``: flags of ApplyProject, which an earlier API must not get unless they are set.
+    """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
-    result = call(target, SERVICE, "ApplyProject", params)
-    steps = [
-        Step(it["kind"], it["name"], it["action"], project.source, changes, is_new=it["is_new"])
-        for it in result["steps"]
-        for changes in [tuple(Change(**each) for each in it["changes"])]
-    ]
-    return steps, result["notes"]
+    result = call(target, SERVICE, "ApplyProject", params | {name: True for name in asked if asked[name]})
+    return steps_in(result, project.source), result["notes"]
 
 
 def _read(path: str) -> bytes | None:

@@ -54,7 +54,8 @@ if TYPE_CHECKING:
 def expose(target: AnyTarget, cluster_name: str, ports: tuple[int, ...], **options: Any) -> None:
     """Put a service behind the load balancers.
 
-    The first time, a rolling deployment replaces its tasks; the old ones serve meanwhile.
+    The first time, a rolling deployment replaces its tasks, unless that would stop one before its successor
+    runs. The old ones serve meanwhile.
     """
     routes = routes_of(options | {"certificate": ()} if options["remove"] else options)
     rows: dict[int, list[Json]] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import IO
@@ -90,14 +90,8 @@ def _send_all(
         warn(f"warning: {len(notes) - WARNINGS_MAX} more stay behind")
     if not is_asked and all(entry.path == os.fsencode(own) for entry in manifest.entries):
         return None
-    params = {"cluster": cluster, "name": submission.name, "team": submission.team, "digest": manifest.digest}
-    answer = call(target, "synod", "KeepFiles", params, waits=True)
-    if agents := answer.get("send_to"):
-        name = Name(answer["key"].encode(), answer["team"], manifest.digest)
-        remotes = [_remote(target, cluster, *agent) for agent in agents.items()]
-        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json)
-        call(target, "synod", "KeepFiles", {**params, "sent_to": instance}, waits=True)
-    elif not target.as_json:
+    whose = {"name": submission.name, "team": submission.team}
+    if not keep(target, cluster, whose, manifest, choice) and not target.as_json:
         warn(f"the cluster has {_described(manifest)} already")
     names = sorted({own, *(it for it in choice.paths if "/" not in it and it.isprintable())} - {""})
     names.sort(key=lambda name: name != own)
@@ -108,6 +102,20 @@ def _send_all(
         names=tuple(names[:NAMES_KEPT]),
         size=sum(on_disk(entry.size) for entry in manifest.entries),
     )
+
+
+def keep(
+    target: AnyTarget, cluster: str, whose: Mapping[str, object], manifest: Manifest, choice: Choice
+) -> bool:
+    """Have the cluster keep files; say whether they had to be sent. ``whose``: parameters of KeepFiles."""
+    params = {**whose, "cluster": cluster, "digest": manifest.digest}
+    answer = call(target, "synod", "KeepFiles", params, waits=True)
+    if agents := answer.get("send_to"):
+        name = Name(answer["key"].encode(), answer["team"], manifest.digest)
+        remotes = [_remote(target, cluster, *agent) for agent in agents.items()]
+        instance = _upload(remotes, name, manifest, choice, is_quiet=target.as_json)
+        call(target, "synod", "KeepFiles", {**params, "sent_to": instance}, waits=True)
+    return bool(agents)
 
 
 def _remote(target: AnyTarget, cluster: str, instance: str, address: str) -> Remote:

@@ -9,7 +9,7 @@ import click
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.failures import validating
+from synod.cli.failures import CommandFailed, validating
 from synod.cli.options import examples, option
 from synod.cli.output import clock, emit, emit_table, next_table
 
@@ -24,7 +24,7 @@ from synod.cli.output import clock, emit, emit_table, next_table
     )
 )
 def project() -> None:
-    """List Compose projects, and take them down."""
+    """List Compose projects, roll them back, and take them down."""
 
 
 @project.command("list", epilog=examples("synod project list --json | jq -r '.projects[] | .project'"))
@@ -67,6 +67,30 @@ def down(target: AnyTarget, name: str | None, wait: bool, cluster_name: str) -> 
     result = call(target, "synod", "DeleteProject", params, waits=wait)
     removed = [f"service {each}: removed" for each in result["services"]]
     emit(target.as_json, result, "\n".join([*removed, f"project {name}: removed; its volumes stay"]))
+
+
+@project.command(epilog=examples("synod project rollback shop --wait", "synod project rollback --dry-run"))
+@workload_options
+@click.argument("name", required=False)
+@option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
+@option("--wait", is_flag=True, help="Wait until all is up; exit code 1 if one fails.")
+def rollback(target: AnyTarget, name: str | None, dry_run: bool, wait: bool, cluster_name: str) -> None:
+    """Return all services to the release before the last apply.
+
+    They get the images and files that they ran then. Data is not rolled back. Without NAME: the project of
+    this folder's Compose file.
+    """
+    from synod.cli.apply_report import Report, steps_in
+
+    params, report = {"cluster": cluster_name, "name": _named(name)}, Report(dry_run, target.as_json)
+    result = call(target, "synod", "RollBackProject", {**params, "dry_run": dry_run})
+    report.note(result["notes"])
+    for step in steps_in(result, ""):
+        report.add(step, step.name)
+    failure = wait and not dry_run and call(target, "synod", "WaitProject", params, waits=True)["failure"]
+    emit(target.as_json, report.document)
+    if failure:
+        raise CommandFailed(f"project {params['name']} is not up: {failure}")
 
 
 def _named(name: str | None) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import json
+import re
 import sys
 from operator import itemgetter
 from typing import BinaryIO
@@ -10,7 +12,7 @@ from typing import BinaryIO
 import click
 
 from api.commands import repeated
-from synod.cli.api_client import target_or_key_options
+from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import FAILED
 from synod.cli.options import examples, key_bytes, option
@@ -74,6 +76,39 @@ def put(
     params = {"name": name, "value": data, "description": description, **repeated(stage=stage)}
     result = call(target, "synod", "PutSecret", params)
     emit(target.as_json, result, result["version"])
+
+
+@secret.command(
+    epilog=examples(
+        "synod secret login registry.example --username ann     prompts for the password",
+        'printf %s "$TOKEN" | synod secret login registry.example --username ann',
+    )
+)
+@workload_options
+@click.argument("registry")
+@option("--username", "-u", required=True, help="Name at the registry.")
+def login(target: AnyTarget, registry: str, username: str, cluster_name: str) -> None:
+    """Give a cluster's agents the credentials of a registry.
+
+    The password comes from a prompt, or from standard input. Prints the secret that has them.
+    """
+    from cluster.secrets.references import registry_secret
+
+    host = re.sub("^https?://|/.*", "", registry)
+    if not re.fullmatch(r"(localhost|[\w-]+(?=:)|[\w-]+(\.[\w-]+)+)(:[0-9]+)?", host, re.ASCII):
+        raise click.UsageError(
+            f"REGISTRY: expected a host as it stands before an image's name, got {registry!r}"
+        )
+    if sys.stdin.isatty():
+        password = click.prompt("Password", hide_input=True, err=True)
+    else:
+        password = sys.stdin.buffer.read().decode("utf-8-sig", "replace").rstrip("\r\n")
+    if not (username and password):
+        raise click.UsageError("The username and the password must not be empty.")
+    name = registry_secret(cluster_name, f"{host}/")
+    value = base64.b64encode(json.dumps({"username": username, "password": password}).encode()).decode()
+    result = call(target, "synod", "PutSecret", {"name": name, "value": value, "stage": "AWSCURRENT"})
+    emit(target.as_json, result, name)
 
 
 def _value(file: BinaryIO | None, value: str | None) -> bytes:

@@ -77,6 +77,7 @@ def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
         "synod service update web --image nginx:1.27",
         "synod service update web --env LEVEL=debug --env-rm TRACE --memory 512 --count 5",
         "synod service update worker -- ./worker --quiet",
+        "synod service update web --image shop:2 --before './manage migrate' --canary 10",
         "synod service update web --force         pull the same tag again",
     )
 )
@@ -108,6 +109,8 @@ def _deployed(target: AnyTarget, result: Json, detach: bool) -> None:
     line = f"service {row['service']}: {row['running']} of {row['desired']} tasks run {row['definition']}"
     if detach:
         line = f"service {row['service']}: deploying {row['definition']}"
+    if row.get("awaits"):
+        line = f"service {row['service']}: {row['awaits']}"
     urls = result.get("urls", [url])  # an earlier API names only the first
     emit(target.as_json, row | ({"url": url, "urls": urls} if url else {}), line, *urls)
 
@@ -184,6 +187,15 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
     compacted, name the definition with --to.
     """
     return _update(target, "RollBackService", cluster_name, name, wait, to=definition)
+
+
+@service.command(epilog=examples("synod service promote web --wait"))
+@workload_options
+@existing
+@wait_option
+def promote(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
+    """Give a canary all requests, and stop the old release."""
+    return _update(target, "PromoteService", cluster_name, name, wait)
 
 
 @service.command(epilog=examples("synod service rm web --force --wait"))

@@ -180,6 +180,18 @@ updating = options(
     option(
         "--volume-rm", multiple=True, metavar="PATH", help="Unmount a volume; its data stays. Repeatable."
     ),
+    option(
+        "--canary",
+        type=click.FloatRange(0.1, 99.9),
+        metavar="PERCENT",
+        help="Give the new release only this share of the requests, until `promote` or `rollback`.",
+    ),
+    option(
+        "--before",
+        type=words,
+        metavar="COMMAND",
+        help="Run this as a job of the new release first, such as a migration.",
+    ),
     option("--container", help="Container to change.  [default: the only one]"),
     option(
         "--force", is_flag=True, help="Replace the tasks even if nothing changes, and pull the tag again."
@@ -227,7 +239,7 @@ def to_update(given: Json) -> Json:
     params = _of_service(given)
     params["edits"] |= _given({"command": given["command"] or given["args"], "ports": given["ports"]})
     changes = _given({**params, "force": given["force"]})
-    return changes and changes | _given({"container": given["container"]})
+    return changes and changes | _given({name: given[name] for name in ("container", "canary", "before")})
 
 
 def _of_service(given: Json) -> Json:

@@ -57,11 +57,17 @@ class Choice:
     ``warn`` hears of what stays behind though no rule says so.
     """
 
-    def __init__(self, directory: str, warn: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        directory: str,
+        warn: Callable[[str], object],
+        bytes_max: int = 1 << 62,
+        entries_max: int = ENTRIES_MAX,
+    ) -> None:
         self._top, self._warn = directory.rstrip("/") + "/", warn
         self._found: dict[str, os.stat_result] = {}
         """By path below the directory. Each comes after its parent."""
-        self._bytes, self._bytes_max, self._entries_max = 0, float("inf"), ENTRIES_MAX
+        self._bytes, self._bytes_max, self._entries_max = 0, bytes_max, entries_max
         self._is_exact = False
 
     @property
@@ -130,7 +136,7 @@ class Choice:
             if len(self._found) > self._entries_max:
                 raise TooMany(f"there are more than {self._entries_max:,}")
             if self._bytes > self._bytes_max:
-                raise TooMany(f"they have more than {DEFAULT_BYTES_MAX >> 20} MiB")
+                raise TooMany(f"they have more than {self._bytes_max >> 20} MiB")
         return self._found[path]
 
     def _cannot_read(self, path: str, error: OSError) -> None:

@@ -167,6 +167,8 @@ RECORDS: dict[bytes, Any] = {
     Kind.SHARE.key(C, "data"): {"weight": 2.0, "guaranteed": {"cpu": 128}, "maximum": {"tasks": 9}},
     Kind.BUNDLE.key(C, "t", "a" * 64): {"digest": "a" * 64, "team": "data", "copies": ["i"], "usedAt": 1.0},
     Kind.CHECKPOINT.key(C, "i", "t"): {"digest": "a" * 64, "job": "j", "step": "s", "index": 1, "attempt": 1},
+    Kind.PREPARATION.key(C, "i", "web"): {"task": {"taskDefinition": "web:1", "cpu": 1, "memory": 1}},
+    Kind.PREPARED.key(C, "i", "web"): {"asked": 1, "isReady": True, "imageDigests": {"app": "sha256:0"}},
     Kind.RESULTS.key(C, "j", "r"): {"digest": "a" * 64, "job": "j", "step": "s", "savedOn": ["i", ""]},
     Kind.USAGE.key(C, "2026-12", "t"): {"attempts": 1, "cpuMs": 5, "team": "data"},
     Kind.QUOTA.key(C, "data"): {"tasks": 8 - 2**52},

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import math
 import re
+import shlex
 
 from api.compose.translate.draft import Draft
 from api.files.shape import said
+from cluster.containers.images import is_built
 from cluster.records.container_hooks import HOOK_LABELS
 from cluster.records.container_options import LOG_DRIVERS, CheckTimes
 from cluster.records.health_checks import ECS_RANGES
+from cluster.records.pins import SHARES_DATA
 
 STOP_MS_DEFAULT = 10_000
 IMAGE_CHARACTERS_MAX = 1000
@@ -18,6 +21,7 @@ _REGISTRY = r"(?:[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])(?::[0-9]+)?"
 _IMAGE = re.compile(
     rf"(?:{_REGISTRY}/)?{_PART}(?:/{_PART})*(?::\w[\w.-]{{0,127}})?(?:@\w+:[0-9A-Fa-f]{{32,}})?", re.ASCII
 )
+BEFORE_RELEASE = "io.synod.before-release"
 _OWN_LABELS = "io.synod."
 _LOG_DRIVERS = (
     *("json-file", "syslog", "journald", "gelf", "fluentd", "awslogs", "splunk"),
@@ -39,18 +43,22 @@ def _is_image(text: str) -> bool:
 
 def _image(draft: Draft) -> None:
     given = draft.given
-    is_built = given.get("build") is not None
+    has_build = given.get("build") is not None
     if not given.text("image"):
-        hint = ": it was not built; push it to a registry, and name it" if is_built else ""
+        hint = ": it was not built; push it to a registry, and name it" if has_build else ""
         raise given.refuse("image", f"missing{hint}")
-    if is_built:
+    if has_build:
         given.note("build", f"ignored: the image {given.text('image')} is pulled")
     if not draft.is_process and not _is_image(given.text("image")):
         expected = "expected NAME, NAME:TAG or NAME@DIGEST, with a name in lowercase"
         raise given.refuse("image", f"{expected}, got {said(given.text('image'))}")
     draft.set(name=draft.container_name, image=given.text("image"))
-    if given.text("pull_policy") not in ("", "missing", "if_not_present", "build"):
-        given.note("pull_policy", "ignored: each agent's --pull decides when images are pulled")
+    policy = given.text("pull_policy")
+    if policy not in ("", "missing", "if_not_present", "build", "always", "never"):
+        given.note("pull_policy", "ignored: the image is pulled again only by `synod apply --pull`")
+    draft.set_option(
+        given, "pull_policy", never_pulls=policy == "never" and not is_built(given.text("image"))
+    )
     if platform := given.text("platform"):
         system, architecture, *_ = *platform.lower().split("/"), ""
         if system != "linux" or architecture not in ("", *_ARCHITECTURES):
@@ -62,8 +70,13 @@ def _image(draft: Draft) -> None:
 def _program(draft: Draft) -> None:
     given = draft.given
     entrypoint, labels = given.texts("entrypoint"), given.settings("labels")
+    if (before := labels.pop(BEFORE_RELEASE, None)) is not None:
+        try:
+            draft.before = tuple(shlex.split(before))
+        except ValueError as error:
+            raise given.refuse("labels", f"{BEFORE_RELEASE}: {str(error).lower()}") from None
     for name in labels:
-        if name.startswith(_OWN_LABELS) and name not in HOOK_LABELS:
+        if name.startswith(_OWN_LABELS) and name not in (*HOOK_LABELS, SHARES_DATA):
             raise given.refuse("labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own")
     grace_ms = given.milliseconds("stop_grace_period")
     draft.set(

@@ -26,6 +26,7 @@ class Draft:
     """Fields of the task definition."""
     volumes: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Of the task definition, by name."""
+    before: tuple[str, ...] = ()
 
     def set(self, **fields: Any) -> None:
         """Set the container's fields that have a value."""

@@ -12,6 +12,7 @@ from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
 from api.compose.translate import container, network, resources, volumes
 from api.compose.translate.draft import Draft, Drafts, container_name
 from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_of
+from api.compose.translate.reliance import refuse_used_addresses
 from api.compose.translate.section import Section, listed
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
@@ -57,6 +58,7 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         if hosts[name] == name
     ]
     top.account()
+    refuse_used_addresses(model)
     silent = [
         name for name, it in drafts.items() if it.container.get("memoryReservation") == resources.MEMORY_MIB
     ]
@@ -121,13 +123,19 @@ def _member(
             for (other, condition), required in sorted(after.items())
         ),
         restart=restart_of(main),
+        before=main.before,
         restarts_with=tuple(sorted(restarts_with)),
+        pulls=any(draft.given.text("pull_policy") == "always" for draft in group) or None,
     )
 
 
 def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
     """Make a service a container of the task whose network it has."""
     given = guest.given
+    if guest.before:
+        raise given.refuse(
+            "labels", f"it runs in the task of {main.name}: only that has {container.BEFORE_RELEASE}"
+        )
     if guest.replicas not in (None, main.replicas or 1) or (guest.is_global and not main.is_global):
         raise given.refuse("network_mode", f"it runs in the task of {main.name}, and needs as many replicas")
     for key, value in guest.of_task.items():

@@ -36,7 +36,7 @@ IGNORED = {
             "mac_address": "the engine chooses the MAC address",
             "oom_kill_disable": "the container is killed when it exceeds its memory",
             "post_start pre_stop": "the commands are not run",
-            "pull_refresh_after": "each agent's --pull decides when images are pulled",
+            "pull_refresh_after": "the image is pulled again only by `synod apply --pull`",
             "storage_opt": "the container's file system has no size limit",
         },
     ),
@@ -94,7 +94,7 @@ REFUSED = {
             "volumes.volume.subpath": "only a whole volume can be mounted",
         },
     ),
-    **_under("secrets", {"external driver driver_opts template_driver": "use file or environment"}),
-    **_under("configs", {"external template_driver": "use file, content or environment"}),
+    **_under("secrets", {"driver driver_opts template_driver": "use external, file or environment"}),
+    **_under("configs", {"template_driver": "use external, file, content or environment"}),
 }
 """Without these a service would not do its work. With the way out."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.network import host_of
+from api.compose.translate.reliance import behind_proxy
 from api.compose.translate.section import Section, listed, mib
 from api.files.shape import said
 from cluster.records.container_options import File
@@ -19,6 +20,7 @@ from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
 from cluster.records.pins import (
     COMPOSE_PROJECT,
     COMPOSE_VOLUME,
+    OF_THE_SYSTEM,
     REPLACES,
     anonymous_name,
     host_paths_name,
@@ -29,8 +31,7 @@ TMPFS_MIB = 64
 """Of a tmpfs without a size: a definition needs one."""
 INHERITED_MAX = 2000
 """Mounts that a project's ``volumes_from`` stand for: along a chain, each service has all before it."""
-_OF_THE_SYSTEM = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/", "/lib/modules/", "/etc/localtime/")
-"""Each machine has its own, and none holds a service's data."""
+NOT_COPIED = "host paths are not copied; a machine that lacks one mounts an empty directory"
 _FILES = {"secrets": "/run/secrets", "configs": "/"}
 _DATABASES = {
     "postgres": "/var/lib/postgresql",
@@ -72,7 +73,7 @@ class _Mount:
     def writes_data(self) -> bool:
         """Whether it writes to a machine's path what the service's next task must find."""
         path = _as_folder(self.host_path)
-        is_data = self.host_path.startswith("/") and not path.startswith(_OF_THE_SYSTEM)
+        is_data = self.host_path.startswith("/") and not path.startswith(OF_THE_SYSTEM)
         return is_data and not self.read_only and not self.is_unpinned
 
 
@@ -221,10 +222,15 @@ class Volumes:
             around.append(path)
         anchor = self._pinned(host_paths_name(self._project), {PINNED: YES})
         kept.update(*(sharers[it] for it in written if len(sharers[it]) > 1))
-        for name in kept:
+        proxied = behind_proxy(self._drafts)
+        for name in kept | proxied:
             self._drafts[name].volumes[anchor["name"]] = anchor
+        where = f"the machine that has the volume {anchor['name']}"
+        if proxied:
+            self._model.remark(
+                f"a proxy sees only its own engine, so these stay on {where}: {listed(proxied)}"
+            )
         if kept:
-            where = f"the machine that has the volume {anchor['name']}"
             self._model.remark(
                 f"because of the data in their host paths, these stay on {where}: {listed(kept)}"
             )
@@ -232,9 +238,8 @@ class Volumes:
     def _note_host_paths(self) -> None:
         volumes = [(it.name, each) for it in self._drafts.values() for each in it.volumes.values()]
         mounted = [(name, path) for name, each in volumes if (path := each.get("host", {}).get("sourcePath"))]
-        if paths := [path for _, path in mounted if not _as_folder(path).startswith(_OF_THE_SYSTEM)]:
-            lack = "host paths are not copied; a machine that lacks one mounts an empty directory"
-            self._model.remark(f"{lack}: {listed(paths)}")
+        if paths := [path for _, path in mounted if not _as_folder(path).startswith(OF_THE_SYSTEM)]:
+            self._model.remark(f"{NOT_COPIED}: {listed(paths)}")
         for name in sorted({name for name, path in mounted if path.endswith("/docker.sock")}):
             self._drafts[name].given.note(
                 "volumes",
@@ -283,20 +288,28 @@ class Volumes:
                     if (uid, gid, mode) != (None, None, None):
                         each.note("", "uid, gid and mode are ignored, as in Compose: the file keeps its own")
                     continue
-                if content is None:
+                secret = (source.text("name") or each.text("source")) if source.flag("external") else ""
+                if content is None and not secret:
                     source.account()
                     raise source.refuse(
                         "", f"the variable {variable} is not set" if variable else "it is empty"
                     )
                 if draft.given.flag("read_only"):
                     raise each.refuse("", "only a file can be given to a service that is read_only")
-                if kind == "secrets":
-                    source.note("", "its value is stored in the task definition, like a variable's")
-                file = File(path=target, content=source.text("content"), uid=uid or 0, gid=gid or 0)
+                if kind == "secrets" and not secret:
+                    source.note(
+                        "", "its value is stored in the task definition; with `external: true` it is not"
+                    )
+                file = File(path=target, content=secret or source.text("content"), uid=uid or 0, gid=gid or 0)
                 file = file if mode is None else replace(file, mode=mode)
                 if problem := file.problem():
                     raise each.refuse("", problem)
-                draft.set_option(each, "", files=(*draft.options.files, file))
+                if not secret:
+                    draft.set_option(each, "", files=(*draft.options.files, file))
+                elif draft.is_process:
+                    raise each.refuse("", "a process cannot be given an external secret as a file")
+                else:
+                    draft.set_option(each, "", secret_files=(*draft.options.secret_files, file))
         return mounts
 
 

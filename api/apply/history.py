@@ -1,0 +1,69 @@
+"""A project's release before the present one, which `synod project rollback` applies again."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+from api.apply.steps import PlanInvalid
+from api.aws import model
+from api.compose.project import Member, ProjectSpec
+from cluster.deployments.fallback import Trust, trust_in
+from cluster.records import Deployment
+from cluster.records.projects import Project, ProjectMember
+from cluster.state import ClusterState
+from cluster.status.lifecycle import progress_of
+
+
+def settings_of(member: Member) -> str:
+    """Return ``ProjectMember.settings``. Its deployment has the rest."""
+    return json.dumps(
+        replace(member, definition={}, files=None, pulls=None, before=()).to_map(), sort_keys=True
+    )
+
+
+def earlier_after_change(state: ClusterState, cluster: str, project: Project) -> tuple[ProjectMember, ...]:
+    """Return ``Project.earlier`` for an apply that changes the project: what runs now, unless that is a
+    release which has failed, or has not proven itself yet."""
+    members = []
+    for member in project.members:
+        view = state.service(cluster, member.service)
+        if view is None or (primary := view.service.primary) is None or not member.settings:
+            return project.earlier
+        has_failed = bool(primary.rolls_back) and primary.updated_at >= project.updated_at
+        if project.earlier and (
+            has_failed or trust_in(progress_of(view), view.service.desired_count) < Trust.GOOD
+        ):
+            return project.earlier
+        release = Deployment(
+            id=primary.id,
+            task_definition=primary.task_definition,
+            image_digests=primary.image_digests,
+            project_files=primary.project_files,
+        )
+        members.append(replace(member, release=release))
+    return tuple(members)
+
+
+def earlier_spec(state: ClusterState, project: Project) -> tuple[ProjectSpec, dict[str, Deployment]]:
+    """Return what to apply, and by service what it ran. Raises ``PlanInvalid``."""
+    if not project.earlier:
+        raise PlanInvalid(f"no earlier release of project {project.name} is known")
+    accepted, members, releases = model.load("ecs").operations["RegisterTaskDefinition"].input.members, [], {}
+    for member in project.earlier:
+        at = state.definition(member.release.task_definition) if member.release else None
+        if at is None or member.release is None:
+            raise PlanInvalid(f"the earlier task definition of service {member.service} was deleted")
+        fields = at.record.to_map()
+        definition = {
+            name: str(it) if name in ("cpu", "memory") else it
+            for name, it in fields.items()
+            if name in accepted
+        }
+        try:
+            settings = Member.from_map(json.loads(member.settings))
+        except ValueError:
+            raise PlanInvalid(f"the earlier settings of service {member.service} cannot be read") from None
+        members.append(replace(settings, definition=definition, files=member.release.project_files))
+        releases[member.service] = member.release
+    return ProjectSpec(name=project.name, members=tuple(members)), releases

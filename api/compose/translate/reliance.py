@@ -1,0 +1,80 @@
+"""What a file relies on without saying so: fixed addresses, and one engine for all. PURE."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from api.compose.translate.draft import Draft, Drafts
+from api.files.shape import Unfit
+from cluster.syntax.networks import TRAEFIK_NETWORK
+
+_ROUTED_LABELS, _ROUTED_VARIABLE = ("traefik.", "caddy"), "VIRTUAL_HOST"
+"""By which Traefik, caddy-docker-proxy and nginx-proxy find the containers that they send requests to."""
+_TRAEFIK_DEFAULT = "--providers.docker.network="
+
+
+def refuse_used_addresses(model: Mapping[str, Any]) -> None:
+    """Raise ``Unfit`` if a service names a fixed address or a subnet of the file: none will have it."""
+    services = model.get("services") or {}
+    fixed = {
+        text: place
+        for name, service in services.items()
+        for place, text in _texts(service.get("networks"), f"services.{name}.networks")
+        if place.endswith("_address") and not place.endswith("mac_address")
+    }
+    ranges = _texts(model.get("networks"), "networks")
+    fixed |= {text: place for place, text in ranges if place.endswith((".subnet", ".gateway", ".ip_range"))}
+    for name, service in services.items() if fixed else ():
+        others = {key: value for key, value in service.items() if key != "networks"}
+        for place, text in _texts(others, f"services.{name}"):
+            for address in (it for it in fixed if it and it in text):
+                if re.search(rf"(?<![\w.]){re.escape(address)}(?!\w|\.\d)", text):
+                    raise Unfit(
+                        f"{fixed[address]}: not supported, and {place} relies on {address}: addresses are"
+                        " assigned when a task starts, so use the service's name"
+                    )
+
+
+def _texts(value: Any, place: str) -> Iterator[tuple[str, str]]:
+    if isinstance(value, str):
+        yield place, value
+    elif isinstance(value, Mapping):
+        for key, inner in value.items():
+            yield from _texts(inner, f"{place}.{key}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _texts(inner, place)
+
+
+def behind_proxy(drafts: Drafts) -> set[str]:
+    """Return a proxy that finds containers at its engine, and their services: they need one machine.
+
+    Each of them is also told the network that Traefik would prefer, so that its agent can translate the name.
+    """
+    proxies = [draft for draft in drafts.values() if _has_engine(draft)]
+    routed = [draft for draft in drafts.values() if _is_routed(draft)] if proxies else []
+    words = (word for proxy in proxies for word in proxy.container.get("command", ()))
+    for network in (
+        word.removeprefix(_TRAEFIK_DEFAULT) for word in words if word.startswith(_TRAEFIK_DEFAULT)
+    ):
+        for draft in routed:
+            draft.container.setdefault("dockerLabels", {}).setdefault(TRAEFIK_NETWORK, network)
+    is_everywhere = any(proxy.is_global for proxy in proxies)
+    return (
+        set() if is_everywhere or not routed else {it.name for it in (*proxies, *routed) if not it.is_global}
+    )
+
+
+def _has_engine(draft: Draft) -> bool:
+    paths = (volume.get("host", {}).get("sourcePath", "") for volume in draft.volumes.values())
+    return not draft.is_process and any(path.endswith("/docker.sock") for path in paths)
+
+
+def _is_routed(draft: Draft) -> bool:
+    labels = draft.container.get("dockerLabels", {})
+    if labels.get("traefik.enable") == "false":
+        return False
+    has_variable = any(it["name"] == _ROUTED_VARIABLE for it in draft.container.get("environment", ()))
+    return has_variable or any(name.startswith(_ROUTED_LABELS) for name in labels)

@@ -1,0 +1,75 @@
+"""UpdateService with something that it has no parameter for, under that call's permissions and checks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from api.auth.policy.needs import Need
+from api.core.calls import Call
+from api.ecs.balancing import following
+from api.ecs.rights import RIGHTS, checking_logs
+from api.ecs.services import Amend, update_service
+from cluster.deployments import steering
+from cluster.deployments.revisions import resumed, with_primary
+from cluster.records import Deployment, Service
+from cluster.state import ServiceView
+
+UPDATE = "UpdateService"
+Require = Callable[[Iterable[Need]], Awaitable[None]]
+
+
+async def update_amended(
+    call: Call[Any], view: ServiceView, params: Mapping[str, Any], amend: Amend, require: Require
+) -> None:
+    call = replace(call, operation=UPDATE, params={**params, "cluster": view.cluster, "service": view.name})
+    await require(RIGHTS[UPDATE](call))
+    await checking_logs(partial(update_service, amend=amend))(call)
+
+
+async def redeploy(call: Call[Any], view: ServiceView, release: Deployment, require: Require) -> None:
+    """Deploy what an earlier deployment ran: its digests, not its tags.
+
+    If that still runs beside a staged release, it only gets its requests back.
+    """
+    if any(it.id == release.id for it in view.service.deployments) and steering.give_up(view, call.now()):
+        await require(
+            RIGHTS[UPDATE](
+                replace(call, operation=UPDATE, params={"cluster": view.cluster, "service": view.name})
+            )
+        )
+        await call.commit(
+            lambda state: steering.give_up(state.service(view.cluster, view.name) or view, call.now())
+        )
+        return
+
+    def amend(_before: Service, new: Service) -> Service:
+        return resumed(call.state, view, as_release(new, release))
+
+    await update_amended(call, view, to_redeploy(call, view, release), amend, require)
+
+
+def to_redeploy(call: Call[Any], view: ServiceView, release: Deployment) -> dict[str, Any]:
+    """Return the parameters of UpdateService."""
+    params: dict[str, Any] = {"taskDefinition": release.task_definition, "forceNewDeployment": True}
+    entries, at = view.service.load_balancers, call.state.definition(release.task_definition)
+    if at is not None and (moved := following(entries, at.record)) != entries:
+        params["loadBalancers"] = [entry.to_map() for entry in moved]
+    return params
+
+
+def as_release(service: Service, release: Deployment) -> Service:
+    return with_primary(
+        service, image_digests=release.image_digests, project_files=release.project_files, staging=None
+    )
+
+
+def with_digests(digests: Mapping[str, str], before: Service, new: Service) -> Service:
+    """An ``Amend`` for a change that is not meant as an upgrade."""
+    return with_primary(new, image_digests=digests) if is_deployed(before, new) else new
+
+
+def is_deployed(before: Service, new: Service) -> bool:
+    return new.primary is not None and (before.primary is None or before.primary.id != new.primary.id)

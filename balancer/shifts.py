@@ -1,0 +1,44 @@
+"""What a balancer reports of staged releases: the share that it gives each, and the errors since. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from balancer.counts import Counts
+from cluster.network.shifts import Split
+from cluster.records.staging import Shift
+
+
+class Shifts:
+    def __init__(self) -> None:
+        self.served: Sequence[Split] = ()
+        """Those of the configuration that HAProxy runs."""
+        self._began: dict[tuple[str, str], Counts] = {}
+        """By deployment and group, the totals from which it counts."""
+
+    def report(self, totals: Mapping[str, Counts]) -> dict[str, Shift]:
+        """Return them by deployment. ``totals``: by group."""
+        began, counted, reports = {}, dict[tuple[str, bool], Counts](), {}
+        for split in (split for split in self.served if split.deployment):
+            for group, is_new in ((split.group, False), (split.alternate, True)):
+                key, total = (split.deployment, group), totals.get(group, Counts())
+                if key not in began:
+                    # What only testers have sent it does not count.
+                    began[key] = total if is_new and not split.share else self._began.get(key, total)
+                    before = counted.get((split.deployment, is_new), Counts())
+                    counted[split.deployment, is_new] = before.plus(total.since(began[key]))
+            old, new = (counted.get((split.deployment, is_new), Counts()) for is_new in (False, True))
+            reports[split.deployment] = Shift(
+                share=split.share,
+                is_tested=split.is_tested,
+                new_requests=max(new.requests, _errors(new)),
+                new_errors=_errors(new),
+                old_requests=max(old.requests, _errors(old)),
+                old_errors=_errors(old),
+            )
+        self._began = began
+        return reports
+
+
+def _errors(counts: Counts) -> int:
+    return counts.target_5xx + counts.own_5xx

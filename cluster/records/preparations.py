@@ -1,0 +1,38 @@
+"""What a machine is asked to have before a service's old task is stopped, and how far it is. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from cluster.codec import Record, empty_map
+from cluster.records.tasks import Task
+
+PREPARES = "synod.prepares"
+"""The attribute of an instance whose agent does that, and mounts the files that travel with a project."""
+NOT_PREPARED = "No task was stopped, because a new one could not start"
+"""Begins ``DeploymentRollout.last_failure`` if a preparation has failed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preparation(Record):
+    """The service scheduler writes it, and deletes it together with the agent's answer."""
+
+    task: Task
+    """As it would be placed. It claims nothing, and is never started."""
+    pulls: bool = False
+    """Whether the registry must be asked, whatever the agent's ``--pull``."""
+    stops: tuple[str, ...] = ()
+    """The ids of the containers of Docker Compose that are to be stopped for good, once all else is ready."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Prepared(Record):
+    """Neither ready nor failed: ``progress`` says what the agent is doing."""
+
+    asked: int
+    """The revision of the ``Preparation``."""
+    is_ready: bool = False
+    failure: str = ""
+    progress: str = ""
+    image_digests: Mapping[str, str] = empty_map()

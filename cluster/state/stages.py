@@ -1,0 +1,89 @@
+"""The steps of a blue/green, canary or linear release, and at which one it is. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from cluster.records import Deployment, DeploymentRollout, RolloutState
+from cluster.records.staging import WHOLE, Pause, Position, Stage, Staging
+from cluster.state.views import ServiceView
+
+_ORDER = list(Stage)
+
+
+class Step(NamedTuple):
+    stage: Stage
+    share: int = 0
+    """Of the requests."""
+    wait_s: float | None = 0.0
+    """None: until it is promoted."""
+    pause: Pause | None = None
+
+    @property
+    def has_tasks(self) -> bool:
+        return _ORDER.index(self.stage) >= _ORDER.index(Stage.SCALE_UP)
+
+    @property
+    def is_tested(self) -> bool:
+        """Whether the test listener sends to it."""
+        return _ORDER.index(self.stage) >= _ORDER.index(Stage.TEST_TRAFFIC_SHIFT)
+
+
+def steps_of(staging: Staging) -> list[Step]:
+    def pauses(stage: Stage, share: int = 0) -> Iterator[Step]:
+        return (Step(stage, share, it.timeout_s, it) for it in staging.pauses if it.stage is stage)
+
+    steps = [*pauses(Stage.RECONCILE_SERVICE), *pauses(Stage.PRE_SCALE_UP), Step(Stage.SCALE_UP)]
+    steps += [*pauses(Stage.POST_SCALE_UP), Step(Stage.TEST_TRAFFIC_SHIFT)]
+    steps += [*pauses(Stage.TEST_TRAFFIC_SHIFT), *pauses(Stage.POST_TEST_TRAFFIC_SHIFT)]
+    shift = Stage.PRODUCTION_TRAFFIC_SHIFT
+    for before, share in zip((0, *staging.shares), (*staging.shares, WHOLE), strict=True):
+        steps += [
+            *pauses(Stage.PRE_PRODUCTION_TRAFFIC_SHIFT, before),
+            Step(shift, share),
+            *pauses(shift, share),
+        ]
+        steps += [Step(shift, share, staging.step_s)] * (share < WHOLE)
+    steps += pauses(Stage.POST_PRODUCTION_TRAFFIC_SHIFT, WHOLE)
+    return [*steps, Step(Stage.BAKE_TIME, WHOLE, staging.bake_s), Step(Stage.CLEAN_UP, WHOLE)]
+
+
+def position_of(known: DeploymentRollout | None) -> Position:
+    return (known and known.position) or Position()
+
+
+def step_of(deployment: Deployment | None, known: DeploymentRollout | None) -> Step | None:
+    """Return the step at which a deployment is; None unless it is staged, and in progress."""
+    is_over = known is not None and known.rollout_state is not RolloutState.IN_PROGRESS
+    if deployment is None or deployment.staging is None or is_over:
+        return None
+    steps = steps_of(deployment.staging)
+    return steps[max(0, min(position_of(known).step, len(steps) - 1))]
+
+
+def present_step(view: ServiceView) -> Step | None:
+    primary = view.service.primary
+    return step_of(primary, view.rollout.deployment(primary.id)) if primary else None
+
+
+def is_apart(deployment: Deployment, known: DeploymentRollout | None) -> bool:
+    """Say whether a deployment's tasks get only the requests that are shifted to them."""
+    is_complete = known is not None and known.rollout_state is RolloutState.COMPLETED
+    return deployment.staging is not None and not (is_complete or position_of(known).is_cleaning_up)
+
+
+def awaits_person(view: ServiceView) -> str:
+    """Return what a staged release waits to be told; "" if nothing."""
+    step, primary = present_step(view), view.service.primary
+    if step is None or primary is None or not (step.pause or step.wait_s is None):
+        return ""
+    position = position_of(view.rollout.deployment(primary.id))
+    if position.is_promoted or position.is_continued:
+        return ""
+    paused = f"paused at {step.stage}; " if step.pause else ""
+    return f"{paused}{shared(step)}; `synod service promote {view.name}`, or `rollback`"
+
+
+def shared(step: Step) -> str:
+    return f"the new release gets {step.share / 10:g}% of the requests"

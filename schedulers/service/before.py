@@ -1,0 +1,65 @@
+"""The command before a release, such as a migration: a job, which must succeed before a task starts. PURE.
+
+Its id follows from the deployment's, so it is submitted once. It runs the very image that the tasks will.
+"""
+
+from __future__ import annotations
+
+from cluster.offers.jobs import submit_job
+from cluster.records import QueuedRun
+from cluster.records.jobs import Job, JobState, Step
+from cluster.status.lifecycle import job_before
+from schedulers.service import events
+from schedulers.service.making import Making
+from schedulers.service.preparing import is_resolved
+from schedulers.service.rollout import COMMAND_FAILED
+
+STEP = "before"
+
+
+def judge(making: Making) -> None:
+    """Take note of how the primary's command has ended."""
+    progress, primary = making.progress, making.progress.primary
+    view = making.state.job(making.cluster, job_before(making.name, primary)) if primary.before else None
+    if view is None or not view.state.has_ended or progress.stalled:
+        return
+    if view.state is JobState.SUCCEEDED:
+        progress.change_primary(before="")
+    else:
+        progress.give_up(f"{COMMAND_FAILED}: `synod job logs {view.id}` shows its output.")
+
+
+def run(making: Making) -> None:
+    """Hold the primary back for its command; submit that when nothing else does."""
+    service, primary, state = making.service, making.progress.primary, making.state
+    if not primary.before or making.progress.stalled:
+        return
+    job_id, source = job_before(making.name, primary), f"service/{making.name}"
+    # That of a release which this one has replaced ends first: a migration must not be cut short.
+    making.awaited_jobs = [*state.unfinished_jobs_from(making.cluster, source)]
+    if not (making.is_held() or making.awaited_jobs) and is_resolved(making):
+        network = primary.extra.get("networkConfiguration")
+        queued = QueuedRun(
+            task_definition=primary.before,
+            count=1,
+            placement_constraints=tuple(it for it in service.placement_constraints if it.expression),
+            capacity_provider_strategy=service.capacity_provider_strategy,
+            launch_type=service.launch_type,
+            network_configuration=network if isinstance(network, dict) else {},
+            membership=primary.membership,
+            image_digests=primary.image_digests,
+            project_files=primary.project_files,
+            team=service.team,
+            confined=service.confined,
+        )
+        steps = (Step(name=STEP, run=queued, preemptible=False),)
+        job = Job(
+            name=job_id.rpartition("-")[0],
+            steps=steps,
+            team=service.team,
+            submitted_at=making.now,
+            source=source,
+        )
+        making.jobs.append(submit_job(making.cluster, job_id, job))
+        making.progress.tell(events.of_deployment(making.name, primary.id, f"runs job {job_id} first"))
+    making.awaits = True

@@ -1,0 +1,162 @@
+"""Prepare, then stop: a task makes room only when the machine has what its successor needs. PURE.
+
+A preparation that fails counts as a failed task, so it backs off and trips the circuit breaker, while the old
+tasks run on. The same step decides whether a tag has moved, and when Docker Compose's containers stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from cluster.containers.runtimes import PROCESS, runtime_for, runtimes_of
+from cluster.deployments.projects import is_active, services_of
+from cluster.fit.feasible import Judge, need_of_service
+from cluster.kinds import Kind
+from cluster.query import QueryInvalid
+from cluster.records import TaskDefinition
+from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation
+from cluster.secrets.references import needs
+from cluster.state import ClusterState, ServiceView
+from cluster.status.preparations import preparations_of
+from journal.offers import Delete, Mutation, Put
+from schedulers.service import events, placing
+from schedulers.service.making import Making, definition_of, new_task
+from schedulers.service.rolling import Member, Phase
+from schedulers.service.rollout import Progress
+
+
+def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> dict[str, bool]:
+    """Count the failures and record the digests. Return by instance whether the others are ready."""
+    asked, primary = {}, progress.primary.id
+    for instance, _, answer in preparations_of(state, view):
+        if answer.failure:
+            progress.failed_tasks(primary, 1, f"{NOT_PREPARED}: {answer.failure}")
+        else:
+            asked[instance] = answer.is_ready
+            if answer.image_digests and progress.current.pins_images:
+                progress.pin(primary, answer.image_digests)
+    return asked
+
+
+def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[Member]) -> list[Member]:
+    """Return which of the ``chosen`` may stop now. ``spare``: those that nothing has to replace."""
+    definition, primary = definition_of(making, making.progress.primary), making.progress.primary.id
+
+    def may_stop(member: Member) -> bool:
+        serves = member.is_running and member.phase is not Phase.UNHEALTHY
+        if definition is None or not serves or member.deployment == primary or member in spare:
+            return True
+        instance = _successor_on(making, definition, member.instance)
+        return not (instance and _needs_preparing(making, definition, instance)) or _ask(making, instance)
+
+    return list(filter(may_stop, chosen))
+
+
+def _successor_on(making: Making, definition: TaskDefinition, instance: str) -> str:
+    """Return where the task goes that follows one on an instance: mostly there. "": nowhere at present."""
+    try:
+        judge = Judge(making.state, need_of_service(making.service, definition))
+    except QueryInvalid:
+        return ""
+    for candidate in (instance, *making.asked):
+        view = making.state.instance(making.cluster, candidate)
+        if view is not None and view.connected and (judge.looks_at_tasks or judge.belongs(view) is None):
+            return candidate
+    where = making.state, making.cluster, making.service, definition
+    return "".join(placing.choose(*where, 1, making.rng, {}, making.now).instances)
+
+
+def _needs_preparing(making: Making, definition: TaskDefinition, instance: str) -> bool:
+    view = making.state.instance(making.cluster, instance)
+    if view is None or PREPARES not in view.attributes:
+        return False
+    has_files = any(container.environment_files for container in definition.container_definitions)
+    is_container = runtime_for(definition, runtimes_of(view.attributes)) != PROCESS
+    return is_container or has_files or any(needs(definition))
+
+
+def _ask(making: Making, instance: str, stops: tuple[str, ...] = ()) -> bool:
+    """Have an instance prepare; say whether it is ready. ``stops``: in place of what it was asked before."""
+    primary, known = making.progress.primary, making.progress.current
+    definition = definition_of(making, primary)
+    if definition is None:
+        return False
+    if instance in making.asked and not stops:
+        making.preparations.setdefault(instance, None)
+        return making.asked[instance]
+    # The first one alone, or two machines could resolve a moving tag differently.
+    is_resolved = primary.image_digests or known.was_running or any(making.asked.values())
+    if is_resolved or not (making.asked.keys() | making.preparations.keys()) - {instance}:
+        task = new_task(making, primary, definition, instance, alone=False).task
+        making.preparations[instance] = Preparation(task=task, pulls=bool(primary.refreshes), stops=stops)
+    return False
+
+
+def look_for_newer_images(making: Making) -> None:
+    """Hold a deployment that only ``refreshes`` another back; drop it if its tags have not moved."""
+    progress, primary = making.progress, making.progress.primary
+    if not primary.refreshes:
+        return
+    if making.is_held() or not is_resolved(making):
+        making.awaits = True
+    elif any(
+        it.id == primary.refreshes and it.release == primary.release for it in making.service.deployments
+    ):
+        making.preparations.clear()
+        making.asked.clear()
+        progress.withdraw_primary()
+    else:
+        if primary.image_digests:
+            progress.tell(events.newer_images(making.name, primary.image_digests))
+        progress.change_primary(refreshes="")
+
+
+def is_resolved(making: Making) -> bool:
+    """Have one machine prepare for the primary; say whether its digests are known now, if it has any."""
+    if (definition := definition_of(making, making.progress.primary)) is None:
+        return True
+    running = (member.instance for member in making.tasks.members if member.is_running)
+    instance = _successor_on(making, definition, min(making.asked or running, default=""))
+    return not (instance and _needs_preparing(making, definition, instance)) or _ask(making, instance)
+
+
+def take_over(making: Making) -> None:
+    """Hold a service back until Docker Compose's containers have stopped.
+
+    They stop when their machine is ready for every service of the project, so that a mistake in one leaves
+    the whole project with Compose.
+    """
+    if (takeover := making.service.takes_over) is None:
+        return
+    instance, progress = takeover.instance, making.progress
+    if not (making.backs_off(progress.primary) or progress.stalled) and _ask(making, instance):
+        members = services_of(making.state, making.cluster, making.service.project)
+        has_stopped = any(it.request.stops for it in preparations_of(making.state, making.before))
+        if has_stopped or all(_is_ready(making.state, view) for view in members if is_active(view)):
+            if has_stopped or not takeover.containers:
+                progress.service = replace(making.service, takes_over=None)
+                progress.tell(events.taken_over(making.name, instance))
+                return
+            _ask(making, instance, takeover.containers)
+    making.awaits = True
+
+
+def _is_ready(state: ClusterState, view: ServiceView) -> bool:
+    asked = preparations_of(state, view)
+    return view.service.takes_over is None or any(it.answer.is_ready or it.request.stops for it in asked)
+
+
+def changes(making: Making) -> Iterator[Mutation]:
+    """Yield what a step does to the requests. One stays until the task that it was for is placed."""
+    if making.service.deployments:
+        staying = sum(member.active for member in making.tasks.members) - len(making.stops)
+        if staying + len(making.starts) < making.progress.wanted:
+            making.preparations = dict.fromkeys(making.prepared) | making.preparations
+    making.progress.preparing = tuple(sorted(making.preparations))
+    for instance in sorted({*making.before.rollout.preparing, *making.preparations}):
+        names = making.cluster, instance, making.name
+        if instance not in making.preparations:
+            yield from (Delete(kind.key(*names)) for kind in (Kind.PREPARATION, Kind.PREPARED))
+        elif (request := making.preparations[instance]) is not None:
+            yield Put(Kind.PREPARATION.key(*names), request.pack())

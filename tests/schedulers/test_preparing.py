@@ -1,0 +1,177 @@
+"""No running task makes room before its successor's machine has said that it is ready."""
+
+from dataclasses import replace
+
+import pytest
+
+from cluster import offers
+from cluster.kinds import Kind
+from cluster.records import RolloutState
+from cluster.records.preparations import NOT_PREPARED, PREPARES, Prepared
+from cluster.records.services import Takeover
+from cluster.status.preparations import preparing
+from journal.offers import Offer, Put
+from tests.schedulers.service_world import CLUSTER, ServiceWorld
+
+OLD, NEW = "sha256:old", "sha256:new"
+READY = {"is_ready": True, "image_digests": {"main": NEW}}
+
+
+def running(desired=1, seed=0, instances=3, **options):
+    world = ServiceWorld(seed, copies=2)
+    world.attributes, world.pulled = {PREPARES: ""}, lambda task: task.task.image_digests.get("main", OLD)
+    for number in range(instances):
+        world.add_instance(f"i{number}")
+    world.create(
+        definition=world.define(image="app"), desired=desired, **{"minimum": 0, "maximum": 100, **options}
+    )
+    world.run_until(lambda: world.truth.service(CLUSTER, "web").rollout.steady, 120)
+    return world
+
+
+def requests(world):
+    return {names[1:]: at for names, at in world.truth.records_below(Kind.PREPARATION, CLUSTER)}
+
+
+def answer(world, services=("web",), **facts):
+    for (instance, service), at in requests(world).items():
+        key = Kind.PREPARED.key(CLUSTER, instance, service)
+        if service in services:
+            world.must(Offer((Put(key, Prepared(asked=at.revision, **facts).pack()),)))
+
+
+def keep_answering(world, **facts):
+    answer(world, **facts)
+    world.later(1.0, lambda: keep_answering(world, **facts))
+
+
+def change(world, name="web", **changes):
+    view = world.truth.service(CLUSTER, name)
+    world.must(
+        offers.change_service(CLUSTER, view.service, replace(view.service, **changes), view.desired.revision)
+    )
+
+
+def ids(world):
+    return {task.id for task in world.running()}
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_the_old_task_runs_until_its_machine_is_ready_and_the_new_one_starts_there(seed):
+    world = running(seed=seed)
+    [old] = world.running()
+    world.update(definition=world.define(image="app"))
+    world.run(60)
+    answer(world, progress="pulling app: 1 of 2 layers")
+    world.run(60)
+    assert ids(world) == {old.id} and "1 of 2 layers" in preparing(
+        world.truth, world.truth.service(CLUSTER, "web")
+    )
+    answer(world, **READY)
+    world.run_until(world.steady, 60)
+    [new] = world.running()
+    assert (new.instance, new.task.image_digests) == (old.instance, {"main": NEW})
+    assert not requests(world) and not world.truth.records_below(Kind.PREPARED, CLUSTER)
+
+
+@pytest.mark.parametrize("daemon", [False, True])
+def test_a_release_that_cannot_be_prepared_stops_nothing(daemon):
+    world = running(3, daemon=daemon)
+    before, deployment = ids(world), world.update(definition=world.define(image="app"))
+    keep_answering(world, failure="CannotPullContainerError: manifest unknown")
+    world.run(600)
+    known = world.truth.service(CLUSTER, "web").rollout.deployment(deployment)
+    assert ids(world) == before and 3 < known.failed_tasks < 40
+    assert known.last_failure == f"{NOT_PREPARED}: CannotPullContainerError: manifest unknown"
+
+
+def test_such_a_release_trips_the_circuit_breaker():
+    world = running(breaker=(True, True))
+    before, [first] = ids(world), world.service().deployments
+    world.update(definition=world.define(image="app"))
+    keep_answering(world, failure="no such secret")
+    world.run_until(lambda: world.service().primary.id == first.id and world.steady(), 120)
+    assert ids(world) == before and not requests(world)
+
+
+def test_one_machine_resolves_the_tag_for_all():
+    world = running(3, minimum=30)
+    world.update(definition=world.define(image="app"))
+    world.run(30)
+    assert len(requests(world)) == 1
+    answer(world, **READY)
+    world.run_until(lambda: len(requests(world)) > 1, 30)
+    assert [at.record.task.image_digests for at in requests(world).values()].count({"main": NEW}) == 1
+    keep_answering(world, **READY)
+    world.run_until(world.steady, 120)
+
+
+def test_what_is_replaced_already_needs_no_preparation():
+    world = running(2, minimum=100, maximum=200)
+    deployment = world.update(definition=world.define(image="app"))
+    world.run_until(lambda: world.state_of(deployment) is RolloutState.COMPLETED, 60)
+    assert not any(step.preparations for step in world.steps)
+
+
+@pytest.mark.parametrize("digest", [OLD, NEW])
+def test_a_refresh_replaces_tasks_only_if_the_tag_has_moved(digest):
+    world = running(minimum=100, maximum=200)
+    before, [first] = ids(world), world.service().deployments
+    change(world, deployments=(replace(first, id="again", image_digests={}, refreshes=first.id), first))
+    world.run(30)
+    assert ids(world) == before and [at.record.pulls for at in requests(world).values()] == [True]
+    answer(world, is_ready=True, image_digests={"main": digest})
+    world.run_until(world.steady, 60)
+    assert (ids(world) == before, world.service().primary.id == first.id) == (digest == OLD,) * 2
+    assert world.service().primary.image_digests == {"main": digest} and not requests(world)
+
+
+def taking_over():
+    world = ServiceWorld()
+    world.attributes = {PREPARES: ""}
+    for number in range(3):
+        world.add_instance(f"i{number}")
+    for name in ("web", "db"):
+        world.create(name, desired=1)
+        change(world, name, project="shop", takes_over=Takeover(instance="i1", containers=(f"old-{name}",)))
+    world.run(10)
+    return world
+
+
+def test_compose_is_stopped_when_all_services_are_ready_and_nothing_starts_before():
+    world = taking_over()
+
+    def stops():
+        return {id for at in requests(world).values() for id in at.record.stops}
+
+    answer(world, **READY)
+    answer(world, ["db"], failure="no such image")
+    world.run(30)
+    assert not stops() and not world.tasks() and not world.tasks("db")
+    answer(world, ["db"], **READY)
+    world.run(10)
+    assert stops() == {"old-web", "old-db"} and not world.tasks()
+    answer(world, ["web", "db"], **READY)
+    world.run_until(lambda: world.steady() and world.steady("db"), 60)
+    assert {task.instance for name in ("web", "db") for task in world.running(name)} == {"i1"}
+
+
+def test_a_deleted_service_leaves_no_request():
+    world = taking_over()
+    world.delete()
+    view = world.truth.service(CLUSTER, "db")
+    where = CLUSTER, view.service, view.desired.revision
+    world.must(offers.delete_service(*where, has_tasks=False, at=world.truth.revision))
+    world.run(10)
+    assert not requests(world)
+
+
+def test_a_project_waits_a_minute_at_most_between_attempts():
+    world = running()
+    change(world, project="shop")
+    world.doom = lambda _task: 1.0
+    world.update(definition=world.define(image="app"))
+    keep_answering(world, **READY)
+    world.run(1800)
+    rollout = world.truth.service(CLUSTER, "web").rollout.deployments[0]
+    assert rollout.failed_tasks > 20 and rollout.next_attempt_at <= world.now + 60

@@ -1,0 +1,257 @@
+"""A project moves in from Docker Compose, and is released, without harm to what runs. Under TLS."""
+
+import base64
+import json
+import subprocess
+from pathlib import Path
+
+import httpx
+import pytest
+
+from synod.local.balancers import balancer_plan
+from synod.local.state import free_ports
+from tests.dockerd import IMAGE, dockerd
+from tests.registry import registry
+from tests.support.waiting import until
+from tests.volumes.world import Site, local_cluster
+
+pytestmark = pytest.mark.system
+
+STAYS = "trap exit TERM; sleep 3600 & wait"
+
+
+class Shop(Site):
+    def docker(self, *words):
+        command = ["docker", "--host", f"unix://{self.engine.socket}", *words]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+    def compose_up(self, project, service, *options, script=""):
+        """Run a container as Docker Compose does."""
+        labels = {"project": project, "service": service, "oneoff": "False"}
+        words = [f"--label=com.docker.compose.{name}={value}" for name, value in labels.items()]
+        name = f"{project}-{service}-1"
+        self.docker("run", "-d", "--name", name, *words, *options, IMAGE, "sh", "-c", f"{script}\n{STAYS}")
+        until(lambda: name in self.synod("scan", "cluster/default/inventory/").out)
+
+    def applied(self, project, services, *options, **top):
+        services = {
+            name: {"image": IMAGE, "command": ["sh", "-c", STAYS], "restart": "always", **keys}
+            for name, keys in services.items()
+        }
+        Path("compose.yaml").write_text(json.dumps({"name": project, "services": services, **top}))
+        return self.synod("apply", *options)
+
+    def container(self, service):
+        self.until_steady(service)
+        [task] = self.must("service", "show", service, "--json").json["tasks"]
+        return self.docker("ps", "-q", "--no-trunc", "--filter", f"name=synod-{task}")
+
+    def read(self, service, *paths):
+        return self.docker("exec", self.container(service), "cat", *paths).split()
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with (
+        dockerd() as engine,
+        local_cluster(tmp_path_factory.mktemp("c"), [None, None, engine.socket], "require") as cluster,
+    ):
+        cluster.set_extra(*balancer_plan(cluster.folder))
+        cluster.start_extras()
+        yield cluster, engine
+
+
+@pytest.fixture
+def shop(running, synod, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_DIR", str(running[0].folder))
+    shop = Shop(running[0], synod)
+    shop.engine = running[1]
+    return shop
+
+
+def test_a_running_project_is_taken_over_with_its_data_or_left_alone(shop):
+    [port] = free_ports(1)
+    mounts = (
+        "-v",
+        "books_data:/data",
+        "-v",
+        "/own",
+        "-v",
+        "/of-image",
+        "-p",
+        f"{port}:80",
+        "--restart",
+        "always",
+    )
+    shop.compose_up("books", "db", *mounts, script="echo one | tee /data/rows > /own/rows")
+    shop.compose_up("books", "web")
+    shop.compose_up("books", "orphan")
+    db, top = {"volumes": ["data:/data", "/own"], "ports": [f"{port}:80"]}, {"volumes": {"data": {}}}
+
+    def outsiders():
+        return shop.docker("ps", "--filter", "name=^books-", "--format", "{{.Names}}").split()
+
+    refused = shop.applied("books", {"db": db, "web": {}}, **top)
+    assert refused.code and "books-db-1" in refused.err and "--take-over" in refused.err
+    typo = shop.applied(
+        "books",
+        {"db": db, "web": {"image": "127.0.0.1:1/x", "pull_policy": "never"}},
+        "--take-over",
+        "--wait",
+        **top,
+    )
+    assert typo.code == 1 and "is not on this machine" in typo.err and len(outsiders()) == 3, typo
+
+    done = shop.applied("books", {"db": db, "web": {"depends_on": ["db"]}}, "--take-over", "--wait", **top)
+    assert done.code == 0 and "keep running: books-orphan-1" in done.err, done
+    assert shop.read("books-db", "/data/rows", "/own/rows") == ["one", "one"]
+    assert outsiders() == ["books-orphan-1"]
+    assert shop.docker("inspect", "-f", "{{.HostConfig.RestartPolicy.Name}}", "books-db-1") == "no"
+    assert "nothing to change" in shop.synod("apply").out
+
+
+def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
+    with registry() as images:
+        images.push(volumes=("/data",))
+        labels = [
+            f"--label=com.docker.compose.{it}" for it in ("project=notes", "service=app", "oneoff=False")
+        ]
+        shop.docker("run", *labels, images.image("notes"), "sh", "-c", "echo row > /data/rows")
+        images.push("newer", volumes=("/data",))
+        shop.docker("pull", images.image("notes"))
+        until(
+            lambda: (
+                "is copied to volume"
+                in shop.applied("notes", {"app": {"image": images.image("notes")}}, "--dry-run").err
+            )
+        )
+        until(lambda: shop.synod("apply").code == 0)
+        assert shop.read("notes-app", "/data/rows") == ["row"]
+        image = shop.docker("inspect", "-f", "{{.Image}}", shop.container("notes-app"))
+        assert shop.docker("inspect", "-f", "{{.Author}}", image) == ""
+
+
+@pytest.mark.parametrize("source", ["shared", "host-path"])
+def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_path):
+    data = source if source == "shared" else str(tmp_path / "data")
+    shop.docker(
+        "run", "-d", "--name", source, "--restart", "always", "-v", f"{data}:/d", IMAGE, "sh", "-c", STAYS
+    )
+    shop.docker("stop", source)  # it would start again with its engine
+    top = {"volumes": {"shared": {"name": "shared"}}}
+    assert shop.applied(source, {"app": {"volumes": [f"{data}:/d"]}}, **top).code == 0
+    until(lambda: f"waits for container {source}" in shop.synod("service", "show", f"{source}-app").out)
+    shop.docker("update", "--restart", "no", source)
+    assert shop.container(f"{source}-app")
+
+
+def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
+    with registry() as images:
+        app = {"image": images.image("app")}
+        assert shop.applied("tags", {"app": app}).code == 0
+        first = shop.container("tags-app")
+        typo = shop.applied("tags", {"app": {"image": images.image("absent")}}, "--wait")
+        assert typo.code == 1 and "No task was stopped" in typo.err and "manifest unknown" in typo.err, typo
+        assert shop.applied("tags", {"app": app}, "--wait").code == 0
+        assert shop.synod("service", "update", "tags-app", "--image", images.image("absent")).code == 1
+        shop.must("service", "rollback", "tags-app")
+        assert shop.container("tags-app") == first
+
+        def author():
+            image = shop.docker("inspect", "-f", "{{.Image}}", shop.container("tags-app"))
+            return shop.docker("inspect", "-f", "{{.Author}}", image)
+
+        images.push("newer")
+        shop.docker("pull", app["image"])
+        assert shop.applied("tags", {"app": {**app, "environment": {"LEVEL": "2"}}}).code == 0
+        assert author() == ""
+        shop.must("service", "update", "tags-app", "--env", "LEVEL=3", "--detach")
+        assert author() == ""
+        app["environment"] = {"LEVEL": "3"}
+        assert shop.applied("tags", {"app": app}, "--pull").code == 0 and author() == "newer"
+        before = shop.container("tags-app")
+        assert shop.applied("tags", {"app": {**app, "pull_policy": "always"}}, "--wait").code == 0
+        assert shop.container("tags-app") == before
+
+
+def test_one_command_gives_the_cluster_a_login(shop):
+    with registry() as images:
+        images.authorization = "Basic " + base64.b64encode(b"ann:hush").decode()
+        failed = shop.synod(
+            "service", "create", "private", "--image", images.image("private"), "--stop-timeout", "1s"
+        )
+        assert failed.code == 1 and "synod secret login" in failed.err, failed
+        assert shop.synod("secret", "login", "registry", "-u", "ann", stdin="hush").code == 64
+        shop.must("secret", "login", f"127.0.0.1:{images.port}", "-u", "ann", stdin="hush\n")
+        shop.must("service", "restart", "private")
+        assert shop.container("private")
+
+
+def test_secrets_are_files_and_no_output_shows_one(shop, monkeypatch):
+    monkeypatch.setenv("FROM_SHELL", "hush-2")
+    app = {
+        "secrets": ["password", "other"],
+        "environment": {"DB_PASSWORD": "hush-3", "URL": "pg://a:hush-4@db"},
+    }
+    top = {"secrets": {"password": {"external": True}, "other": {"environment": "FROM_SHELL"}}}
+    assert "there is no secret password" in shop.applied("vault", {"app": app}, **top).err
+    shop.must("secret", "put", "password", "--value", "hush-1")
+    shown = shop.must("apply", "--dry-run"), shop.must("apply", "--json")
+    assert "hush" not in str(shown) and "pg://a:(hidden)@db" in shown[0].out
+    assert shop.read("vault-app", "/run/secrets/password", "/run/secrets/other") == ["hush-1hush-2"]
+    assert (
+        shop.applied("vault", {"app": {**app, "hostname": "next"}}, **top).code == 0
+    )  # it is prepared first
+    assert shop.read("vault-app", "/etc/hostname") == ["next"]
+
+
+def test_read_only_files_travel_and_come_back_with_a_rollback(shop, monkeypatch):
+    monkeypatch.setattr("synod.cli.apply_files.socket.gethostname", lambda: "laptop")
+    Path("pages").mkdir()
+    web = {"volumes": ["./app.conf:/etc/app.conf:ro", "./pages:/www:ro"]}
+
+    def release(text):
+        for file in (Path("app.conf"), Path("pages/index.html")):
+            file.write_text(f"{text}\n")
+        done = shop.applied("files", {"web": web})
+        for file in (Path("app.conf"), Path("pages/index.html")):
+            file.unlink()
+        return done
+
+    shop.must("instance", "drain", shop.instances[2])  # so that it has to fetch them from another
+    with monkeypatch.context() as patch:
+        patch.setattr("synod.cli.compose.apply_project", lambda *_, **__: ([], []))
+        release("one")
+    shop.must("instance", "activate", shop.instances[2])
+    assert "not copied" not in release("one").err
+    assert shop.read("files-web", "/etc/app.conf", "/www/index.html") == ["one", "one"]
+    assert shop.docker("exec", shop.container("files-web"), "stat", "-c", "%a", "/etc/app.conf") == "644"
+    assert "nothing to change" in release("one").out
+    assert "its files have changed" in release("two").out
+    assert shop.read("files-web", "/etc/app.conf") == ["two"]
+    shop.must("service", "rollback", "files-web")
+    assert shop.read("files-web", "/etc/app.conf") == ["one"]
+
+    monkeypatch.setattr("synod.cli.apply_files._has_content", lambda _path: True)
+    failed = shop.applied("files", {"web": {"volumes": ["./gone:/etc/app.conf"]}}, "--wait")
+    assert failed.code == 1 and "gone is not on this machine" in failed.err, failed
+
+
+def test_exposing_stops_nothing_and_a_dropped_service_loses_its_routes(shop):
+    [port] = free_ports(1)
+    script = f"until [ -e /go ]; do sleep 0.1; done; echo up > /tmp/index.html; httpd -h /tmp; {STAYS}"
+    assert (
+        shop.applied("slow", {"web": {"command": ["sh", "-c", script], "ports": ["80"]}, "db": {}}).code == 0
+    )
+    first = shop.container("slow-web")
+    shop.must("expose", "slow-web", "--port", str(port), "--host", "shop.example")
+    assert shop.service("slow-web")["healthCheckGracePeriodSeconds"] == 600
+    shop.docker("exec", first, "touch", "/go")
+    shop.must("expose", "slow-web", "--port", str(port), "--host", "shop.example", "--wait")
+    answer = httpx.get(f"http://127.0.0.1:{port}", headers={"Host": "shop.example"}, trust_env=False)
+    assert answer.text == "up\n" and shop.container("slow-web") == first
+    assert "nothing to change" in shop.synod("apply").out
+
+    assert shop.applied("slow", {"db": {}}).code == 0
+    assert not shop.must("lb", "list", "--json").json["routes"]
