@@ -34,7 +34,7 @@ from cluster.autoscaling.alarms import AlarmView, AnyView, CompositeView
 from cluster.autoscaling.composites import with_descendants
 from cluster.autoscaling.scaling import policy_at, policy_in, scaled
 from cluster.kinds import Kind
-from cluster.records.alarms import Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue
+from cluster.records.alarms import BUILT_IN, Alarm, AlarmState, BaseAlarm, CompositeAlarm, StateValue
 from cluster.state import ClusterState
 from cluster.update import SetAside
 from journal.offers import Offer, prefix_range
@@ -81,6 +81,8 @@ async def put_composite_alarm(call: Call[Arns]) -> None:
 
 
 def _put(call: Call[Arns], given: BaseAlarm, state: ClusterState) -> Offer:
+    if given.name.startswith(BUILT_IN):
+        raise refused(f"Names that begin with {BUILT_IN} are reserved for built-in alarms.")
     owner, old = call.api.teams.owner, _find(state, given.name)
     new = replace(tags.tagged(given, call.params), team=owner(given.name), updated_at=call.now())
     if old and type(old.alarm) is not type(new):
@@ -91,7 +93,8 @@ def _put(call: Call[Arns], given: BaseAlarm, state: ClusterState) -> Offer:
     kind, most = (
         (Kind.ALARM, ALARMS_MAX) if isinstance(new, Alarm) else (Kind.COMPOSITE_ALARM, COMPOSITES_MAX)
     )
-    owners = (owner(at.record.name) for at in state.records(kind).values())
+    names = (at.record.name for at in state.records(kind).values())
+    owners = (owner(name) for name in names if not name.startswith(BUILT_IN))
     if why := share_refusal(new.team, owners, most, f"{kind.value}s"):
         raise ApiError("LimitExceeded", why)
     return alarms.put(None, new)._replace(ranges=(prefix_range(kind.key()),), at=state.revision)

@@ -1,4 +1,4 @@
-"""What every page shows when something is wrong with the control plane itself."""
+"""What every page shows: what is wrong with the control plane itself, and built-in alarms."""
 
 from __future__ import annotations
 
@@ -6,10 +6,14 @@ import math
 
 import trio
 
+from api.auth.policy.needs import Need
+from api.aws.arns import Arns
 from api.console.nodes import ASK_TIMEOUT_S
 from api.console.rows import Json
 from api.console.viewer import JOURNAL
 from api.core.routes import Visit
+from api.stream.alarms import alarm_arn
+from cluster.autoscaling.alarms import composites
 from cluster.status.processes import warnings
 from journal.client import Journal
 from journal.status import Alarm, NodeStatus
@@ -36,4 +40,15 @@ class Alerts:
             statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
             self._warnings = list(warnings(statuses, visit.api.wall()))
         shown = ("no_scheduler", "clock", "controller") if visit.may(JOURNAL) else ("no_scheduler",)
-        return {"warnings": [warning.text for warning in self._warnings if warning.name in shown]}
+        texts = [warning.text for warning in self._warnings if warning.name in shown]
+        return {"warnings": [*texts, *_built_in(visit)]}
+
+
+def _built_in(visit: Visit) -> list[str]:
+    """Return the reasons of the raised built-in alarms that the visitor may describe."""
+    arns = visit.api.arns(Arns)
+    return sorted(
+        alarm.raised_for
+        for alarm in (view.alarm for view in composites(visit.api.live.state))
+        if alarm.raised_for and visit.may(Need("cloudwatch:DescribeAlarms", alarm_arn(arns, alarm.name)))
+    )

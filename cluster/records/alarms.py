@@ -12,6 +12,8 @@ from cluster.records.metrics import Metric, MetricQuery
 
 PERIOD_MIN_S = 10
 EVALUATION_PERIODS_MAX = 1_440
+BUILT_IN = "synod:"
+"""Begins the names of the alarms that Synod raises itself: see ``cluster.autoscaling.built_in``."""
 
 
 class StateValue(StrEnum):
@@ -68,6 +70,11 @@ class CompositeAlarm(BaseAlarm):
     @property
     def children(self) -> tuple[str, ...]:
         return parse(self.rule).children
+
+    @property
+    def raised_for(self) -> str:
+        """The reason, if it is a built-in alarm that is raised; else empty."""
+        return (self.description or "") if self.name.startswith(BUILT_IN) and self.rule == "TRUE" else ""
 
     def problem(self) -> str | None:
         try:

@@ -1,4 +1,4 @@
-"""Finds the agents that are disconnected or not ready, and the balancers that report errors.
+"""Finds the agents that are disconnected or not ready, the balancers that report errors, and built-in alarms.
 
 ``synod status`` must start quickly, so this asks one node by blocking calls instead of the client, and
 imports the records only where there is something to report.
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 CLUSTERS, ALIVE, INSTANCE = b"cluster/", b"alive/", b"instance/"
 BALANCERS, LISTENERS = b"balancer/process/", b"balancer/listener/"
+COMPOSITE_ALARMS = b"alarm/composite/"
 """As ``cluster.keys`` has them, which is too slow to import."""
 PAGE_KEYS = 256
 SHOWN_MAX = 10
@@ -53,9 +54,23 @@ def scan_at(endpoint: str, cluster: str, timeout_s: float, access: Access | None
 
 
 def troubles(scan: Scan) -> list[Alarm]:
-    """Return a warning for each agent and balancer that is not well. No task is read."""
+    """Return a warning for each agent and balancer that is not well, and each raised built-in alarm.
+
+    No task is read.
+    """
     of_agents = (alarm for prefix in _clusters(scan) for alarm in _of_agents(scan, prefix))
-    return [*of_agents, *_of_balancers(scan)]
+    return [*of_agents, *_of_balancers(scan), *_built_in(scan)]
+
+
+def _built_in(scan: Scan) -> list[Alarm]:
+    values = [value for _, value in _records(scan, COMPOSITE_ALARMS, True) if _field(value, "rule") == "TRUE"]
+    if not values:
+        return []
+    from cluster.records.alarms import CompositeAlarm
+    from cluster.records.events import readable
+
+    alarms = filter(None, (readable(CompositeAlarm, value) for value in values))
+    return sorted(Alarm(alarm.name, alarm.raised_for) for alarm in alarms if alarm.raised_for)
 
 
 def _clusters(scan: Scan) -> list[bytes]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from cluster.records.alarms import BUILT_IN
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.options import examples
@@ -29,7 +30,9 @@ def list_alarms(target: AnyTarget) -> None:
 
 
 def _cells(row: Json) -> tuple[object, ...]:
-    if "rule" in row:
+    if row["name"].startswith(BUILT_IN):
+        condition, periods = shortened(row["reason"]), "-"
+    elif "rule" in row:
         condition, periods = shortened(" ".join(row["rule"].split())), "-"
     else:
         condition = f"{shortened(row['metric'])} {row['comparison']} {row['threshold']:g}"

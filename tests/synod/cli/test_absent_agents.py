@@ -10,6 +10,7 @@ import pytest
 from api.console import rows
 from cluster import keys
 from cluster.records import Alive, BalancerProcess, Cluster, ContainerInstance, InstanceStatus
+from cluster.records.alarms import CompositeAlarm
 from cluster.state import At, InstanceView
 from cluster.status.health import Health, State
 from journal import sync
@@ -142,3 +143,20 @@ def test_its_prefixes_are_those_of_the_keys() -> None:
     assert keys.instance("c", "i") == absent_agents.CLUSTERS + b"c/" + absent_agents.INSTANCE + b"i"
     assert keys.Kind.BALANCER_PROCESS.key("p") == absent_agents.BALANCERS + b"p"
     assert keys.Kind.LISTENER.key("l") == absent_agents.LISTENERS + b"l"
+
+
+def test_status_and_the_list_show_the_reason_of_a_raised_built_in_alarm(
+    cluster: LocalCluster, synod: Synod
+) -> None:
+    here = ("--dir", str(cluster.folder), "--timeout", "60")
+    rules = {"synod:raised": "TRUE", "synod:cleared": "FALSE", "users": "TRUE"}
+    with sync.connect(cluster.endpoints) as journal:
+        for name, rule in rules.items():
+            alarm = CompositeAlarm(name=name, rule=rule, description=f"about {name}")
+            journal.put(keys.Kind.COMPOSITE_ALARM.key(name), alarm.pack())
+        warnings = [line for line in synod("status", *here).err.splitlines() if "about" in line]
+        listed = synod("alarm", "list", *here).out
+        for name in rules:
+            journal.delete(keys.Kind.COMPOSITE_ALARM.key(name))
+    assert warnings == ["warning: about synod:raised"]
+    assert "synod:raised" in listed and "FALSE" not in listed
