@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 from agent.decide.model import LocalTask
-from agent.host.job_directories import IN_CONTAINER, INPUTS, VARIABLES, create
+from agent.docker.failures import Failed
+from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, create
 
 
 def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path) -> dict[str, Any]:
-    """Return the body of a create call with the directories that its task has. Raises ``OSError``."""
+    """Return the body of a create call with the directories that its task has. Raises ``OSError``, ``Failed``."""
     paths = create(local, task_folder)
     if not paths:
         return config
+    if FILES in paths:
+        _require(PurePosixPath(config.get("WorkingDir") or "/"), Path(paths[FILES]))
     mounts = [
         {"Type": "bind", "Source": path, "Target": f"{IN_CONTAINER}/{name}", "ReadOnly": name == INPUTS}
         for name, path in paths.items()
@@ -24,3 +27,15 @@ def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path
         "Env": [*config["Env"], *(f"{VARIABLES[name]}={IN_CONTAINER}/{name}" for name in paths)],
         "HostConfig": {**host, "Mounts": [*host.get("Mounts", ()), *mounts]},
     }
+
+
+def _require(working_directory: PurePosixPath, files: Path) -> None:
+    """Fail for a directory that is not among the job's files: the engine would create it, empty."""
+    if not working_directory.is_relative_to(root := f"{IN_CONTAINER}/{FILES}"):
+        return
+    below = working_directory.relative_to(root)
+    for name in below.parts:
+        if name == ".." or (files := files / name).is_symlink():  # only the container can tell where to
+            return
+        if not files.is_dir():
+            raise Failed(f"CannotStartContainerError: the job's files have no directory {below}")

@@ -151,16 +151,21 @@ def owner_of(name: str, teams: Iterable[str], separators: str = "-/:") -> str:
 
 
 def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> Iterator[str]:
+    def why(name: str, owner: str, patterns: str) -> str:
+        if owner not in ("", team) and name.startswith(team):
+            return f"whose name is one of team {owner}"
+        return f"which is not named {patterns}"
+
     for volume in definition.volumes:
         docker = volume.docker_volume_configuration
         names = [("shared volume", volume.name)] if docker and docker.scope == "shared" else []
         names += [("file system", volume.file_system.id)] if volume.file_system else []
         for kind, name in names:
-            if owner_of(name, teams, "-_") != team:  # Compose names them PROJECT_VOLUME
-                yield f"{kind} {_quoted(name)}, which is not named {team}, {team}-* or {team}_*"
+            if (owner := owner_of(name, teams, "-_")) != team:  # Compose names them PROJECT_VOLUME
+                yield f"{kind} {_quoted(name)}, {why(name, owner, f'{team}, {team}-* or {team}_*')}"
     for network in sorted(definition.networks):
-        if owner_of(network, teams, "-_") != team:
-            yield f"network {_quoted(network)}, which is not named {team}, {team}-* or {team}_*"
+        if (owner := owner_of(network, teams, "-_")) != team:
+            yield f"network {_quoted(network)}, {why(network, owner, f'{team}, {team}-* or {team}_*')}"
     for group in filter(None, map(group_of, definition.container_definitions)):
         if owner_of(without_prefix(group, team), teams) != team:
             yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"
@@ -173,7 +178,7 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
             prefixes = {other: plain_name(other) if is_rewritten else other for other in teams}
             owner = owner_of(family, prefixes.values(), "-")
             if [other for other in prefixes if prefixes[other] == owner] != [team]:
-                yield f"the image that was built for {_quoted(family)}, which is not named {team}-*"
+                yield f"the image that was built for {_quoted(family)}, {why(family, owner, f'{team}-*')}"
 
 
 def _privileges(container: ContainerDefinition, definition: TaskDefinition) -> Iterator[str]:

@@ -103,8 +103,7 @@ def of_new(
         container = _merged(container, raw_container, task.place("container"))
         if "network" in task:
             container = _in_network(container, task)
-        has_shell = script is not None or isinstance(task.get("command", _command, []), str)
-        if has_image and has_shell and not is_sandboxed and "pidMode" not in raw:
+        if has_image and not is_sandboxed and "pidMode" not in raw:
             container = _kept(container)
         if not (has_image or container.get("command") or container.get("entryPoint")):
             raise Unfit(f"{task.where}: a task without an image needs a command")
@@ -139,10 +138,11 @@ def _in_network(container: Json, task: Fields) -> Json:
 def _kept(container: Json) -> Json:
     """Return a container in which the programs under its shell get SIGTERM, and time to finish."""
     linux = {"initProcessEnabled": True, **container.get("linuxParameters", {})}
-    if not linux["initProcessEnabled"]:
+    first = "entryPoint" if container.get("entryPoint") else "command"
+    if not (linux["initProcessEnabled"] and launch.is_shell(container.get(first, ()))):
         return container
     return container | {
-        "entryPoint": [*launch.KEEPER, *container["entryPoint"]],
+        first: [*launch.KEEPER, *container[first]],
         "environment": [*container.get("environment", ()), launch.SIGNAL_ALL],
         "linuxParameters": linux,
     }

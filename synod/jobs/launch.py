@@ -8,6 +8,7 @@ empty one, and its log says why, as in Slurm.
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 SHELL = ("/bin/sh", "-c")
@@ -39,6 +40,14 @@ class Script:
         """The program and at most one argument, as Linux reads a shebang."""
         first = self.text.lstrip().partition("\n")[0]
         return (first[2:].strip().split(None, 1) if first.startswith("#!") else []) or ["/bin/sh"]
+
+
+def is_shell(words: Sequence[str]) -> bool:
+    """Say whether a command line starts a shell or its script, so that the image has one for ``KEEPER``."""
+    program = words[0] if words else ""
+    return program.rpartition("/")[2] in ("sh", "bash", "dash", "ash") or (
+        "/" in program and program.endswith(".sh")  # a bare name may be a word for the image's entry point
+    )
 
 
 def enter(directory: str, *, is_required: bool, in_copy: str | None = None) -> str:

@@ -129,6 +129,13 @@ def test_a_step_with_a_root_of_its_own_gets_them_when_it_asks(project, synod, st
     assert log in run_without(project, synod, job_file(project, f"command: ./fetch.sh, {step}", top))[1]
 
 
+@pytest.mark.parametrize(("directory", "code"), [("data", 0), ("daat", 1)])
+def test_a_container_fails_in_a_directory_that_is_not_among_them(project, synod, directory, code):
+    file = job_file(project, f"command: ls, image: '{IMAGE}', working_directory: {directory}", "files: true")
+    assert synod("job", "run", file, "--wait").code == code
+    assert ("have no directory daat" in synod("job", "attempts", "job", "--json").out) is bool(code)
+
+
 @pytest.mark.parametrize("is_gone", [False, True])
 def test_a_script_finds_what_is_beside_it(project, synod, is_gone):
     (project / "helper.py").write_text("WORD = 'found'")

@@ -154,6 +154,9 @@ def test_a_tenant_runs_only_its_own_built_images(family, image, is_allowed):
     container = ContainerDefinition(name="app", image=image, memory=16)
     definition = TaskDefinition(family=family, revision=1, container_definitions=(container,))
     assert (tenant_refusal(definition, "data", ["data-eng"]) is None) is is_allowed
+    assert ("one of team data-eng" in str(tenant_refusal(definition, "data", ["data-eng"]))) is (
+        "data-eng" in image
+    )
 
 
 async def test_a_tenants_tasks_and_quota_have_the_log_groups_that_it_owns(tmp_path, autojump_clock):

@@ -206,11 +206,18 @@ def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, own, docker)
     in_both("saves", SAVES, stop_timeout="100s")  # longer than a command's rest gets when it just exits
     in_both("stubborn", """sh -c 'trap "" TERM; echo ready; sleep 600'; :""", stop_timeout="1s")
     in_both("tee", TEE), in_both("daemon", DAEMON)
-    for name in ("saves", "stubborn"):
+    in_both("listed", ["sh", "-c", SAVES], stop_timeout="100s")
+    for name in ("saves", "listed", "stubborn"):
         until(lambda name=name: job(f"logs {name}").out.count("ready") == 2)
-    assert job("cancel saves stubborn --wait").code == job("wait tee").code == job("wait daemon").code == 0
+    assert (
+        job("cancel saves listed stubborn --wait").code
+        == job("wait tee").code
+        == job("wait daemon").code
+        == 0
+    )
     saved = job("logs saves").out
     assert saved.count("saved") == job("logs tee").out.count("last line") == 2 and "unreached" not in saved
+    assert job("logs listed").out.count("saved") == 2
     assert "killed 1 process still running" in job("logs daemon a").out
 
 

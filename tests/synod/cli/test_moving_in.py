@@ -3,11 +3,13 @@
 import base64
 import json
 import subprocess
+from collections import Counter
 from pathlib import Path
 
 import httpx
 import pytest
 
+from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd
@@ -255,3 +257,162 @@ def test_exposing_stops_nothing_and_a_dropped_service_loses_its_routes(shop):
 
     assert shop.applied("slow", {"db": {}}).code == 0
     assert not shop.must("lb", "list", "--json").json["routes"]
+
+
+SITE = (
+    "mkdir -p /w/cgi-bin; printf '#!/bin/sh\\necho Status: %s X; echo; echo %s\\n'"
+    " ${STATUS:-200} $RELEASE > /w/cgi-bin/r;"
+    f" chmod +x /w/cgi-bin/r; echo > /w/index.html; httpd -h /w; {STAYS}"
+)
+
+
+class Visitors:
+    def __init__(self, port):
+        self.url = f"http://127.0.0.1:{port}/cgi-bin/r"
+
+    def ask(self, count=40):
+        """Return how often each status and release has answered."""
+        with httpx.Client(trust_env=False, timeout=60) as browser:
+            answers = (browser.get(self.url) for _ in range(count))
+            return Counter((answer.status_code, answer.text.strip()) for answer in answers)
+
+    def until(self, holds):
+        """Return all answers until a condition holds."""
+        seen = Counter()
+        until(lambda: seen.update(self.ask(20)) or holds())
+        return seen
+
+
+def test_a_bad_canary_is_rolled_back_and_a_good_one_is_promoted(shop):
+    [port] = free_ports(1)
+    created = ("--image", IMAGE, "-e", "RELEASE=1", "--port", "80", "--expose", str(port))
+    shop.must("service", "create", "site", *created, "--", "sh", "-c", SITE)
+    visitors, first = Visitors(port), shop.container("site")
+    assert "nothing to promote" in shop.synod("service", "promote", "site").err
+
+    def update(release, *options):
+        return shop.synod("service", "update", "site", "-e", f"RELEASE={release}", "--canary", "30", *options)
+
+    def is_settled():
+        return len(shop.service("site")["deployments"]) == 1
+
+    assert update(2, "-e", "STATUS=500", "--detach").code == 0
+    assert visitors.until(is_settled).keys() == {(200, "1"), (500, "2")}
+    shop.until_event("site", "got a 5xx, against 0 of")
+
+    assert "gets 30% of the requests" in update(3).out
+    assert 20 < visitors.ask(200)[200, "3"] < 110
+    shop.must("service", "rollback", "site")
+    assert visitors.until(is_settled).keys() <= {(200, "1"), (200, "3")}
+    assert shop.container("site") == first
+
+    assert update(4).code == 0
+    shop.must("service", "promote", "site")
+    assert visitors.until(is_settled).keys() <= {(200, "1"), (200, "4")}
+    assert visitors.ask() == {(200, "4"): 40}
+
+
+def test_blue_green_pauses_with_the_new_release_at_the_test_listener(shop):
+    elb, ports = client(shop.cluster, service="elbv2"), free_ports(2)
+    balancer = elb.create_load_balancer(Name="colours")["LoadBalancers"][0]["LoadBalancerArn"]
+    quick = {"HealthCheckIntervalSeconds": 5, "HealthCheckTimeoutSeconds": 2, "HealthyThresholdCount": 2}
+    groups = [
+        elb.create_target_group(Name=name, Protocol="HTTP", Port=80, **quick) for name in ("blue", "green")
+    ]
+    blue, green = (group["TargetGroups"][0]["TargetGroupArn"] for group in groups)
+    for group in (blue, green):
+        delay = {"Key": "deregistration_delay.timeout_seconds", "Value": "1"}
+        elb.modify_target_group_attributes(TargetGroupArn=group, Attributes=[delay])
+    production, test = (
+        elb.create_listener(
+            LoadBalancerArn=balancer,
+            Protocol="HTTP",
+            Port=port,
+            DefaultActions=[{"Type": "forward", "TargetGroupArn": group}],
+        )["Listeners"][0]["ListenerArn"]
+        for port, group in zip(ports, (blue, green), strict=True)
+    )
+
+    def definition(release):
+        container = {
+            "name": "app",
+            "image": IMAGE,
+            "memory": 32,
+            "command": ["sh", "-c", SITE],
+            "portMappings": [{"containerPort": 80}],
+        }
+        container["environment"] = [{"name": "RELEASE", "value": release}]
+        shop.ecs.register_task_definition(family="colours", containerDefinitions=[container])
+        return "colours"
+
+    advanced = {
+        "alternateTargetGroupArn": green,
+        "productionListenerRule": production,
+        "testListenerRule": test,
+    }
+    hook = {"targetType": "PAUSE", "lifecycleStages": ["POST_TEST_TRAFFIC_SHIFT"]}
+    shop.ecs.create_service(
+        serviceName="colours",
+        taskDefinition=definition("1"),
+        desiredCount=1,
+        placementConstraints=[{"type": "memberOf", "expression": "attribute:runtime == docker"}],
+        loadBalancers=[
+            {
+                "targetGroupArn": blue,
+                "containerName": "app",
+                "containerPort": 80,
+                "advancedConfiguration": advanced,
+            }
+        ],
+        deploymentConfiguration={"strategy": "BLUE_GREEN", "bakeTimeInMinutes": 0, "lifecycleHooks": [hook]},
+    )
+    shop.until_steady("colours")
+    visitors, testers = map(Visitors, ports)
+    shop.ecs.update_service(service="colours", taskDefinition=definition("2"))
+    arn = shop.ecs.list_service_deployments(service="colours")["serviceDeployments"][0][
+        "serviceDeploymentArn"
+    ]
+
+    def deployment():
+        return shop.ecs.describe_service_deployments(serviceDeploymentArns=[arn])["serviceDeployments"][0]
+
+    assert visitors.until(lambda: "lifecycleHookDetails" in deployment()).keys() == {(200, "1")}
+    assert (visitors.ask(), testers.ask()) == ({(200, "1"): 40}, {(200, "2"): 40})
+    assert deployment()["lifecycleStage"] == "POST_TEST_TRAFFIC_SHIFT"
+    with pytest.raises(shop.ecs.exceptions.InvalidParameterException):
+        shop.ecs.continue_service_deployment(serviceDeploymentArn=arn, hookId="another")
+    shop.ecs.continue_service_deployment(
+        serviceDeploymentArn=arn, hookId=deployment()["lifecycleHookDetails"][0]["hookId"]
+    )
+    assert visitors.until(lambda: deployment()["status"] == "SUCCESSFUL").keys() <= {(200, "1"), (200, "2")}
+    assert visitors.ask() == testers.ask() == {(200, "2"): 40}
+
+
+def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
+    def release(number, command, **more):
+        app = {
+            "environment": {"RELEASE": number},
+            "labels": {"io.synod.before-release": f"sh -c '{command}'"},
+            "volumes": ["data:/data"],
+            "ports": [f"{port}:80"],
+        }
+        return shop.applied("steps", {"app": app, **more}, volumes={"data": {}})
+
+    [port], migrate = free_ports(1), "echo $$RELEASE >> /data/rows"
+    assert "no project steps" in shop.synod("project", "rollback", "steps").err
+    assert release("1", migrate, old={}).code == 0 and shop.read("steps-app", "/data/rows") == ["1"]
+    first = shop.container("steps-app")
+    assert "no earlier release" in shop.synod("project", "rollback").err
+    shop.until_steady("steps-old")
+    assert release("2", "exit 3", old={}).code == 0
+    shop.until_event("steps-app", "the command before it did")
+    assert shop.container("steps-app") == first and "synod job logs" in shop.synod("project", "show").out
+
+    assert release("3", migrate, new={}).code == 0 and shop.read("steps-app", "/data/rows") == ["1", "3"]
+    back = shop.must("project", "rollback").out
+    assert "steps-old: created" in back and "steps-new: removed" in back
+    assert shop.docker(
+        "exec", shop.container("steps-app"), "sh", "-c", "echo $RELEASE; cat /data/rows"
+    ).split() == ["1", "1", "3"]
+    failed = shop.synod("service", "update", "steps-app", "-e", "RELEASE=4", "--before", "false")
+    assert failed.code == 1 and "the command before it did" in failed.err, failed
