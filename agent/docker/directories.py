@@ -11,7 +11,7 @@ from agent.host.job_directories import FILES, IN_CONTAINER, INPUTS, VARIABLES, c
 
 
 def with_directories(config: dict[str, Any], local: LocalTask, task_folder: Path) -> dict[str, Any]:
-    """Return the body of a create call with the directories that its task has. Raises ``OSError``, ``Failed``."""
+    """Return the body of a create call with its task's directories. Raises ``OSError``, ``Failed``."""
     paths = create(local, task_folder)
     if not paths:
         return config

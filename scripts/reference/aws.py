@@ -31,7 +31,7 @@ installed. Differences in behaviour, and the keys of attribute maps, are on each
 [ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](names.md),
 [secrets](secrets.md), [queues](queues.md), [events](events.md) and [schedules](schedules.md).
 
-Some values are refused too. In ECS: a deployment `strategy` other than `ROLLING` (such as `BLUE_GREEN`), a
+Some values are refused too. In ECS: a lifecycle hook whose `targetType` is not `PAUSE`, a
 `deploymentController` other than `ECS`, and the `launchType` `MANAGED_INSTANCES`. In SSM: a `DataType` other
 than `text` (such as `aws:ec2:image`).
 

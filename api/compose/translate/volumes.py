@@ -283,12 +283,12 @@ class Volumes:
                     source.text("environment"),
                     source.get("content"),
                 )
-                if path:
+                secret = (source.text("name") or each.text("source")) if source.flag("external") else ""
+                if path and not secret:
                     mounts.append(_Mount(_bind(path, each), target, read_only=True))
                     if (uid, gid, mode) != (None, None, None):
                         each.note("", "uid, gid and mode are ignored, as in Compose: the file keeps its own")
                     continue
-                secret = (source.text("name") or each.text("source")) if source.flag("external") else ""
                 if content is None and not secret:
                     source.account()
                     raise source.refuse(

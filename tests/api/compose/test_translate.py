@@ -318,6 +318,26 @@ def test_what_cannot_hold_is_refused(web: str, db: str, error: str):
         made(web=web, db=db)
 
 
+@pytest.mark.parametrize(("address", "is_refused"), [("10.5.0.2", True), ("10.5.0.20", False)])
+def test_a_fixed_address_is_refused_only_if_the_file_relies_on_it(address, is_refused):
+    with pytest.raises(Unfit, match=r"web\.environment.* relies on") if is_refused else nullcontext():
+        made(
+            "networks: {back: {}}",
+            web=f"environment: {{DB: 'pg://{address}:5432'}}",
+            db="networks: {back: {ipv4_address: 10.5.0.2}}",
+        )
+
+
+def test_a_proxy_stays_with_the_services_that_it_finds_at_its_engine():
+    translated = made(
+        proxy="volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']",
+        web="labels: [traefik.enable=true]",
+        hidden="labels: [traefik.enable=false]",
+    )
+    pins = [pinned_volumes(definition(translated, name)) for name in ("proxy", "web", "hidden")]
+    assert pins[0] and [it.name for it in pins[0]] == [it.name for it in pins[1]] and not pins[2]
+
+
 def test_what_is_ignored_is_named_with_its_effect():
     found = made("networks: {back: {enable_ipv6: true}}", web="networks: [back], post_start: [{command: ls}]")
     assert set(found.notes) == {

@@ -201,7 +201,18 @@ def test_a_daemon_has_no_count(ecs: Ecs, written: str, fails: Fails) -> None:
         ({"desiredCount": 5001}, "InvalidParameterException"),
         ({"launchType": "FARGATE"}, "InvalidParameterException"),
         ({"deploymentController": {"type": "CODE_DEPLOY"}}, "UnsupportedFeatureException"),
-        ({"deploymentConfiguration": {"strategy": "BLUE_GREEN"}}, "UnsupportedFeatureException"),
+        *(
+            ({"deploymentConfiguration": configuration}, f"{code}Exception")
+            for configuration, code in (
+                (
+                    {"strategy": "BLUE_GREEN", "lifecycleHooks": [{"hookTargetArn": "a"}]},
+                    "UnsupportedFeature",
+                ),
+                ({"strategy": "LINEAR", "lifecycleHooks": [{"targetType": "PAUSE"}]}, "InvalidParameter"),
+                ({"strategy": "LINEAR", "canaryConfiguration": {"canaryPercent": 5}}, "InvalidParameter"),
+                ({"strategy": "CANARY", "canaryConfiguration": {"canaryPercent": 5.55}}, "InvalidParameter"),
+            )
+        ),
         ({"deploymentConfiguration": {"minimumHealthyPercent": 101}}, "InvalidParameterException"),
         (
             {"deploymentConfiguration": {"minimumHealthyPercent": 100, "maximumPercent": 100}},
