@@ -5,7 +5,7 @@ Functions raise ``DockerError``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any
 
 import trio
@@ -16,7 +16,7 @@ from agent.decide.volumes import Unfit
 from agent.docker import spec
 from agent.docker.answers import UNNAMED_VOLUME, digest_of
 from agent.docker.api import DockerApi
-from cluster.records.pins import COMPOSE_PROJECT
+from cluster.records.pins import COMPOSE_PROJECT, SHARES_DATA
 from cluster.records.volumes import ComposeContainer
 
 OF_PROJECTS = "com.docker.compose.oneoff=False"
@@ -34,7 +34,7 @@ async def wait_for_writers(
     """Return when nothing from outside writes to a container's data. ``tell`` hears why not, and then ""."""
     written, told = written_by(local, container), ""
     try:
-        while written and (why := await _writer(api, written)):
+        while written and (why := await writer_of(api, written)):
             if why != told:
                 tell(told := why)
             await trio.sleep(LOOK_S)
@@ -43,20 +43,22 @@ async def wait_for_writers(
             tell("")
 
 
-async def _writer(api: DockerApi, written: set[str]) -> str:
+async def writer_of(api: DockerApi, written: set[str], but: Container[str] = ()) -> str:
+    """Return what a task with this data would wait for; "" if nothing. ``but``: ids."""
     if any(data.startswith("/") for data in written):  # the engine cannot filter by a bind's source
         listed = await api.containers([])
     else:
         listed = [
             container for name in sorted(written) for container in await api.containers_with_volume(name)
         ]
-    for outsider in _outside(listed):
+    for outsider in (it for it in _outside(listed) if it["Id"] not in but):
         if (data := shared_with(written, outsider)) and await _is_live(api, outsider):
             name = _name(outsider)
             waits = f"waits for container {name}, which is not Synod's and writes to {data}"
             if COMPOSE_PROJECT in (outsider.get("Labels") or {}):
                 return f"{waits}: remove it, or replace its project with `synod apply --take-over`"
-            return f"{waits}: `docker update --restart no {name}; docker stop {name}`"
+            stop = f"`docker update --restart no {name}; docker stop {name}`"
+            return f"{waits}: {stop}, or label either {SHARES_DATA}"
     return ""
 
 

@@ -10,6 +10,7 @@ from functools import partial
 import trio
 
 from agent.decide.model import PREPARATION, LocalTask
+from agent.decide.outsiders import written_by
 from agent.decide.volumes import Unfit
 from agent.docker import outsiders
 from agent.docker.api import DockerAway, DockerError
@@ -81,8 +82,9 @@ class Preparations(Feature):
 
         def tell(new: Prepared) -> None:
             nonlocal answer
-            answer = new
-            changed.set()
+            if new != answer:
+                answer = new
+                changed.set()
 
         def show(progress: str) -> None:
             tell(Prepared(asked=revision, progress=progress))
@@ -141,6 +143,9 @@ class Preparations(Feature):
             return {}
         local, digests = replace(local, given=given), {}
         for container in local.containers:
+            written = written_by(local, container.name)
+            if why := await outsiders.writer_of(self.context.engine, written, request.replaces):
+                raise Failed(f"it {why}")
             try:
                 digests[container.name] = await docker.pulls.prepare(
                     local, container, held, show, request.pulls

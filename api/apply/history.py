@@ -22,6 +22,18 @@ def settings_of(member: Member) -> str:
     )
 
 
+def settled(state: ClusterState, cluster: str, project: Project) -> Project:
+    """Return a project without ``before_pull``."""
+
+    def has_moved(member: ProjectMember) -> bool:
+        view = state.service(cluster, member.service)
+        present, release = view.service.primary if view else None, member.release
+        return bool(present and release and present.image_digests not in ({}, release.image_digests))
+
+    is_release = any(map(has_moved, project.before_pull))
+    return replace(project, earlier=project.before_pull if is_release else project.earlier, before_pull=())
+
+
 def earlier_after_change(state: ClusterState, cluster: str, project: Project) -> tuple[ProjectMember, ...]:
     """Return ``Project.earlier`` for an apply that changes the project: what runs now, unless that is a
     release which has failed, or has not proven itself yet."""
@@ -45,9 +57,11 @@ def earlier_after_change(state: ClusterState, cluster: str, project: Project) ->
     return tuple(members)
 
 
-def earlier_spec(state: ClusterState, project: Project) -> tuple[ProjectSpec, dict[str, Deployment]]:
+def earlier_spec(
+    state: ClusterState, cluster: str, project: Project
+) -> tuple[ProjectSpec, dict[str, Deployment]]:
     """Return what to apply, and by service what it ran. Raises ``PlanInvalid``."""
-    if not project.earlier:
+    if not (project := settled(state, cluster, project)).earlier:
         raise PlanInvalid(f"no earlier release of project {project.name} is known")
     accepted, members, releases = model.load("ecs").operations["RegisterTaskDefinition"].input.members, [], {}
     for member in project.earlier:

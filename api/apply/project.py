@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -34,8 +35,17 @@ from cluster.keys import Kind, check_name
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
 from cluster.offers.tasks import stopping
-from cluster.records import Deployment, RolloutState, Service, ServiceStatus, StopCode, TaskDefinition
-from cluster.records.preparations import NOT_PREPARED
+from cluster.records import (
+    Deployment,
+    InstanceStatus,
+    RolloutState,
+    Service,
+    ServiceStatus,
+    StopCode,
+    TaskDefinition,
+)
+from cluster.records.bundles import ProjectFiles
+from cluster.records.preparations import NOT_PREPARED, PREPARES
 from cluster.records.projects import Project, ProjectMember
 from cluster.records.services import Condition, Dependency
 from cluster.state import ServiceView
@@ -58,6 +68,7 @@ _CONFIGURATION_DEFAULTS: Mapping[str, Any] = {
 }
 """What a parameter returns to when the file no longer has it."""
 _OWN_GRACES = (None, 0, GRACE_S)
+_OLD_AGENTS = "mounted files do not travel until every agent is upgraded"
 _IF_NEWER = "a new one, if the registry has a newer image"
 _DEPLOYING = {"taskDefinition", "forceNewDeployment", "loadBalancers", "serviceRegistries"}
 
@@ -316,7 +327,11 @@ class _Planning:
         if is_refresh := is_refresh and bool(present.image_digests):
             params["forceNewDeployment"] = True
             found.append(Change("deployment", None, _IF_NEWER))
+        if member.before and params.get("forceNewDeployment"):  # the command gets the definition's role
+            params.setdefault("taskDefinition", before.task_definition)
         new = await self._do.update(view, params) if params else before
+        if self._is_of_earlier_release and not is_deployed(before, new):
+            new = with_primary(new, project_files=self._files(member))
         if is_deployed(before, new):
             digests = {} if pulls else kept_digests(self._state, before, self._wanted[view.name])
             new = await self._deploying(new, member, digests, present.id if is_refresh else "")
@@ -344,7 +359,21 @@ class _Planning:
         )
 
     def _pulls(self, member: Member, view: ServiceView) -> bool:
-        return (self._wishes.pull or bool(member.pulls)) and view.name not in self._taken
+        is_asked = self._wishes.pull or (bool(member.pulls) and self._all_prepare)
+        return is_asked and view.name not in self._taken
+
+    @cached_property
+    def _all_prepare(self) -> bool:
+        """Until all agents do, a project runs as it did with those that do not."""
+        views = (it for it in self._state.instances(self._cluster) if it.status is InstanceStatus.ACTIVE)
+        return all(PREPARES in view.attributes for view in views)
+
+    def _files(self, member: Member) -> ProjectFiles | None:
+        if member.files is None or self._do.call.who.tenant_of(self._cluster):
+            return None
+        if not self._all_prepare and _OLD_AGENTS not in self._plan.notes:
+            self._plan.notes.append(_OLD_AGENTS)
+        return member.files if self._all_prepare else None
 
     async def _deploying(
         self, service: Service, member: Member, digests: Mapping[str, str], refreshes: str = ""
@@ -359,7 +388,9 @@ class _Planning:
         if release := self._wishes.releases.get(name):
             return as_release(service, release)
         job = await self._definition_before(member) if member.before else ""
-        service = with_primary(service, image_digests=digests, project_files=member.files)
+        files = self._files(member)
+        service = replace(service, deployments=tuple(_beside(files, it) for it in service.deployments))
+        service = with_primary(service, image_digests=digests, project_files=files)
         return with_primary(service, refreshes=refreshes, before=job)
 
     async def _definition_before(self, member: Member) -> str:
@@ -379,6 +410,11 @@ class _Planning:
             "stops": former.running if former and service.takes_over else None,
         }
 
+    @property
+    def _is_of_earlier_release(self) -> bool:
+        """Its tasks have the real files: an upgrade is no reason to restart them."""
+        return self._record is not None and not any(member.settings for member in self._record.record.members)
+
     def _why_again(self, member: Member, view: ServiceView) -> str:
         """Return why a member that has not changed is deployed all the same; "" if it is not."""
         if view.name in self._taken:
@@ -388,8 +424,8 @@ class _Planning:
             return "it ran another image"
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
             return "the command before it failed"
-        had, has = primary.project_files, member.files
-        if (has and has.digest) and has.digest != (had and had.digest):
+        had, has = primary.project_files, self._files(member)
+        if has and has.digest != (had.digest if had else "") and not self._is_of_earlier_release:
             return "its files have changed"
         if progress_of(view).last_failure.startswith(NOT_PREPARED) and progress_of(view).failed_tasks:
             return "it could not start"
@@ -437,9 +473,14 @@ class _Planning:
         if not self._do.offers:  # the record alone changes
             for service in self._members:
                 await self._do.allowed("UpdateService", {"cluster": self._cluster, "service": service})
-        is_release = any(step.action != KEEP for step in self._plan.steps) and not self._only_refreshes
-        earlier = history.earlier_after_change(state, self._cluster, before) if is_release else before.earlier
-        record = replace(before, members=tuple(members), earlier=earlier, team=self._team, updated_at=now)
+        if any(step.action != KEEP for step in self._plan.steps):
+            before = history.settled(state, self._cluster, before)
+            ran = history.earlier_after_change(state, self._cluster, before)
+            if not self._only_refreshes:
+                before = replace(before, earlier=ran)
+            elif ran != before.earlier:
+                before = replace(before, before_pull=ran)
+        record = replace(before, members=tuple(members), team=self._team, updated_at=now)
         revision = self._record.revision if self._record else 0
         read = {*self._members, *(view.name for view in self._views)}
         unchanged = Offer(
@@ -454,6 +495,16 @@ class _Planning:
                 f" {OPERATIONS_MAX} and {BYTES_MAX} fit; apply it in parts"
             )
         return offer
+
+
+def _beside(files: ProjectFiles | None, earlier: Deployment) -> Deployment:
+    """Return a deployment that may be fallen back to, given what the real directory has now."""
+    had = earlier.project_files
+    return (
+        replace(earlier, project_files=had.outdated())
+        if had and files and had.digest != files.digest
+        else earlier
+    )
 
 
 def _of_project(view: ServiceView, project: str) -> ServiceView:

@@ -192,11 +192,14 @@ async def edit_service(
         if staging:
             check_stageable(state, cluster, new)
         if staging or job:
-            return with_primary(new, staging=staging or new.deployments[0].staging, before=job)
+            latest = new.deployments[0]
+            return with_primary(new, staging=staging or latest.staging, before=job or latest.before)
         return resumed(state, view, new) if is_deployed(present, new) and not force else new
 
     if digests or staging or job or view.rollout.preparing or known.last_failure.startswith(NOT_PREPARED):
-        await update_amended(await session.context(), view, request, amend, session.permissions.require_all)
+        # Naming the definition needs the right to its role, which the command gets.
+        params = {"taskDefinition": view.service.task_definition} | request if job else request
+        await update_amended(await session.context(), view, params, amend, session.permissions.require_all)
     else:
         await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
     if healthy_after_s is not None or lost_after_s is not None:

@@ -100,7 +100,7 @@ async def roll_back_project(session: Session, *, cluster: str, name: str, dry_ru
     await list_projects(session, cluster=cluster, name=name)
     state = (await session.feed()).state
     try:
-        spec, releases = earlier_spec(state, _find(session, state, cluster, name))
+        spec, releases = earlier_spec(state, cluster, _find(session, state, cluster, name))
     except PlanInvalid as error:
         raise Rejected(str(error), "Apply the earlier file instead.") from None
     return await _apply(session, cluster, spec, Wishes(releases=releases), dry_run)
@@ -149,6 +149,8 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
             plan.notes.append(why)
         if plan.runs_jobs:
             await session.require_new_schedulers(["the command before a release"])
+        if wishes.take_over:
+            await session.require_new_schedulers(["--take-over"])
         if plan.hands_over and plan.offer is not None:
             await _require_new_schedulers(session)
         return None if dry_run else plan.offer, plan

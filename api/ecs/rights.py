@@ -27,10 +27,12 @@ from api.ecs.log_groups import check_log_groups, to_define, to_log
 from api.ecs.names import to_be_named
 from api.ecs.security_groups import to_join
 from api.ecs.tags import named_by
+from cluster.codec import RecordInvalid
 from cluster.fit.strategies import ANY_MACHINE
 from cluster.pools import listed_pools
 from cluster.pools.provisioning import any_task
 from cluster.records import TaskDefinition
+from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.logs import AWSLOGS
 from cluster.secrets import references
 from cluster.secrets.task_keys import role_of
@@ -245,6 +247,9 @@ def on_family(call: Call) -> Iterator[Need]:
         options = (container.get("logConfiguration") or {}).get("secretOptions") or ()
         named = [secret["valueFrom"] for secret in (*(container.get("secrets") or ()), *options)]
         named += (container.get(references.CREDENTIALS) or {}).values()
+        with suppress(RecordInvalid):  # the call is refused for it
+            label = (container.get("dockerLabels") or {}).get(OPTIONS_LABEL, "{}")
+            named += (file.content for file in options_in(label).secret_files)
         for value_from in named:
             yield from to_read(call.arns, value_from)
 

@@ -46,7 +46,9 @@ from cluster.records import (
 )
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.services import COUNT_MAX as COUNT_MAX
+from cluster.records.staging import Staging
 from cluster.state import ClusterState, ServiceView
+from cluster.state.stages import is_apart, present_step
 from cluster.storage.handover import takes_back
 from journal.offers import Offer
 from schedulers.service.view import still_needed
@@ -234,9 +236,21 @@ def _deployment(call: Call, service: Service, deployment: str) -> Deployment:
         capacity_provider_strategy=service.capacity_provider_strategy,
         load_balancers=service.load_balancers,
         project_files=service.primary.project_files if service.primary else None,
+        before=_still_before(call.state, service),
         membership=membership,
         extra={name: fields[name] for name in BROUGHT if fields.get(name)},
     )
+
+
+def _still_before(state: ClusterState, service: Service) -> str:
+    """Return the command that the last release has yet to run, if the next has that image too."""
+
+    def images(name: str) -> set[str]:
+        at = state.definition(name)
+        return {container.image for container in at.record.container_definitions} if at else set()
+
+    pending = service.primary.before if service.primary else ""
+    return pending if pending and images(pending) <= images(service.task_definition) else ""
 
 
 def _is_same(before: Service, wanted: Service) -> bool:
@@ -321,12 +335,23 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
         latest = _deployment(call, new, deployment)
         # A group that the old tasks are not in would have none for its share of the requests.
         if has_old_release(state, view) and _groups(new) <= _groups(before):
-            latest = replace(latest, staging=staging_of(new))
+            latest = replace(latest, staging=staging_of(new) or _on_trial(view))
+        elif _on_trial(view) and has_old_release(state, view):
+            raise invalid("A staged release is under way: promote it or roll it back first.")
+        if latest.staging:
+            check_stageable(state, view.cluster, new)
         return replace(new, deployments=(latest, *still_needed(state, view)))
     if new != before and before.deployments:
         primary = replace(before.deployments[0], updated_at=call.now())
         return replace(new, deployments=(primary, *before.deployments[1:]))
     return new
+
+
+def _on_trial(view: ServiceView) -> Staging | None:
+    """What replaces a canary is one too, or a restart would promote it."""
+    primary = view.service.primary
+    is_on_trial = primary and present_step(view) and is_apart(primary, view.rollout.deployment(primary.id))
+    return primary.staging if primary and is_on_trial else None
 
 
 def _groups(service: Service) -> set[str]:

@@ -83,6 +83,7 @@ BUILT_IMAGES = Demand(
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
 PROJECT_FILES = Demand(PREPARES, None, reason="cannot mount a project's files: its agent is too old")
+NEWER_OPTIONS = Demand(PREPARES, None, reason="knows no secretFiles or neverPulls: its agent is too old")
 HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
 OPTIONS = Demand(
     "synod.container-options", None, reason="cannot set a container's options: its agent is too old"
@@ -249,6 +250,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield NETWORKS
     if any(OPTIONS_LABEL in it.docker_labels for it in definition.container_definitions):
         yield OPTIONS
+    if any(it.options.secret_files or it.options.never_pulls for it in definition.container_definitions):
+        yield NEWER_OPTIONS
     if any(has_hooks(it.docker_labels) for it in definition.container_definitions):
         yield HOOKS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from cluster.codec import Record
@@ -56,6 +56,10 @@ class ProjectFiles(Record):
     sent_at: int = 0
     expected: tuple[str, ...] = ()
     """Those that have content and were not sent. A task does not start on a machine without them."""
+
+    def outdated(self) -> ProjectFiles:
+        """Return them as they are once the real directory has changed: every machine gets a copy."""
+        return replace(self, host="", inode=0)
 
     def problem(self) -> str | None:
         top = self.directory.rstrip("/") + "/"

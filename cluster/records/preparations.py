@@ -24,6 +24,8 @@ class Preparation(Record):
     """Whether the registry must be asked, whatever the agent's ``--pull``."""
     stops: tuple[str, ...] = ()
     """The ids of the containers of Docker Compose that are to be stopped for good, once all else is ready."""
+    replaces: tuple[str, ...] = ()
+    """Of all those that will be stopped before the task starts, and may write to its data until then."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

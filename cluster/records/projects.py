@@ -32,6 +32,8 @@ class Project(Record):
     members: tuple[ProjectMember, ...] = ()
     earlier: tuple[ProjectMember, ...] = ()
     """The release to roll back to."""
+    before_pull: tuple[ProjectMember, ...] = ()
+    """What ran when an apply last only looked for newer images. If it found one, this is ``earlier``."""
     team: str = ""
     created_at: float = 0.0
     updated_at: float = 0.0

@@ -47,4 +47,7 @@ def preparing(state: ClusterState, view: ServiceView) -> str:
     if takeover := view.service.takes_over:
         return f"Docker Compose runs on until instance {takeover.instance[:8]} is ready for all services"
     primary = view.service.primary
-    return f"job {job_before(view.name, primary)} runs first" if primary and primary.before else ""
+    if not (primary and primary.before):
+        return ""
+    unfinished = state.unfinished_jobs_from(view.cluster, f"service/{view.name}")
+    return f"job {min(unfinished, default=job_before(view.name, primary))} runs first"

@@ -5,9 +5,9 @@ Its id follows from the deployment's, so it is submitted once. It runs the very 
 
 from __future__ import annotations
 
-from cluster.offers.jobs import submit_job
-from cluster.records import QueuedRun
-from cluster.records.jobs import Job, JobState, Step
+from cluster.offers.jobs import cancel_job, submit_job
+from cluster.records import QueuedRun, ServiceStatus
+from cluster.records.jobs import Cancellation, Job, JobState, Step
 from cluster.status.lifecycle import job_before
 from schedulers.service import events
 from schedulers.service.making import Making
@@ -29,12 +29,29 @@ def judge(making: Making) -> None:
         progress.give_up(f"{COMMAND_FAILED}: `synod job logs {view.id}` shows its output.")
 
 
+def withdraw(making: Making) -> None:
+    """Cancel the commands that have not started, and whose release has been replaced or deleted."""
+    state, service = making.state, making.service
+    wanted = (
+        job_before(making.name, making.progress.primary) if service.status is ServiceStatus.ACTIVE else ""
+    )
+    why = Cancellation(reason="Its release was given up", requested_at=making.now, stops_tasks=False)
+    for job_id in state.unfinished_jobs_from(making.cluster, _source(making)):
+        view = state.job(making.cluster, job_id)
+        if job_id != wanted and view and view.state is JobState.WAITING and (offer := cancel_job(view, why)):
+            making.jobs.append(offer)
+
+
+def _source(making: Making) -> str:
+    return f"service/{making.name}"
+
+
 def run(making: Making) -> None:
     """Hold the primary back for its command; submit that when nothing else does."""
     service, primary, state = making.service, making.progress.primary, making.state
     if not primary.before or making.progress.stalled:
         return
-    job_id, source = job_before(making.name, primary), f"service/{making.name}"
+    job_id, source = job_before(making.name, primary), _source(making)
     # That of a release which this one has replaced ends first: a migration must not be cut short.
     making.awaited_jobs = [*state.unfinished_jobs_from(making.cluster, source)]
     if not (making.is_held() or making.awaited_jobs) and is_resolved(making):

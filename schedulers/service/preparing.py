@@ -14,7 +14,7 @@ from cluster.deployments.projects import is_active, services_of
 from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind
 from cluster.query import QueryInvalid
-from cluster.records import TaskDefinition
+from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation
 from cluster.secrets.references import needs
 from cluster.state import ClusterState, ServiceView
@@ -47,10 +47,20 @@ def those_replaceable(making: Making, chosen: Sequence[Member], spare: Sequence[
         serves = member.is_running and member.phase is not Phase.UNHEALTHY
         if definition is None or not serves or member.deployment == primary or member in spare:
             return True
-        instance = _successor_on(making, definition, member.instance)
-        return not (instance and _needs_preparing(making, definition, instance)) or _ask(making, instance)
+        if not (instance := _successor_on(making, definition, member.instance)):
+            return member.leaving or _has_machine(making, definition)
+        return not _needs_preparing(making, definition, instance) or _ask(making, instance)
 
     return list(filter(may_stop, chosen))
+
+
+def _has_machine(making: Making, definition: TaskDefinition) -> bool:
+    """Say whether any would take the new task if it had room."""
+    try:
+        judge = Judge(making.state, need_of_service(making.service, definition))
+    except QueryInvalid:
+        return False
+    return any(judge.belongs(view) is None for view in making.state.instances(making.cluster))
 
 
 def _successor_on(making: Making, definition: TaskDefinition, instance: str) -> str:
@@ -80,7 +90,8 @@ def _ask(making: Making, instance: str, stops: tuple[str, ...] = ()) -> bool:
     """Have an instance prepare; say whether it is ready. ``stops``: in place of what it was asked before."""
     primary, known = making.progress.primary, making.progress.current
     definition = definition_of(making, primary)
-    if definition is None:
+    machine = making.state.instance(making.cluster, instance)
+    if definition is None or machine is None or not machine.connected:
         return False
     if instance in making.asked and not stops:
         making.preparations.setdefault(instance, None)
@@ -89,8 +100,18 @@ def _ask(making: Making, instance: str, stops: tuple[str, ...] = ()) -> bool:
     is_resolved = primary.image_digests or known.was_running or any(making.asked.values())
     if is_resolved or not (making.asked.keys() | making.preparations.keys()) - {instance}:
         task = new_task(making, primary, definition, instance, alone=False).task
-        making.preparations[instance] = Preparation(task=task, pulls=bool(primary.refreshes), stops=stops)
+        making.preparations[instance] = Preparation(
+            task=task, pulls=bool(primary.refreshes), stops=stops, replaces=_replaced(making)
+        )
     return False
+
+
+def _replaced(making: Making) -> tuple[str, ...]:
+    members = (
+        services_of(making.state, making.cluster, making.service.project) if making.service.takes_over else ()
+    )
+    takeovers = (view.service.takes_over for view in members)
+    return tuple(container for takeover in takeovers if takeover for container in takeover.containers)
 
 
 def look_for_newer_images(making: Making) -> None:
@@ -130,6 +151,10 @@ def take_over(making: Making) -> None:
     if (takeover := making.service.takes_over) is None:
         return
     instance, progress = takeover.instance, making.progress
+    machine = making.state.instance(making.cluster, instance)
+    if machine is None or machine.status is InstanceStatus.INACTIVE:
+        progress.service = replace(making.service, takes_over=None)
+        return
     if not (making.backs_off(progress.primary) or progress.stalled) and _ask(making, instance):
         members = services_of(making.state, making.cluster, making.service.project)
         has_stopped = any(it.request.stops for it in preparations_of(making.state, making.before))

@@ -186,6 +186,7 @@ def reconcile(
             _replicas(making)
         else:
             reconcile_daemon(making)
+    before.withdraw(making)
     # Both need this step's starts: a lost task is given up once it is replaced, and a start pins volumes.
     _abandon(making)
     _pin_found_volumes(making)

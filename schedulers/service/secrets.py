@@ -17,6 +17,7 @@ from cluster.keys import Kind, Parsed
 from cluster.records import Deployment, Service, ServiceStatus, deployment_id
 from cluster.secrets.references import SecretMissing, find, needs, parse, used_since
 from cluster.state import ClusterState
+from cluster.state.stages import present_step
 from journal.security.policy import Read
 from schedulers.service.view import still_needed
 
@@ -45,6 +46,8 @@ class SecretController(Controller):
         service, primary = view.service, view.service.primary
         since = _newest(context.state, service, context.value)
         if service.status is not ServiceStatus.ACTIVE or primary is None or since <= primary.created_at:
+            return Result()
+        if primary.before or present_step(view):  # it would skip the command or the trial
             return Result()
         made_at = max(context.now, since)  # clocks differ: else it would be due again
         latest = Deployment(

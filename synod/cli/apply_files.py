@@ -84,8 +84,9 @@ def _send(
     choice = Choice(os.path.realpath(files.directory), refuse, BYTES_MAX, ENTRIES_MAX)
     for path in files.sent:
         choice.add_named(os.path.relpath(path, files.directory))
-    # Without their times, or a fresh checkout would restart the service.
-    manifest = Manifest.of([entry._replace(modified_at=0) for entry in choice.manifest().entries])
+    # Without their times and Git's files, or a fresh checkout would restart the service.
+    entries = (entry for entry in choice.manifest().entries if b".git" not in entry.path.split(b"/"))
+    manifest = Manifest.of([entry._replace(modified_at=0) for entry in entries])
     if not dry_run:
         params = {"name": member.service["serviceName"], "of_service": True}
         keep(target, cluster, params, manifest, choice)

@@ -6,9 +6,10 @@ import pytest
 
 from cluster import offers
 from cluster.kinds import Kind
-from cluster.records import RolloutState
+from cluster.records import InstanceStatus, PlacementConstraint, RolloutState
 from cluster.records.preparations import NOT_PREPARED, PREPARES, Prepared
 from cluster.records.services import Takeover
+from cluster.status.lifecycle import job_before
 from cluster.status.preparations import preparing
 from journal.offers import Offer, Put
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
@@ -154,6 +155,43 @@ def test_compose_is_stopped_when_all_services_are_ready_and_nothing_starts_befor
     answer(world, ["web", "db"], **READY)
     world.run_until(lambda: world.steady() and world.steady("db"), 60)
     assert {task.instance for name in ("web", "db") for task in world.running(name)} == {"i1"}
+
+
+def test_a_takeover_rests_while_its_machine_is_away_and_ends_with_it():
+    world = taking_over()
+    assert {at.record.replaces for at in requests(world).values()} == {("old-db", "old-web")}
+    world.disconnect("i1")
+    world.run(10)
+    revision = world.truth.revision
+    world.run(20)
+    assert world.truth.revision == revision
+    world.set_status("i1", InstanceStatus.INACTIVE)
+    world.run_until(world.steady, 120)
+
+
+def test_no_task_stops_for_one_that_no_machine_would_take():
+    world = running()
+    before = ids(world)
+    change(
+        world, placement_constraints=(PlacementConstraint(type="memberOf", expression="attribute:rack == x"),)
+    )
+    world.update(definition=world.define(image="app"))
+    world.run(600)
+    assert ids(world) == before
+
+
+def test_the_command_of_a_release_that_was_replaced_does_not_start():
+    world = running()
+    [first] = world.service().deployments
+    migrating = replace(first, id="next", before=first.task_definition)
+    change(world, deployments=(migrating, first))
+    keep_answering(world, **READY)
+    world.run(10)
+    job = job_before("web", migrating)
+    assert world.truth.job(CLUSTER, job).job.cancellation is None
+    change(world, deployments=(first,))
+    world.run(10)
+    assert world.truth.job(CLUSTER, job).job.cancellation
 
 
 def test_a_deleted_service_leaves_no_request():

@@ -35,7 +35,7 @@ def staged(seed=0, **staging):
 
 
 def running(world):
-    return Counter(task.task.membership.deployment for task in world.running())
+    return Counter(task.task.started_by for task in world.running())
 
 
 def until_share(world, share):

@@ -105,6 +105,8 @@ def by_the_way(name: str) -> Iterator[tuple[str, dict[str, Any]]]:
     service = {"cluster": "web", "service": "web"}
     yield "ecs:RegisterTaskDefinition", _defining(secrets=secrets)
     yield "ecs:RegisterTaskDefinition", _defining(logConfiguration={"secretOptions": secrets})
+    files = {"secretFiles": [{"path": "/run/secrets/a", "content": secrets[0]["valueFrom"]}]}
+    yield "ecs:RegisterTaskDefinition", _defining(dockerLabels={"io.synod.options": json.dumps(files)})
     yield "ecs:RegisterTaskDefinition", _defining(repositoryCredentials={"credentialsParameter": name})
     yield "ecs:RegisterTaskDefinition", {**_defining(), "taskRoleArn": f"role/web/{name}"}
     for container in (

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import subprocess
 from collections import Counter
 from pathlib import Path
@@ -145,7 +146,11 @@ def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_
     assert shop.applied(source, {"app": {"volumes": [f"{data}:/d"]}}, **top).code == 0
     until(lambda: f"waits for container {source}" in shop.synod("service", "show", f"{source}-app").out)
     shop.docker("update", "--restart", "no", source)
-    assert shop.container(f"{source}-app")
+    first = shop.container(f"{source}-app")
+    shop.docker("start", source)
+    held = shop.synod("service", "update", f"{source}-app", "-e", "RELEASE=2")
+    assert held.code == 1 and "No task was stopped" in held.err and shop.docker("exec", first, "true") == ""
+    shop.must("project", "down", source)
 
 
 def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
@@ -175,6 +180,9 @@ def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
         before = shop.container("tags-app")
         assert shop.applied("tags", {"app": {**app, "pull_policy": "always"}}, "--wait").code == 0
         assert shop.container("tags-app") == before
+        shop.must("project", "rollback")
+        assert author() == ""
+        assert shop.docker("exec", shop.container("tags-app"), "sh", "-c", "echo $LEVEL") == "3"
 
 
 def test_one_command_gives_the_cluster_a_login(shop):
@@ -234,6 +242,14 @@ def test_read_only_files_travel_and_come_back_with_a_rollback(shop, monkeypatch)
     assert shop.read("files-web", "/etc/app.conf") == ["two"]
     shop.must("service", "rollback", "files-web")
     assert shop.read("files-web", "/etc/app.conf") == ["one"]
+
+    monkeypatch.setattr("synod.cli.apply_files.socket.gethostname", lambda: os.uname().nodename)
+    for text in ("three", "broken"):
+        Path("app.conf").write_text(text)
+        assert shop.applied("files", {"web": {"volumes": web["volumes"][:1]}}).code == 0
+        assert shop.read("files-web", "/etc/app.conf") == [text]
+    shop.must("project", "rollback")  # on the machine that has the real file
+    assert shop.read("files-web", "/etc/app.conf") == ["three"]
 
     monkeypatch.setattr("synod.cli.apply_files._has_content", lambda _path: True)
     failed = shop.applied("files", {"web": {"volumes": ["./gone:/etc/app.conf"]}}, "--wait")
@@ -301,6 +317,7 @@ def test_a_bad_canary_is_rolled_back_and_a_good_one_is_promoted(shop):
     shop.until_event("site", "got a 5xx, against 0 of")
 
     assert "gets 30% of the requests" in update(3).out
+    assert "gets 30% of the requests" in shop.must("service", "update", "site", "-e", "MORE=1").out
     assert 20 < visitors.ask(200)[200, "3"] < 110
     shop.must("service", "rollback", "site")
     assert visitors.until(is_settled).keys() <= {(200, "1"), (200, "3")}
@@ -416,3 +433,5 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     ).split() == ["1", "1", "3"]
     failed = shop.synod("service", "update", "steps-app", "-e", "RELEASE=4", "--before", "false")
     assert failed.code == 1 and "the command before it did" in failed.err, failed
+    again = shop.synod("service", "update", "steps-app", "-e", "RELEASE=5")
+    assert again.code == 1 and "the command before it did" in again.err, again
