@@ -67,6 +67,18 @@ def regions() -> tuple[str, ...]:
 
 
 @cache
+def service_names() -> list[str]:
+    """Return botocore's names of all of AWS's services."""
+    return list(Loader().list_available_services("service-2"))
+
+
+def operation_names(name: str) -> list[str]:
+    """Return all operations of a service, without keeping its model in memory."""
+    loader = Loader(file_loader=_PackingLoader(), include_default_extras=False)
+    return list(loader.load_service_model(name, "service-2")["operations"])
+
+
+@cache
 def load(name: str, version: str | None = None) -> Model:
     """Return the model of a service by botocore's name of it, the newest one unless told otherwise."""
     if name != "sqs":

@@ -58,7 +58,7 @@ def _version_shown(policy: ManagedPolicy, version: PolicyVersion) -> Json:
 
 
 def _new_version(call: Call, number: int) -> PolicyVersion:
-    text = wire.read_document(call, "PolicyDocument", POLICY_CHARACTERS_MAX)
+    text = wire.read_policy(call, POLICY_CHARACTERS_MAX)
     store.granted(call, Attached(name=""), text)  # refuses what could not be attached
     return PolicyVersion(id=f"v{number}", text=text, created_at=call.now())
 

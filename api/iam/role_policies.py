@@ -51,7 +51,7 @@ def warn_of_notes(call: Call, parameter: str, policy: Attached) -> None:
 
 @acts_on("RoleName PolicyName PolicyDocument")
 async def put_role_policy(call: Call) -> None:
-    text = wire.read_document(call, "PolicyDocument", INLINE_CHARACTERS_MAX)
+    text = wire.read_policy(call, INLINE_CHARACTERS_MAX)
     policy = store.granted(call, Attached(name=call.get("PolicyName"), text=text), text)
 
     def put(role: User) -> User:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
+from api.aws.actions import mistake_in
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, shortened
 from api.core import calls
@@ -60,6 +61,14 @@ def unique_id(prefix: str, name: str, created_at: float) -> str:
 
 def read_document(call: Call, parameter: str, characters_max: int) -> str:
     return compact(call.get(parameter), parameter, characters_max)
+
+
+def read_policy(call: Call, characters_max: int) -> str:
+    """Return the call's ``PolicyDocument``, unless a Deny in it would miss its aim."""
+    text = read_document(call, "PolicyDocument", characters_max)
+    if mistake := mistake_in(json.loads(text)):
+        raise malformed(f"PolicyDocument: {mistake}")
+    return text
 
 
 def compact(given: str, parameter: str, characters_max: int) -> str:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws.actions import mistake_in
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
@@ -57,6 +59,8 @@ def _policy(call: Call[Arns]) -> str:
     policy: str = call.get("ResourcePolicy")
     if why := resource_policies.malformed(policy):
         raise ApiError("MalformedPolicyDocumentException", f"ResourcePolicy is invalid: {why}.")
+    if mistake := mistake_in(json.loads(policy)):
+        raise ApiError("MalformedPolicyDocumentException", f"ResourcePolicy: {mistake}")
     return policy
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from api.aws import tags
+from api.aws.actions import mistake_in
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
@@ -125,6 +128,9 @@ async def _check_encryption(call: Call[Arns]) -> None:
 
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
     queue = attributes.changed(queue, given)
+    with suppress(ValueError, RecursionError):  # what is not JSON denies everything, and gets a warning
+        if mistake := mistake_in(json.loads(given.get("Policy", ""))):
+            raise ApiError("InvalidAttributeValue", f"Invalid value for the parameter Policy: {mistake}")
     if warning := resource_policies.warning(given.get("Policy", "")):
         call.warnings.setdefault("Policy", warning)
     if "RedrivePolicy" in given:

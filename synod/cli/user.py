@@ -112,7 +112,15 @@ def _read_policy(path: Path) -> Attached:
         policy.pack()
     except (ValueError, OverflowError, RecursionError) as error:
         raise misuse(f"{source}: {error}") from None
+    if mistake := _mistake_in(policy):
+        raise misuse(f"{source}: {mistake}")
     return policy
+
+
+def _mistake_in(policy: Attached) -> str:
+    from api.aws.actions import mistake_in  # other commands do without botocore
+
+    return mistake_in(policy.boundary or policy.document)
 
 
 def _summary(policies: Sequence[Attached]) -> str:
@@ -265,7 +273,8 @@ def list_(target: Target) -> None:
     document = {"users": [{"name": name, **one.to_map()} for name, one in found.items()]}
     emit_table(target.as_json, document, ("name", "kind", "policies", "keys, oldest first"), rows)
     for name, one in () if target.as_json else found.items():
-        for note in one.notes:
+        stored = (f"policy {policy.name}: {why}" for policy in one.policies if (why := _mistake_in(policy)))
+        for note in (*one.notes, *stored):
             click.echo(printable(f"{name}: {note}"))
 
 

@@ -220,6 +220,20 @@ async def test_errors_name_what_is_wrong_with_a_policy(autojump_clock, callers):
         await boss.put(allow(["sqs:*"], "*", "jobs"), fails="or an ARN, got jobs")
 
 
+async def test_a_misspelled_deny_is_refused_unless_it_is_stored(autojump_clock, callers, monkeypatch):
+    misspelled, advice = deny(allow(["sqs:DeleteQeue"])), "did you mean sqs:DeleteQueue?"
+    async with callers() as (boss, _):
+        await boss.role()
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr("api.iam.wire.mistake_in", lambda _: "")
+            stored = await boss.policy(OWN, misspelled)
+        await boss.put(misspelled, fails=advice)
+        await boss("CreatePolicy", advice, PolicyName="new", PolicyDocument=document(misspelled))
+        await boss("CreatePolicyVersion", advice, PolicyArn=stored, PolicyDocument=document(misspelled))
+        await boss("AttachRolePolicy", RoleName="web", PolicyArn=stored)
+        assert await boss.role_may("sqs:SendMessage", "web-jobs")
+
+
 async def test_no_change_gives_a_role_what_the_caller_lacks(autojump_clock, callers):
     async with callers() as (boss, team):
         await team.role()

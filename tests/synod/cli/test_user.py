@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from api.auth.policy.principals import Attached, User
 from synod.admin.profiles import Profile
 from synod.cli.app import run
 
@@ -45,6 +46,11 @@ def test_a_profile_is_written_and_all_else_is_kept() -> None:
         ("ann --policy p", "{", "p: Expecting property name"),
         ("ann --policy p", '{"Statement": [], "Statement": []}', "'Statement' appears twice"),
         ("ann --policy p", '{"Statement": {"Effect": "Allow"}}', "p: Statement[0].Action"),
+        (
+            "ann --policy p",
+            '{"Statement": {"Effect": "Deny", "Action": "ecs:StopTsak", "Resource": "*"}}',
+            "did you mean ecs:StopTask?",
+        ),
         pytest.param("ann --policy p", "[" * 30_000, "p: ", id="deep"),
         pytest.param("ann --policy p", " " * 40_000, "at most 32768 bytes", id="large"),
     ],
@@ -56,3 +62,13 @@ def test_what_is_wrong_is_said_first(
     assert run(["user", "create", "--endpoints", "127.0.0.1:1", *words.split(" ")]) != 0
     assert why in capsys.readouterr().err
     assert Path("config").read_text() == CONFIG
+
+
+def test_the_list_names_a_misspelled_deny_that_is_stored(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    document = {"Statement": {"Effect": "Deny", "Action": "ecs:StopTsak", "Resource": "*"}}
+    ann = User(policies=(Attached(name="p", document=document),))
+    monkeypatch.setattr("synod.cli.user.with_journal", lambda *_: {"ann": ann})
+    assert run(["user", "list", "--endpoints", "127.0.0.1:1"]) == 0
+    assert "ann: policy p: Statement[0].Action: 'ecs:StopTsak' matches no action" in capsys.readouterr().out
