@@ -201,3 +201,14 @@ class Table(Generic[R]):
 async def resolved(value: T | Awaitable[T]) -> T:
     """Return what a function returned that may or may not be async."""
     return await value if inspect.isawaitable(value) else value
+
+
+async def seal(journal: Journal, offer: Offer, prefixes: tuple[bytes, ...]) -> Offer:
+    """Return an offer with the values that it puts under ``prefixes`` encrypted. Raises ``JournalError``."""
+    mutations = [
+        mutation._replace(value=await journal.seal(mutation.key, mutation.value))
+        if isinstance(mutation, Put) and mutation.key.startswith(prefixes)
+        else mutation
+        for mutation in offer.mutations
+    ]
+    return offer._replace(mutations=tuple(mutations))

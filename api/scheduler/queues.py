@@ -12,8 +12,7 @@ from api.core.calls import Call
 from api.events.arns import Sink, sink_of
 from api.events.targets import dead_letter_arn
 from api.sqs.contents import checked_text
-from cluster.messages.records import Queue, queue_key
-from cluster.records.events import readable
+from cluster.messages.records import queue_key
 from cluster.records.schedules import ScheduledMessage
 
 
@@ -25,12 +24,8 @@ def named_by(target: Mapping[str, Any]) -> list[str]:
 async def require(call: Call[Arns]) -> None:
     """Raise ``ApiError`` unless the queues of the call's target exist."""
     for name in named_by(call.get("Target")):
-        if not (record := await call.api.journal.get(queue_key(name))):
+        if not await call.api.journal.get(queue_key(name)):
             raise invalid(f"Target: queue {name} does not exist.")
-        if (queue := readable(Queue, record.value)) and queue.sqs_managed_sse_enabled:
-            call.warnings["Target.Input"] = (
-                f"is not encrypted in queue {name}: schedulers cannot use the sealing key"
-            )
 
 
 def message_of(target: Mapping[str, Any]) -> ScheduledMessage | None:

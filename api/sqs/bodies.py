@@ -16,9 +16,9 @@ from api.core.calls import Api
 from cluster.messages import offers
 from cluster.messages.offers import Stored, Uploaded
 from cluster.messages.records import BODIES, PARTS, Message, Part, Queue, body_key, parts_prefix
-from cluster.update import Contended
+from cluster.update import Contended, seal
 from journal.client import Journal, OfferRejected
-from journal.offers import Offer, Put, prefix_range
+from journal.offers import Offer, prefix_range
 from journal.security.vault import key_id_of
 
 
@@ -41,7 +41,8 @@ async def prepare(
     """
 
     async def protected(offer: Offer) -> Offer:
-        return await _encrypted(api.journal, offer) if encrypt or queue.sqs_managed_sse_enabled else offer
+        is_encrypted = encrypt or queue.sqs_managed_sse_enabled
+        return await seal(api.journal, offer, (BODIES, PARTS)) if is_encrypted else offer
 
     uploads = {}
     for message in offers.too_large(messages):
@@ -54,16 +55,6 @@ async def prepare(
         except OfferRejected as rejected:
             raise Contended(f"the upload of a large message was interrupted: {rejected}") from None
     return await protected(offers.send(queue, messages, api.wall(), delays_s, uploads))
-
-
-async def _encrypted(journal: Journal, offer: Offer) -> Offer:
-    mutations = [
-        Put(it.key, await journal.seal(it.key, it.value))
-        if isinstance(it, Put) and it.key.startswith((BODIES, PARTS))
-        else it
-        for it in offer.mutations
-    ]
-    return offer._replace(mutations=tuple(mutations))
 
 
 async def read(journal: Journal, queue: Queue, messages: Sequence[Stored]) -> list[Body | None]:

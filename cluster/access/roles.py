@@ -90,7 +90,7 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     "Admin/Activity": _EVERYBODY - {Role.AGENT},
     "Identity/Rotate": OPERATORS,
     "Vault/Keys": OPERATORS,
-    "Vault/Seal": OPENERS,
+    "Vault/Seal": OPENERS | {Role.SCHEDULER},  # for the messages of schedules
     "Vault/Open": OPENERS | {Role.BALANCER, Role.AGENT},
     **dict.fromkeys(("Journal/Submit", "Journal/SubmitOnce", "Journal/LeaseGrant"), _WRITERS),
     **dict.fromkeys(("Journal/LeaseKeepAlive", "Journal/LeaseRevoke"), _WRITERS),

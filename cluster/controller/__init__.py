@@ -80,6 +80,8 @@ class Result:
     """Logged when the offers are accepted."""
     on_accepted: Callable[[str], object] = lambda _part: None
     """Called for each accepted offer, with the name of its part ("" for ``offers``)."""
+    sealed: tuple[bytes, ...] = ()
+    """What the offers put under these prefixes is encrypted first. If that fails, none is submitted."""
 
 
 class Controller(ABC):

@@ -23,6 +23,7 @@ from cluster.controller.runner import Runner
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
 from cluster.reports.invalid import logging_invalid
+from cluster.update import seal
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.commits import Commit
 from journal.errors import JournalError, Overloaded, Unavailable
@@ -277,6 +278,8 @@ class Worker:
             for _, made in offers:
                 if not isinstance(made, Offer):
                     raise TypeError(f"expected an Offer, got {type(made).__name__}")
+            if result.sealed:
+                offers = [(part, await seal(runtime.journal, made, result.sealed)) for part, made in offers]
             if result.pause_s:
                 queue.pause(key, now + result.pause_s)
             if result.wake_at is not None:

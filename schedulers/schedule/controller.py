@@ -65,8 +65,9 @@ class ScheduleController(Controller):
                 return Result(wake_at=context.now + wait_s)
             again_at = context.monotonic + REPAIR_AGAIN_S
             return Result([offer], warning=REPAIRED, on_accepted=lambda _: self._repairs.hold(key, again_at))
-        step = decide(view, context.state, context.now, zone_of, _queues(context, view))
-        return Result([step.offer] if step.offer else [], step.wake_at)
+        queues = _queues(context, view)
+        step = decide(view, context.state, context.now, zone_of, queues)
+        return Result([step.offer] if step.offer else [], step.wake_at, sealed=queues.encrypted_bodies)
 
     def _watch(self, key: Key, view: ScheduleView | None) -> None:
         """From now on, a change of a schedule's open runs concerns it."""

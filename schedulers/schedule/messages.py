@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from cluster import keys
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import send
-from cluster.messages.records import Attribute, Message, Queue
+from cluster.messages.records import Attribute, Message, Queue, body_key
 from cluster.records.events import PUBLISHED_TO, Entry, Published
 from cluster.records.schedules import ScheduledMessage
 from cluster.state import ScheduleView
@@ -33,6 +33,12 @@ class Queues:
     def is_full(self, name: str) -> bool:
         """Say whether a queue has no room, or its team has used its share."""
         return name in self.full or (name in self.found and self.found[name].is_over_share)
+
+    @property
+    def encrypted_bodies(self) -> tuple[bytes, ...]:
+        """The prefixes under which messages must be encrypted."""
+        encrypted = (queue for queue in self.found.values() if queue.sqs_managed_sse_enabled)
+        return tuple(body_key(queue.store, "") for queue in encrypted)
 
 
 NO_QUEUES = Queues()

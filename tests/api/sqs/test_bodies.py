@@ -1,25 +1,31 @@
 """Messages that are stored in parts, and the encryption of what rules send."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from structlog.testing import capture_logs
 
 from api.core.queues import SWEPT_AT_ONCE
 from api.core.quotas import Usage
 from api.events.dispatcher import Dispatcher
 from api.sqs import bodies
 from api.sqs.upkeep import SWEEP_S
+from cluster.access.policy import Roles
 from cluster.messages import offers
 from cluster.messages.records import MESSAGE_BYTES_MAX, SQS, UPLOAD_S_MAX, Envelope, Message
 from journal.client import OfferRejected
+from journal.errors import VaultClosed
 from journal.limits import Limits
 from journal.offers import prefix_range
+from journal.security.identity import identity
+from journal.security.policy import Caller
+from schedulers.main import controllers
 from tests.api.virtual import Client, Failed
 from tests.support.api import schedules
 from tests.support.api.schedules import new_queue, to_queue
 from tests.support.api.served import served
+from tests.support.controllers import run_controllers
 
 LARGEST = "".join(f"hunter2é{number:07}" for number in range(MESSAGE_BYTES_MAX // 16))
 LARGE = {"MaximumMessageSize": str(MESSAGE_BYTES_MAX)}
@@ -104,7 +110,7 @@ def test_a_sweep_of_large_messages_fits_an_offer():
     assert Limits().offer_replaced_bytes_max > SWEPT_AT_ONCE * MESSAGE_BYTES_MAX
 
 
-async def test_a_rule_encrypts_and_a_schedule_warns(tmp_path, autojump_clock, monkeypatch):
+async def test_a_rule_encrypts(tmp_path, autojump_clock, monkeypatch):
     async with served(tmp_path, monkeypatch) as (app, _):
         queue, events = await new_queue(app, "q", SqsManagedSseEnabled="true"), Client(app, "events")
         await events("PutRule", Name="r", EventPattern='{"source": ["hunter2"]}')
@@ -114,6 +120,25 @@ async def test_a_rule_encrypts_and_a_schedule_warns(tmp_path, autojump_clock, mo
             await Dispatcher(app.api).run()
         (body,) = await queue.bodies()
         assert "hunter2" in body and not await has_plaintext(app)
-        with capture_logs() as logged:
-            await Client(app, "scheduler")("CreateSchedule", **to_queue())
-        assert "is not encrypted in queue q" in str(logged)
+
+
+@pytest.mark.parametrize("target", ["q", "gone"], ids=["message", "dead letter"])
+async def test_a_schedule_encrypts_and_waits_until_it_can(tmp_path, autojump_clock, monkeypatch, target):
+    async with served(tmp_path, monkeypatch) as (app, _), trio.open_nursery() as nursery:
+        queue, gone = await new_queue(app, "q", SqsManagedSseEnabled="true"), await new_queue(app, "gone")
+        params = to_queue(target, Input="hunter2", DeadLetterConfig={"Arn": f"{schedules.SQS}:q"})
+        await Client(app, "scheduler")("CreateSchedule", **params, StartDate=app.api.wall() + 5)
+        await gone("DeleteQueue")
+        with monkeypatch.context() as without_key:
+            without_key.setattr(app.api.journal, "seal", AsyncMock(side_effect=VaultClosed("no key")))
+            nursery.start_soon(run_controllers, app.api.journal, controllers(["schedule"]))
+            assert await queue.bodies(WaitTimeSeconds=10) == []
+        assert await queue.bodies(WaitTimeSeconds=20) == ["hunter2"]
+        assert not await has_plaintext(app)
+        nursery.cancel_scope.cancel()
+
+
+def test_a_scheduler_may_encrypt_but_not_decrypt():
+    scheduler = Caller(identity("c", "scheduler", "s"))
+    assert not Roles().may_call(scheduler, "Vault/Seal")
+    assert Roles().may_call(scheduler, "Vault/Open")
