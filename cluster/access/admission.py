@@ -15,11 +15,20 @@ from journal.errors import InvalidRequest
 from journal.offers import DELETE
 from journal.security.identity import Role
 from journal.security.policy import Read
-from journal.security.records import REVOKED, TOKENS, Token, issued_key, pack_revoked, read_token, revoked_key
+from journal.security.records import (
+    FOR_GOOD,
+    REVOKED,
+    TOKENS,
+    Token,
+    issued_key,
+    pack_revoked,
+    read_token,
+    revoked_key,
+)
 
 GRANTED: Final = b"yes"
-PERMANENTLY: Final = pack_revoked(1 << 150)
-"""Above every serial that a renewal could get in the meantime."""
+PERMANENTLY: Final = pack_revoked(FOR_GOOD)
+"""Nodes delete such an identity's records once its certificates have expired: ``journal.program.retired``."""
 _OWN_DIGITS: Final = 20
 _DIGITS: Final = 32
 _EXPIRES_S_MAX: Final = 1 << 33

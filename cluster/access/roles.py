@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 
 from cluster.kinds import PLACEHOLDER, Kind
 from journal.offers import prefix_range
+from journal.security import records
 from journal.security.identity import Role
 
-BINDINGS: Final = b"identity/clusters/"
-"""Before ``ROLE/NAME``: the clusters that an identity is bound to."""
+BINDINGS: Final = records.BINDINGS
 PROVIDERS: Final = b"identity/providers/"
 """Before ``scheduler/NAME``: it may admit the machines of pools (``cluster.access.admission``)."""
 

@@ -56,6 +56,7 @@ from journal.program.options import membership_of
 from journal.program.process import free_cycles
 from journal.program.rejoin import Others, ask_for_vote, finish, is_under_way, others_lead, rejoin
 from journal.program.rejoin_plan import VOTER, Plan
+from journal.program.retired import sweep_retired
 from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
@@ -334,6 +335,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         if access is not None:
             beside.append(keeper_of(node, access, log).run)
             beside.append(partial(list_issued, node, access, origin, log))
+            beside.append(partial(sweep_retired, node, access, log))
         calm_the_collector()
         beside.append(free_cycles)
         sys.setswitchinterval(THREAD_SWITCH_S)

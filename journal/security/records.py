@@ -26,6 +26,10 @@ AUTHORITIES: Final = b"identity/authorities"
 ISSUED: Final = b"identity/issued/"
 REVOKED: Final = b"identity/revoked/"
 TOKENS: Final = b"identity/token/"
+BINDINGS: Final = b"identity/clusters/"
+"""Before ``ROLE/NAME``: the clusters that an identity is bound to, which only the policy reads."""
+FOR_GOOD: Final = 1 << 150
+"""As the serial of a revocation, above any that a renewal could get: the identity will not come back."""
 
 
 class Authorities(NamedTuple):
@@ -54,6 +58,12 @@ class Issued(NamedTuple):
     """Since 1970."""
     before_restore: bool = False
     """Whether it names the cluster that this one was restored from, and so is refused here."""
+    earlier_expires_s: int = 0
+    """When its earlier certificates have all expired: they may have had a longer life."""
+
+    @property
+    def all_expire_s(self) -> int:
+        return max(self.expires_s, self.earlier_expires_s)
 
     def pack(self) -> bytes:
         return _pack(self._asdict() | {"serial": str(self.serial)})  # too long a number for many readers
@@ -116,7 +126,11 @@ def issued_key(who: str) -> bytes:
 def read_issued(value: bytes) -> Issued:
     with _fields(ISSUED, value) as fields:
         serial, expires_s = int(fields["serial"]), int(fields["expires_s"])
-        return Issued(serial, fields["authority"], expires_s, bool(fields.get("before_restore")))
+        before_restore, earlier_s = (
+            bool(fields.get("before_restore")),
+            int(fields.get("earlier_expires_s", 0)),
+        )
+        return Issued(serial, fields["authority"], expires_s, before_restore, earlier_s)
 
 
 def read_authorities(value: bytes | None) -> Authorities | None:

@@ -167,7 +167,7 @@ class IdentityService:
         await self._offer(
             f"{who.short} joins",
             Put(token_key(digest), token._replace(name=who.name, used_by=asker).pack()),
-            Put(issued_key(who.short), issued.pack()),
+            self._noting(who, issued),
             expect=(
                 (token_key(digest), record.mod),
                 self._as_it_is(revoked_key(who.short)),
@@ -221,13 +221,19 @@ class IdentityService:
         noted = issued._replace(authority=authority)
         await self._offer(
             f"{who.short} renews",
-            Put(issued_key(who.short), noted.pack()),
+            self._noting(who, noted),
             expect=(
                 self._as_it_is(revoked_key(who.short)),
             ),  # or a revocation on its way would miss this one
         )
         await self._go_on()
         return self._granted("renewed", caller, who, certificate, issued)
+
+    def _noting(self, who: Identity, issued: Issued) -> Put:
+        """Return what enters an identity's new certificate."""
+        known = self._read(issued_key(who.short))
+        earlier_s = read_issued(known).all_expire_s if known else 0
+        return Put(issued_key(who.short), issued._replace(earlier_expires_s=earlier_s).pack())
 
     def _granted(
         self, event: str, caller: Caller, who: Identity, certificate: bytes, issued: Issued

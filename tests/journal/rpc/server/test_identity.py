@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import time
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -18,7 +20,8 @@ from journal.client import ClientConfig, OffersUnresolved, connect
 from journal.client.join_tokens import new_token
 from journal.client.keeper import Keeper
 from journal.errors import InvalidRequest, NotLeader, PermissionDenied, Unavailable
-from journal.offers import Offer, Put
+from journal.offers import Offer, Put, prefix_range
+from journal.program import retired
 from journal.program.issued import _enter
 from journal.rpc import bridge, methods
 from journal.rpc.client import identity as client
@@ -35,7 +38,15 @@ from journal.security.authority import Authority
 from journal.security.credentials import Credentials, Tls
 from journal.security.identity import Role
 from journal.security.keyring import Keyring
-from journal.security.records import AUTHORITIES, Authorities, revoked_key, token_key
+from journal.security.records import (
+    AUTHORITIES,
+    BINDINGS,
+    FOR_GOOD,
+    Authorities,
+    pack_revoked,
+    revoked_key,
+    token_key,
+)
 from journal.security.tokens import parse_token
 from synod.admin.enrolment import found, issue
 from synod.admin.identities import revoke
@@ -391,6 +402,33 @@ async def test_connections_by_the_old_authority_end_with_it(tmp_path, monkeypatc
         await refreshed(here, Credentials(here.home))
         await eventually(lambda: not is_in())
         await bridge.host().run(kept_open.close)
+
+
+@guest
+async def test_a_retired_identity_is_locked_out_until_all_its_certificates_have_expired(
+    tmp_path, monkeypatch
+):
+    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
+        agent = await joined(here, tmp_path / "agent", await tokened(here))
+        here.server._registrar.life = timedelta(days=1)
+        for _ in range(2):
+            await trio.to_thread.run_sync(client.renew, agent, [here.at])
+        who = agent.identity.short
+        await here.put(BINDINGS + who.encode(), b"prod")
+        await here.put(revoked_key(who), pack_revoked(FOR_GOOD))
+        status = await journal.status()
+
+        async def left_after(days):
+            later = replace(status, time_ms=status.time_ms + days * 86_400_000)
+            monkeypatch.setattr(journal, "status", AsyncMock(return_value=later))
+            await retired.sweep(journal, await journal.revision())
+            records = await journal.scan(*prefix_range(b"identity/"))
+            return [key for key, _ in records.items if key.endswith(who.encode())]
+
+        assert len(await left_after(days=90)) == 3
+        with pytest.raises(PermissionDenied, match="revoked"):
+            await refreshed(here, agent)
+        assert await left_after(days=92) == []
 
 
 @guest

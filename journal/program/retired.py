@@ -1,0 +1,80 @@
+"""Deletes the records of identities that were revoked for good, once their certificates have expired.
+
+Machines that come and go would otherwise leave records without end. Nodes do it, because whoever may delete
+a revocation could undo one. A single clock that is far ahead must not undo one either, so the time is one
+that a majority of the voters has reached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from journal.client import Journal, connect
+from journal.errors import InvalidRequest, JournalError
+from journal.offers import Delete, Offer, prefix_range
+from journal.security.access import Access, terms
+from journal.security.records import BINDINGS, FOR_GOOD, ISSUED, REVOKED, read_issued, revoked_below
+from journal.versions import Record
+
+if TYPE_CHECKING:
+    from journal.node import Node
+
+SWEEP_S = 3_600.0
+MARGIN_S = 86_400
+"""For the clocks of those who check certificates, which may be behind."""
+
+
+async def sweep_retired(node: Node, access: Access, log: FilteringBoundLogger) -> None:
+    """Run beside a node until cancelled. Only the leader sweeps."""
+    while True:
+        settled = node.space.revision
+        await trio.sleep(SWEEP_S)
+        if node.leader_endpoint[0] == node.config.node:
+            endpoints = [member.endpoint for member in node.newest_members]
+            try:
+                async with connect(endpoints, cluster=node.config.cluster, **terms(access)) as journal:
+                    await sweep(journal, settled)
+            except (JournalError, OSError) as error:
+                log.warning("identity.not_swept", reason=str(error))
+
+
+async def sweep(journal: Journal, settled: int) -> None:
+    """``settled``: later revocations stay, so that no token for one of them can still be on its way."""
+    revoked = dict((await journal.scan(*prefix_range(REVOKED))).items)
+    if not revoked:
+        return
+    issued = dict((await journal.scan(*prefix_range(ISSUED))).items)
+    clocks_s = []
+    for voter in (member for member in await journal.members() if member.voter):
+        clocks_s.append(0.0)
+        with suppress(JournalError):
+            clocks_s[-1] = (await journal.status(voter.endpoint)).time_ms / 1000
+    await journal.offer_many(deletions(revoked, issued, settled, clocks_s))
+
+
+def deletions(
+    revoked: Mapping[bytes, Record], issued: Mapping[bytes, Record], settled: int, clocks_s: Sequence[float]
+) -> list[Offer]:
+    """Return an offer for each identity that is due. ``clocks_s``: of all voters; 0 where unknown."""
+    now_s = sorted(clocks_s, reverse=True)[len(clocks_s) // 2]
+    offers = []
+    for key, revocation in revoked.items():
+        who = key.removeprefix(REVOKED)
+        last = issued.get(ISSUED + who)
+        with suppress(InvalidRequest):
+            is_retired = revoked_below(revocation.value) == FOR_GOOD and revocation.mod <= settled
+            if is_retired and (last is None or _is_void(last.value, now_s)):
+                deletes = tuple(Delete(prefix + who) for prefix in (REVOKED, ISSUED, BINDINGS))
+                unchanged = (key, revocation.mod), (ISSUED + who, last.mod if last else 0)
+                offers.append(Offer(deletes, expect=unchanged, label="forget a retired identity"))
+    return offers
+
+
+def _is_void(value: bytes, now_s: float) -> bool:
+    issued = read_issued(value)
+    return issued.serial < FOR_GOOD and issued.all_expire_s + MARGIN_S < now_s  # else it was readmitted

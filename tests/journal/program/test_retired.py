@@ -1,0 +1,47 @@
+"""Which identities' records are deleted. ``rpc/server/test_identity.py`` has real certificates."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from journal.program.retired import MARGIN_S, deletions
+from journal.security.records import FOR_GOOD, Issued, issued_key, pack_revoked, revoked_key
+
+WHO, SETTLED, EXPIRES_S = "agent/a", 10, 1_000
+LATE = EXPIRES_S + MARGIN_S + 1
+RETIRED, ISSUED = pack_revoked(FOR_GOOD), Issued(5, "ca", EXPIRES_S).pack()
+
+
+def due(revocation=RETIRED, issued=ISSUED, revoked_at=SETTLED, clocks_s=(LATE,)):
+    revoked = {revoked_key(WHO): SimpleNamespace(value=revocation, mod=revoked_at)}
+    known = {issued_key(WHO): SimpleNamespace(value=issued, mod=3)} if issued else {}
+    return deletions(revoked, known, SETTLED, clocks_s)
+
+
+def test_a_deletion_fails_if_the_identity_changes_meanwhile():
+    assert [offer.expect for offer in due()] == [((revoked_key(WHO), SETTLED), (issued_key(WHO), 3))]
+
+
+def test_a_machine_that_never_joined_has_no_certificate_to_wait_for():
+    assert due(issued=None, clocks_s=(0,))
+
+
+def test_a_majority_of_clocks_is_enough():
+    assert due(clocks_s=(LATE, 0, LATE))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param({"clocks_s": (LATE - 1,)}, id="within the margin"),
+        pytest.param({"clocks_s": (0, LATE, EXPIRES_S)}, id="one clock is ahead"),
+        pytest.param({"clocks_s": (LATE, EXPIRES_S)}, id="half are no majority"),
+        pytest.param({"revocation": pack_revoked(6)}, id="an operator's revocation"),
+        pytest.param({"revoked_at": SETTLED + 1, "issued": None}, id="just revoked"),
+        pytest.param({"issued": Issued(FOR_GOOD + 1, "ca", EXPIRES_S).pack()}, id="readmitted"),
+        pytest.param({"issued": b"?"}, id="invalid certificate"),
+        pytest.param({"revocation": b"?"}, id="invalid revocation"),
+    ],
+)
+def test_records_stay(change):
+    assert not due(**change)
