@@ -19,12 +19,14 @@ from api.core.routes import Visit
 from api.elbv2.targets import health_in
 from cluster.autoscaling.scaling import scaled
 from cluster.codec import RecordInvalid
+from cluster.deployments.rollback import NothingEarlier, previous_release
 from cluster.keys import attempt_task
 from cluster.network import targets
 from cluster.records import Action, ClusterStatus, Listener, TaskDefinition
 from cluster.secrets import task_keys
 from cluster.state import ClusterState
 from cluster.status.health import Health, balancer_health, balancer_names, process_health
+from cluster.storage.volumes import locate, volumes_of_service
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
 from schedulers.job.runs import STEP, task_id
@@ -76,8 +78,13 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
         describe = partial(jobs.detail, now=visit.api.wall()) if kind == "jobs" else _DETAILS[kind]
         found = describe(state, viewer, name)
         may = [it for it in ACTIONS.get(kind, ()) if visit.may(viewer.to_do(state, kind, name, it))]
+        service = state.service(viewer.cluster, name) if kind == "services" else None
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
+    if service and "task" in (found["why"] or ()):
+        with suppress(NothingEarlier):
+            earlier = await previous_release(visit.api.journal, service)
+            found["why"]["help"].append(f"a rollback to {earlier.task_definition}")
     return {**found, "may": may}
 
 
@@ -113,6 +120,10 @@ def _service(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
         "events": rows.events(view),
         "why": why.of_service(state, view),
         "scaling": _scaling(state, viewer.cluster, name),
+        "volumes": [
+            {"name": volume.name, "machine": locate(state, viewer.cluster, volume).instance}
+            for volume in {volume.name: volume for volume in volumes_of_service(state, view)}.values()
+        ],
     }
 
 

@@ -29,10 +29,12 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     counts = state.counts(cluster, started_by=service.primary.id)
     health = service_health(state, view, desired_count(state, view))
     if health.state in (State.FAILING, State.FAILED, State.EXITED) and (last := last_failed(state, view)):
+        progress = view.rollout.deployment(service.primary.id)
         return {
             "reasons": ["Its tasks fail. The last one:", *_ends(last)],
-            "help": ["a corrected task definition, or a rollback"],
+            "help": ["a corrected task definition"],
             "task": last.id,
+            "nextAttempt": progress.next_attempt_at if progress and health.state is State.FAILING else None,
         }
     if counts.running + counts.pending >= left_to_run(desired_count(state, view), progress_of(view)):
         return None

@@ -14,6 +14,9 @@ const SHOWN_LINES_MAX = 5000;
 const LINE_CHARACTERS_MAX = 4000;
 const POLL_MS = 1000;
 const TICK_MS = 100;
+const LAST_LINES = 8;
+const LAST_LINE_CHARACTERS_MAX = 300;
+const LAST_LINES_POLL_MS = 5000;
 
 /**
  * What was read of one task: the lines that match, and the places where reading goes on in both directions.
@@ -168,6 +171,17 @@ function olderLines(controls, shown) {
       ? h("button", { onclick }, "Older lines")
       : "Search or download for older ones.",
   );
+}
+
+/** The very end of a stopped task's log, to stand beside the reason. @param {string} id */
+export function lastLines(id) {
+  const { value, trouble } = repeated(`last lines ${id}`, LAST_LINES_POLL_MS, (_before, signal) =>
+    get("logs", { id, until: until(), at: pastRevision() }, signal),
+  );
+  const lines = /** @type {Answers["logs"] | undefined} */ (value)?.lines
+    .slice(-LAST_LINES)
+    .map(({ text }) => plain(text).slice(0, LAST_LINE_CHARACTERS_MAX));
+  return lines?.length ? h("pre.said", null, lines.join("\n")) : note(lines ? "No output." : short(trouble));
 }
 
 /** The last lines of some tasks, up to the moment shown. @param {string} key @param {Task[]} all */

@@ -4,7 +4,7 @@ type Measure = "cpu" | "memory";
 type Amounts = Record<Measure, number>;
 type Params = Record<string, string | number | null | undefined>;
 type Said = { time: number; text: string };
-type Why = { reasons: string[]; help: string[]; task?: string };
+type Why = { reasons: string[]; help: string[]; task?: string; nextAttempt?: number | null };
 /** From cluster/status/health.py. */
 type Health = { health: string; reason?: string; since?: number };
 type Point = [time: number, value: number];
@@ -237,6 +237,7 @@ interface Answers {
     deployments: Deployment[];
     addresses: Address[];
     scaling: Scaling | null;
+    volumes: { name: string; machine: string }[];
   };
   deployments: { deployments: Deployment[]; compacted: boolean };
   definitions: { families: Definition[]; more: boolean };

@@ -166,8 +166,8 @@ export function serviceEvent(text) {
     : withLinks(what);
 }
 
-/** @param {Why | null | undefined} why */
-export function whyBox(why, heading = "Why it is not running") {
+/** @param {Why | null | undefined} why @param {Child} [output] what the failed task said last */
+export function whyBox(why, heading = "Why it is not running", output = null) {
   /** @param {string[]} lines */
   const list = (lines) =>
     h(
@@ -176,10 +176,13 @@ export function whyBox(why, heading = "Why it is not running") {
       lines.map((line) => h("li", null, withLinks(line))),
     );
   if (!why?.reasons.length) return null;
+  const waitS = (why.nextAttempt ?? 0) - moment();
+  const reasons = waitS > 0 ? [...why.reasons, `The next attempt is in ${duration(waitS)}.`] : why.reasons;
   return h(
     "div.why",
     { class: !why.help.length && "calm" },
-    section(heading, null, list(why.reasons), why.task && link("tasks", why.task, "See its logs")),
+    section(heading, null, list(reasons), why.task && link("tasks", why.task, "See its logs")),
+    output && section("Its last lines", null, output),
     why.help.length > 0 && section("What would help", null, list(why.help)),
   );
 }

@@ -149,6 +149,9 @@ def test_a_service_whose_tasks_fail_leads_to_their_logs(me, stage):
     stage.serve("broken", 1)
     me.open("services/broken")
     expect(me.the("region", "Why tasks are missing")).to_contain_text("exit code 3")
+    expect(me.the("region", "Why tasks are missing")).to_contain_text("The next attempt is in")
+    expect(me.the("region", "Its last lines")).to_contain_text("no config")
+    expect(me.the("region", "What would help")).not_to_contain_text("rollback")
     me.the("link", "See its logs").click()
     expect(me.the("region", "Why it is not running")).to_contain_text("exit code 3")
     expect(me.the("log", "Log lines")).to_contain_text("no config")
@@ -390,6 +393,8 @@ def test_a_failed_job_shows_its_command_and_last_lines_as_text(me, stage, tmp_pa
     me.the("table", "jobs").get_by_role("link", name="broken").click()
     expect(me.page.locator("pre.said")).to_have_text(["$ echo '<b>'$((6 * 7)); exit 3", "<b>42"])
     check_fit_and_axe(me, 1280)
+    me.open("")
+    expect(me.the("region", "Failed jobs").get_by_role("link", name="broken")).to_be_visible()
 
 
 def test_a_page_that_lost_a_file_loads_again(guest, stage):

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from agent.decide.model import ContainerState, Phase
 from api.auth.policy.principals import ROOT
 from api.console import past, rows, terminal
 from api.console.routes import DATA
@@ -242,3 +243,36 @@ async def test_roll_back_returns_to_the_digest_that_ran(tmp_path, autojump_clock
         await it.ask("rollback", method="POST", id="web", to=to)
         primary = (await api.live.latest()).service(CLUSTER, "web").service.primary
         assert (primary.task_definition, primary.image_digests) == ("f:1", {"main": "sha256:old"})
+
+
+async def test_a_failing_service_shows_its_volumes_and_only_a_rollback_that_exists(
+    tmp_path, autojump_clock, monkeypatch
+):
+    def on_start(local, _container):
+        return (
+            ContainerState(phase=Phase.STOPPED, exit_code=3) if local.task.task_definition == "f:2" else None
+        )
+
+    monkeypatch.setattr(
+        "tests.support.api.console.memory_runtime", lambda: replace(memory_runtime(), on_start=on_start)
+    )
+    async with console(tmp_path) as it:
+        await it.here.define(cpu=2)
+        await trio.sleep(30)
+        pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
+        mounts = [{"sourceVolume": "data", "containerPath": "/data"}]
+        await it.ecs(
+            "RegisterTaskDefinition",
+            family="db",
+            containerDefinitions=[{"name": "main", "image": "db", "memory": 8, "mountPoints": mounts}],
+            volumes=[{"name": "data", "dockerVolumeConfiguration": pinned}],
+        )
+        await it.ecs("CreateService", serviceName="db", taskDefinition="db", desiredCount=0)
+        await it.ecs("CreateService", serviceName="new", taskDefinition="f:2", desiredCount=1)
+        await it.ecs("UpdateService", service="web", taskDefinition="f:2")
+        await trio.sleep(40)
+        db, new, web = [await it.ask("services", id=name) for name in ("db", "new", "web")]
+        assert [volume["name"] for volume in db["volumes"]] == ["data"]
+        assert new["why"]["nextAttempt"] > trio.current_time()
+        assert new["why"]["help"] == ["a corrected task definition"]
+        assert web["why"]["help"] == ["a corrected task definition", "a rollback to f:1"]

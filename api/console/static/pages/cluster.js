@@ -31,6 +31,8 @@ import { commitsPlot, conflicts, lost, NO_LEADER } from "./journal.js";
 
 const EVENTS_MAX = 8;
 const WAITING_MAX = 3;
+const FAILED_MAX = 3;
+const FAILED_SHOWN_S = 24 * 3600;
 const NODES_TO_SURVIVE = 3;
 
 /** @template T @param {T[]} all @param {(item: T) => number} timeOf */
@@ -128,6 +130,33 @@ function waitingList() {
   return (
     items.length > 0 &&
     section("What waits", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items))
+  );
+}
+
+const failedJobs = derived("jobs", () =>
+  jobs()
+    .filter(({ state }) => state === "failed")
+    .sort((a, b) => (b.ended ?? 0) - (a.ended ?? 0)),
+);
+
+function failedList() {
+  const recent = failedJobs().filter(({ ended }) => moment() - (ended ?? 0) < FAILED_SHOWN_S);
+  const items = recent
+    .slice(0, FAILED_MAX)
+    .map(({ id, name, ended, reason }) =>
+      h(
+        "li",
+        { key: id },
+        h("b", null, link("jobs", id, name)),
+        " ",
+        h("span.warning", null, `failed ${duration(moment() - (ended ?? 0))} ago`),
+        note(withLinks(reason ?? "")),
+      ),
+    );
+  const more = recent.length - items.length;
+  return (
+    items.length > 0 &&
+    section("Failed jobs", more > 0 && `and ${number(more)} more in a day`, h("ul.entries", null, items))
   );
 }
 
@@ -232,6 +261,7 @@ export function clusterPage() {
         null,
         hasJournal && journal(),
         waitingList(),
+        failedList(),
         happening(),
         conflict && section("Last conflict", link("journal", "", "all"), note(lost(conflict))),
       ),

@@ -4,7 +4,7 @@ import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
 import { list, paged, table } from "../lists.js";
-import { FOLLOWED_MAX, logs } from "../logs.js";
+import { FOLLOWED_MAX, lastLines, logs } from "../logs.js";
 import { history, services, tasks } from "../model.js";
 import { plot } from "../plots.js";
 import { applyCompose } from "../projects.js";
@@ -25,6 +25,7 @@ import {
   healthOf,
   isBad,
   link,
+  machineLink,
   meter,
   missing,
   problem,
@@ -163,7 +164,14 @@ export function servicePage(id) {
     ),
     problem(trouble),
     more && more.addresses.length > 0 && section("Address", null, reachedAt(more.addresses)),
-    whyBox(more?.why, "Why tasks are missing"),
+    whyBox(more?.why, "Why tasks are missing", more?.why?.task && lastLines(more.why.task)),
+    more &&
+      more.volumes.length > 0 &&
+      section(
+        "Volumes",
+        null,
+        facts(more.volumes.map(({ name, machine }) => [name, machine ? machineLink(machine) : "no machine"])),
+      ),
     h(
       "div.cards",
       null,
