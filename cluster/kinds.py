@@ -325,6 +325,15 @@ class Kind(StrEnum):
     INTERNET_GATEWAY = "internet gateway", Declaration(
         "network/gateway/<internet gateway>", "records.vpcs.InternetGateway", "a VPC's name for the way out",
         named_by="id")
+    NAT_GATEWAY = "NAT gateway", Declaration(
+        "network/nat/<NAT gateway>", "records.vpcs.NatGateway", "a subnet's name for the way out",
+        named_by="id")
+    ELASTIC_IP = "elastic IP", Declaration(
+        "network/address/<elastic IP>", "records.vpcs.Address", "a NAT gateway's name for its address",
+        named_by="id")
+    NETWORK_ACL = "network ACL", Declaration(
+        "network/acl/<network ACL>", "records.vpcs.NetworkAcl", "a VPC's ACL, which allows everything",
+        named_by="id")
     ROUTE_TABLE = "route table", Declaration(
         "network/routes/<route table>", "records.vpcs.RouteTable", "a route table and its subnets",
         named_by="id")

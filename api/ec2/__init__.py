@@ -16,6 +16,7 @@ from api.ec2 import (
     groups,
     instances,
     interfaces,
+    nat,
     rights,
     routes,
     rules,
@@ -26,7 +27,7 @@ from api.ec2 import (
 )
 
 _HANDLERS = handlers_in(
-    acls, gateways, groups, instances, interfaces, routes, rules, subnets, tagging, vpcs, zones
+    acls, gateways, groups, instances, interfaces, nat, routes, rules, subnets, tagging, vpcs, zones
 )
 
 SERVICE = Service(

@@ -1,21 +1,26 @@
-"""Network ACLs: each VPC is described with one that allows everything, and no call changes it.
+"""Network ACLs: each VPC has one, which allows everything. A rule that would restrict is refused.
 
-Without its id, Terraform fails on ``aws_default_network_acl`` with "Missing required argument". With it,
-the provider makes a call, which is refused by name.
+Terraform adopts that ACL by deleting all its rules, and then creates its own. So a deletion succeeds. But
+traffic still passes, and a direction without a rule for IPv4 is described with one.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Any
 
-from api.aws.errors import ApiError, shortened
+from api.aws.errors import ApiError, invalid, unsupported
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ec2.listings import LISTING, OWNED, chosen, listing
-from api.ec2.network import SUBNET, VPC, Answer, Network
-from cluster.records.vpcs import EVERYWHERE, Subnet, Vpc, derived_id
+from api.ec2.changes import Change, changes
+from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
+from api.ec2.network import ACL, SUBNET, Answer, Network
+from cluster.records.vpcs import ALL_PROTOCOLS, EVERYWHERE, AclRule, NetworkAcl, Subnet, derived_id
 
+RULES_MAX = 40
+NUMBER_DEFAULT, NUMBER_MAX = 100, 32_766
 _FILTERS = {
     **OWNED,
     "association.subnet-id": "Associations.SubnetId",
@@ -23,35 +28,98 @@ _FILTERS = {
     "network-acl-id": "NetworkAclId",
     "vpc-id": "VpcId",
 }
-_ALLOW_ALL = {"RuleNumber": 100, "RuleAction": "allow", "Protocol": "-1", "CidrBlock": EVERYWHERE}
+_ALL_OF_IPV4, _ALL_OF_IPV6 = {"CidrBlock": EVERYWHERE}, {"Ipv6CidrBlock": "::/0"}
+
+
+@acts_on(
+    "NetworkAclId RuleNumber Egress Protocol RuleAction CidrBlock Ipv6CidrBlock DryRun",
+    ignored=dict.fromkeys(("PortRange", "IcmpTypeCode"), "as in EC2, a rule for all protocols has none"),
+    serves="CreateNetworkAclEntry ReplaceNetworkAclEntry",
+)
+@changes
+def put_network_acl_entry(call: Call[Any], network: Network) -> Change:
+    acl, peers = network.get(ACL, call.get("NetworkAclId")), call.given("CidrBlock", "Ipv6CidrBlock")
+    allows_all = (call.get("RuleAction"), call.get("Protocol")) == ("allow", ALL_PROTOCOLS)
+    if not allows_all or peers not in (_ALL_OF_IPV4, _ALL_OF_IPV6):
+        raise unsupported(
+            "A network ACL that restricts traffic is not supported: a rule must allow all protocols for"
+            " 0.0.0.0/0 or ::/0. Use a security group."
+        )
+    if not 1 <= (number := call.get("RuleNumber")) <= NUMBER_MAX:
+        raise invalid(f"RuleNumber must be from 1 to {NUMBER_MAX}.")
+    others = _others(call, acl)
+    if call.operation == "ReplaceNetworkAclEntry":
+        _require_rule(call, acl)
+    elif others != acl.rules:
+        raise ApiError("NetworkAclEntryAlreadyExists", f"{acl.id} already has the rule {number}")
+    if len(others) >= RULES_MAX:
+        raise ApiError("NetworkAclEntryLimitExceeded", f"A network ACL can have {RULES_MAX} rules")
+    rule = AclRule(number=number, egress=call.get("Egress"), is_ipv6=peers == _ALL_OF_IPV6)
+    return Change([replace(acl, rules=(*others, rule))])
+
+
+@acts_on("NetworkAclId RuleNumber Egress DryRun")
+@changes
+def delete_network_acl_entry(call: Call[Any], network: Network) -> Change:
+    acl = network.get(ACL, call.get("NetworkAclId"))
+    _require_rule(call, acl)
+    call.warnings["Deleting a rule"] = "closes nothing: a network ACL allows everything; use a security group"
+    return Change([replace(acl, rules=_others(call, acl))])
+
+
+def _is_named(call: Call[Any], rule: AclRule) -> bool:
+    return (rule.number, rule.egress) == (call.get("RuleNumber"), call.get("Egress"))
+
+
+def _others(call: Call[Any], acl: NetworkAcl) -> tuple[AclRule, ...]:
+    return tuple(rule for rule in acl.rules if not _is_named(call, rule))
+
+
+def _require_rule(call: Call[Any], acl: NetworkAcl) -> None:
+    if not any(_is_named(call, rule) for rule in _in_force(acl)):
+        raise ApiError("InvalidNetworkAclEntry.NotFound", f"{acl.id} has no rule {call.get('RuleNumber')}")
+
+
+def _in_force(acl: NetworkAcl) -> list[AclRule]:
+    rules = list(acl.rules)
+    for egress in (False, True):
+        own = {rule.number: rule for rule in acl.rules if rule.egress == egress}
+        if all(rule.is_ipv6 for rule in own.values()):
+            free = next(number for number in count(NUMBER_DEFAULT) if number not in own)
+            rules.append(AclRule(number=free, egress=egress))
+    return sorted(rules, key=lambda rule: (rule.egress, rule.number))
 
 
 @acts_on(f"NetworkAclIds {LISTING}")
 async def describe_network_acls(call: Call[Any]) -> Answer:
     network = Network(call)
-    vpcs = {derived_id("acl", vpc.id): vpc for vpc in network.visible(VPC).values()}
-    named = chosen(vpcs, call.get("NetworkAclIds", []), _missing)
+    acls = chosen(network.visible(ACL), call.get("NetworkAclIds", []), ACL.missing)
     subnets = [
         it for it in network.visible(SUBNET).values() if it.cidr_block or it.zone in network.zones.listed
     ]
-    return listing(call, "NetworkAcls", named, partial(_shown, call, subnets), _FILTERS)
+    return listing(call, "NetworkAcls", acls, partial(_shown, call, subnets), _FILTERS)
 
 
-def _missing(name: str) -> ApiError:
-    return ApiError("InvalidNetworkAclID.NotFound", f"The network ACL '{shortened(name)}' does not exist")
-
-
-def _shown(call: Call[Any], subnets: list[Subnet], vpc: Vpc) -> Answer:
-    acl = {"NetworkAclId": derived_id("acl", vpc.id)}
+def _shown(call: Call[Any], subnets: list[Subnet], acl: NetworkAcl) -> Answer:
+    named = {"NetworkAclId": acl.id}
     return {
-        **acl,
-        "VpcId": vpc.id,
-        "OwnerId": call.arns.account,
+        **owned(call, acl),
+        **named,
+        "VpcId": acl.vpc_id,
         "IsDefault": True,
-        "Entries": [{**_ALLOW_ALL, "Egress": is_egress} for is_egress in (False, True)],
+        "Entries": [
+            {
+                **(_ALL_OF_IPV6 if rule.is_ipv6 else _ALL_OF_IPV4),
+                "RuleNumber": rule.number,
+                "Egress": rule.egress,
+                "RuleAction": "allow",
+                "Protocol": ALL_PROTOCOLS,
+            }
+            for rule in _in_force(acl)
+        ],
         "Associations": [
-            {**acl, "NetworkAclAssociationId": derived_id("aclassoc", subnet.id), "SubnetId": subnet.id}
+            {**named, "NetworkAclAssociationId": derived_id("aclassoc", subnet.id), "SubnetId": subnet.id}
             for subnet in subnets
-            if subnet.vpc_id == vpc.id
+            if subnet.vpc_id == acl.vpc_id
         ],
     }

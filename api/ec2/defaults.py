@@ -11,7 +11,15 @@ from itertools import product
 from agent.decide.subnets import OF_AUTO, UNTOLD, parse_subnet
 from api.ecs.present import ZONE
 from cluster.records import InstanceStatus, vpcs
-from cluster.records.vpcs import InternetGateway, NetworkResource, RouteTable, Subnet, Vpc
+from cluster.records.vpcs import (
+    InternetGateway,
+    NetworkAcl,
+    NetworkResource,
+    RouteTable,
+    Subnet,
+    Vpc,
+    derived_id,
+)
 from cluster.state import ClusterState, InstanceView
 
 LOCAL_ZONE = "local"
@@ -19,6 +27,10 @@ LOCAL_ZONE = "local"
 ZONES_LISTED_MIN = 3
 """Configurations index up to three zones without asking how many there are."""
 _LETTERS = "abcdef"
+
+
+def default_acl(vpc: Vpc) -> NetworkAcl:
+    return NetworkAcl(id=derived_id("acl", vpc.id), team=vpc.team, vpc_id=vpc.id)
 
 
 def main_table(vpc_id: str, team: str = "", gateway_id: str = "") -> RouteTable:

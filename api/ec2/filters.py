@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
@@ -20,7 +21,7 @@ class Filters:
     """Those of one call. ``names``: what may be filtered by, beside tags. Raises ``ApiError``."""
 
     def __init__(self, call: Call[Arns], names: Collection[str]) -> None:
-        given = [(each.get("Name") or "", each.get("Values") or []) for each in call.get("Filters", [])]
+        given = [(each.get("Name") or "", each.get("Values") or []) for each in filters_of(call)]
         texts = [value for _, values in given for value in values]
         if len(texts) > VALUES_MAX or any(len(text) > VALUE_CHARS_MAX for text in texts):
             raise invalid(f"Filters can have {VALUES_MAX} values of {VALUE_CHARS_MAX} characters.")
@@ -46,6 +47,11 @@ class Filters:
             return any(values.matches(it, self._budget) for it in ([fact] if isinstance(fact, str) else fact))
         except BudgetSpent as error:
             raise invalid(f"Filters: {error}.") from None
+
+
+def filters_of(call: Call[Arns]) -> Sequence[Mapping[str, Any]]:
+    """Return the filters as they were given. DescribeNatGateways has another name for them."""
+    return call.get("Filters") or call.get("Filter") or []
 
 
 def refuse_dry_run(call: Call[Arns]) -> None:

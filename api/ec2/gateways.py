@@ -13,7 +13,7 @@ from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fie
 from api.ec2.defaults import DEFAULT_GATEWAY
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
 from api.ec2.network import GATEWAY, TABLE, VPC, Answer, Network, required
-from cluster.records.vpcs import InternetGateway
+from cluster.records.vpcs import InternetGateway, RouteTable
 
 _FILTERS = {
     **OWNED,
@@ -50,8 +50,12 @@ def detach_internet_gateway(call: Call[Any], network: Network) -> Change:
     if gateway.id == DEFAULT_GATEWAY.id:
         raise permanent(gateway)
     call.warnings["Detaching a gateway"] = STILL_OPEN
-    tables = [replace(it, gateway_id="") for it in network.all(TABLE).values() if it.gateway_id == gateway.id]
-    return Change([replace(gateway, vpc_id=""), *tables])
+    return Change([replace(gateway, vpc_id=""), *without_routes_to(network, gateway.id)])
+
+
+def without_routes_to(network: Network, gateway_id: str) -> list[RouteTable]:
+    tables = network.all(TABLE).values()
+    return [replace(table, gateway_id="") for table in tables if table.gateway_id == gateway_id]
 
 
 @acts_on("InternetGatewayId DryRun")

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from api.aws import tags
 from api.aws.errors import ApiError
 from api.core.calls import Call
-from api.ec2.filters import PAGE_MAX, Filters, refuse_dry_run
+from api.ec2.filters import PAGE_MAX, Filters, filters_of, refuse_dry_run
 from api.ec2.network import Answer
 from cluster.records.vpcs import NetworkResource
 
@@ -37,7 +37,7 @@ def listing(
     """Return a page. ``paths``: by filter, where its values are in a shown item, as ``Groups.GroupId``."""
     filters = Filters(call, paths)
     refuse_dry_run(call)
-    asked = {each.get("Name") for each in call.get("Filters", [])} & paths.keys()
+    asked = {each.get("Name", "") for each in filters_of(call)} & paths.keys()
     shown = cache(lambda name: show(items[name]))
 
     def passes(name: str) -> bool:

@@ -10,10 +10,20 @@ from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, shortened
 from api.aws.model import regions
 from api.core.calls import Call
-from api.ec2.defaults import BUILT_IN, Zones, default_subnet, main_table
+from api.ec2.defaults import BUILT_IN, Zones, default_acl, default_subnet, main_table
 from cluster.kinds import NAME, Kind
 from cluster.records import vpcs
-from cluster.records.vpcs import InternetGateway, NetworkResource, RouteTable, SecurityGroup, Subnet, Vpc
+from cluster.records.vpcs import (
+    Address,
+    InternetGateway,
+    NatGateway,
+    NetworkAcl,
+    NetworkResource,
+    RouteTable,
+    SecurityGroup,
+    Subnet,
+    Vpc,
+)
 from cluster.update import SetAside
 
 R = TypeVar("R", bound=NetworkResource)
@@ -45,7 +55,15 @@ GATEWAY = ResourceType(
     100,
 )
 TABLE = ResourceType(RouteTable, Kind.ROUTE_TABLE, "route-table", "rtb", "InvalidRouteTableID.NotFound", 800)
-TYPES: tuple[ResourceType[Any], ...] = (VPC, SUBNET, GROUP, GATEWAY, TABLE)
+NAT = ResourceType(NatGateway, Kind.NAT_GATEWAY, "natgateway", "nat", "NatGatewayNotFound", 300)
+ADDRESS = ResourceType(
+    Address, Kind.ELASTIC_IP, "elastic-ip", "eipalloc", "InvalidAllocationID.NotFound", 300
+)
+ACL = ResourceType(
+    NetworkAcl, Kind.NETWORK_ACL, "network-acl", "acl", "InvalidNetworkAclID.NotFound", VPC.count_max
+)
+IN_VPC: tuple[ResourceType[Any], ...] = (SUBNET, GROUP, GATEWAY, TABLE, NAT, ACL)
+TYPES: tuple[ResourceType[Any], ...] = (VPC, *IN_VPC, ADDRESS)
 RULE_TYPE, RULE_PREFIX = "security-group-rule", "sgr"
 
 
@@ -79,12 +97,15 @@ class Network:
 
     def all(self, of: ResourceType[R]) -> Mapping[str, R]:
         if of.kind not in self._by_kind:
-            implied: Iterable[NetworkResource] = (
-                map(default_subnet, self.zones.machines) if of.kind is Kind.SUBNET else BUILT_IN
-            )
+            implied = self._implied(of.kind)
             stored = {name: at.record for name, at in self._call.state.records(of.kind).items()}
             self._by_kind[of.kind] = {it.id: it for it in implied if isinstance(it, of.record)} | stored
         return self._by_kind[of.kind]
+
+    def _implied(self, kind: Kind) -> Iterable[NetworkResource]:
+        if kind is Kind.NETWORK_ACL:
+            return map(default_acl, self.all(VPC).values())
+        return map(default_subnet, self.zones.machines) if kind is Kind.SUBNET else BUILT_IN
 
     def visible(self, of: ResourceType[R]) -> dict[str, R]:
         """A team is shown its own and the operator's, so another team's tags cannot mislead its lookups."""

@@ -11,11 +11,11 @@ from api.auth.policy.charging import OWNER, on_owned
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError
 from api.core.calls import Call
-from api.ec2.network import GROUP, SUBNET, TYPES, VPC, Network
+from api.ec2.network import ADDRESS, GROUP, SUBNET, TYPES, VPC, Network
 from cluster.records.shares import TEAM_TAG
 from cluster.records.vpcs import NetworkResource, Vpc
 
-_CREATED = {f"Create{of.record.__name__}": of for of in TYPES}
+_CREATED = {f"Create{of.record.__name__}": of for of in TYPES} | {"AllocateAddress": ADDRESS}
 
 
 def needs(call: Call[Any]) -> Iterator[Need]:
@@ -55,7 +55,7 @@ def to_join(call: Call[Any], groups: Sequence[str], subnets: Sequence[str]) -> I
 
 def _lookups(call: Call[Any], network: Network) -> Iterator[Callable[[], NetworkResource]]:
     for of in TYPES:
-        if name := call.get(f"{of.record.__name__}Id"):
+        if name := call.get("AllocationId" if of is ADDRESS else f"{of.record.__name__}Id"):
             yield partial(network.get, of, name)
     if call.given("GroupId", "GroupName") and call.operation not in _CREATED:
         yield partial(network.group, call.params)
@@ -74,9 +74,12 @@ def creating_team(call: Call[Any]) -> str:
     }
     if tags.get(TEAM_TAG):
         return str(tags[TEAM_TAG])
-    vpc = Network(call).all(VPC).get(call.get("VpcId", ""))
+    network = Network(call)
+    parent = network.all(VPC).get(call.get("VpcId", "")) or (
+        network.all(SUBNET).get(call.get("SubnetId")) if call.get("SubnetId") else None
+    )
     named = call.api.teams.owner((call.get("GroupName") or tags.get("Name") or "")[:255])
-    choices = (vpc.team if vpc else "", named, *call.who.teams)
+    choices = (parent.team if parent else "", named, *call.who.teams)
     return next((team for team in choices if team and call.who.is_member(team)), "")
 
 
@@ -84,8 +87,8 @@ def _of_team(team: str, _others: Sequence[str]) -> Iterator[Json]:
     yield allow(["ec2:*"], arn_like={OWNER: [f"arn:aws:ecs:*:*:cluster/{team}"]})
 
 
-_SHARED = """AvailabilityZones InternetGateways NetworkAcls NetworkInterfaces Regions RouteTables
-    SecurityGroups SecurityGroupRules Subnets Tags VpcAttribute Vpcs"""
+_SHARED = """Addresses AddressesAttribute AvailabilityZones InternetGateways NatGateways NetworkAcls
+    NetworkInterfaces Regions RouteTables SecurityGroups SecurityGroupRules Subnets Tags VpcAttribute Vpcs"""
 PERMISSIONS = Permissions(
     read=["ec2:Describe*"], shared=[f"ec2:Describe{what}" for what in _SHARED.split()], team=_of_team
 )

@@ -13,7 +13,7 @@ from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fie
 from api.ec2.defaults import main_table
 from api.ec2.gateways import STILL_OPEN
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
-from api.ec2.network import GATEWAY, SUBNET, TABLE, VPC, Answer, Network, required
+from api.ec2.network import GATEWAY, NAT, SUBNET, TABLE, VPC, Answer, Network, required
 from cluster.records.vpcs import DEFAULT_VPC, EVERYWHERE, RouteTable, derived_id
 
 _FILTERS = {
@@ -27,6 +27,7 @@ _FILTERS = {
     "association.route-table-association-id": "Associations.RouteTableAssociationId",
     "route.destination-cidr-block": "Routes.DestinationCidrBlock",
     "route.gateway-id": "Routes.GatewayId",
+    "route.nat-gateway-id": "Routes.NatGatewayId",
     "route.origin": "Routes.Origin",
     "route.state": "Routes.State",
 }
@@ -57,10 +58,10 @@ def delete_route_table(call: Call[Any], network: Network) -> Change:
 
 
 @acts_on(
-    "RouteTableId DestinationCidrBlock GatewayId DryRun",
+    "RouteTableId DestinationCidrBlock GatewayId NatGatewayId DryRun",
     refused=f"""{_OTHER_DESTINATIONS} VpcEndpointId TransitGatewayId LocalGatewayId CarrierGatewayId
     CoreNetworkArn OdbNetworkArn EgressOnlyInternetGatewayId InstanceId NetworkInterfaceId
-    VpcPeeringConnectionId NatGatewayId LocalTarget""",
+    VpcPeeringConnectionId LocalTarget""",
     serves="CreateRoute ReplaceRoute",
 )
 @changes
@@ -68,7 +69,13 @@ def put_route(call: Call[Any], network: Network) -> Change:
     table = network.get(TABLE, call.get("RouteTableId"))
     if (destination := required(call.params, "DestinationCidrBlock")) != EVERYWHERE:
         raise unsupported(f"A route to {shortened(destination)} is not supported, only one to {EVERYWHERE}.")
-    gateway = network.get(GATEWAY, required(call.params, "GatewayId"))
+    if call.get("GatewayId") and call.get("NatGatewayId"):
+        raise invalid("A route has one target: give GatewayId or NatGatewayId.")
+    gateway = (
+        network.get(NAT, call.get("NatGatewayId"))
+        if call.get("NatGatewayId")
+        else network.get(GATEWAY, required(call.params, "GatewayId"))
+    )
     if gateway.vpc_id != table.vpc_id:
         raise invalid(f"{gateway.id} is not attached to {table.vpc_id}, the VPC of {table.id}.")
     return Change([replace(table, gateway_id=gateway.id)])
@@ -154,7 +161,12 @@ def _shown(call: Call[Any], network: Network, table: RouteTable) -> Answer:
         "RouteTableId": table.id,
         "VpcId": table.vpc_id,
         "Routes": [
-            {"DestinationCidrBlock": block, "GatewayId": gateway, "Origin": origin, "State": "active"}
+            {
+                "DestinationCidrBlock": block,
+                "NatGatewayId" if gateway.startswith(NAT.prefix) else "GatewayId": gateway,
+                "Origin": origin,
+                "State": "active",
+            }
             for block, gateway, origin in routes
         ],
         "Associations": [

@@ -10,10 +10,10 @@ from typing import Any
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, new_fields, permanent
+from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fields, permanent
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
-from api.ec2.network import SUBNET, TABLE, VPC, Answer, Network
-from api.ec2.users import check_unused
+from api.ec2.network import NAT, SUBNET, TABLE, VPC, Answer, Network
+from api.ec2.users import check_readable, check_unused
 from api.ec2.vpcs import CIDR_FILTERS, IPAM_AND_IPV6, read_block, read_flags
 from api.ec2.zones import filter_values, missing_zone
 from cluster.records.vpcs import Subnet
@@ -63,6 +63,10 @@ def delete_subnet(call: Call[Any], network: Network) -> Change:
     subnet = network.get(SUBNET, call.get("SubnetId"))
     if not subnet.cidr_block:
         raise permanent(subnet)
+    check_readable(call.state, subnet, NAT.kind)
+    for gateway in network.all(NAT).values():
+        if gateway.subnet_id == subnet.id:
+            raise in_use(subnet, gateway.id)
     tables = [it.without(subnet.id) for it in network.all(TABLE).values() if subnet.id in it.subnets.values()]
     return Change(tables, delete=[subnet], unchanged=check_unused(call, subnet))
 

@@ -12,10 +12,10 @@ from api.aws.errors import ApiError, invalid, shortened, unsupported
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ec2.changes import TAG_SPECIFICATIONS, Change, changes, in_use, new_fields, permanent
-from api.ec2.defaults import main_table
+from api.ec2.defaults import default_acl, main_table
 from api.ec2.filters import refuse_dry_run
 from api.ec2.listings import LISTING, OWNED, chosen, listing, owned
-from api.ec2.network import TYPES, VPC, Answer, Network, required
+from api.ec2.network import IN_VPC, TYPES, VPC, Answer, Network, required
 from api.ec2.users import check_readable, check_unused
 from cluster.records.vpcs import DEFAULT_VPC, Vpc, default_group, derived_id
 
@@ -79,10 +79,11 @@ def delete_vpc(call: Call[Any], network: Network) -> Change:
         raise permanent(vpc)
     check_readable(call.state, vpc, *(of.kind for of in TYPES))
     group, table = default_group(vpc.id), replace(main_table(vpc.id), id=network.main_table_id(vpc.id))
-    for inner in (it for of in TYPES if of is not VPC for it in network.all(of).values()):
-        if inner.vpc_id == vpc.id and inner.id not in (group.id, table.id):
+    acl = default_acl(vpc)
+    for inner in (it for of in IN_VPC for it in network.all(of).values()):
+        if inner.vpc_id == vpc.id and inner.id not in (group.id, table.id, acl.id):
             raise in_use(vpc, inner.id)
-    return Change(delete=[vpc, group, table], unchanged=check_unused(call, group))
+    return Change(delete=[vpc, group, table, acl], unchanged=check_unused(call, group))
 
 
 @acts_on(f"VpcIds {LISTING}")

@@ -77,10 +77,39 @@ class InternetGateway(NetworkResource):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Address(NetworkResource):
+    """An elastic IP, which a NAT gateway must name. It has no address: tasks go out with their machine's."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NatGateway(NetworkResource):
+    vpc_id: str
+    subnet_id: str
+    allocation_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AclRule(Record):
+    """Allows all traffic of IPv4, or of IPv6, in one direction."""
+
+    number: int
+    egress: bool = False
+    is_ipv6: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NetworkAcl(NetworkResource):
+    """The only one of a VPC. It restricts nothing, and has a record only once it was changed."""
+
+    vpc_id: str
+    rules: tuple[AclRule, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RouteTable(NetworkResource):
     vpc_id: str
     gateway_id: str = ""
-    """The target of its default route, if one was added."""
+    """The internet or NAT gateway of its default route, if one was added."""
     subnets: Mapping[str, str] = empty_map()
     """By the id of the association."""
 

@@ -19,6 +19,7 @@ FILTERED = (
     *("batch:describejobdefinitions", "ec2:describevpcs", "ec2:describevpcattribute", "ec2:describesubnets"),
     *("ec2:describesecuritygroups", "ec2:describesecuritygrouprules", "ec2:describeroutetables"),
     *("ec2:describeinternetgateways", "ec2:describenetworkacls", "ec2:describetags"),
+    *("ec2:describeaddresses", "ec2:describeaddressesattribute", "ec2:describenatgateways"),
 )
 """Every team has these, but its members are not shown other tenants' definitions or other teams' networks."""
 CONFINED = ("ecs:runtask", "ecs:starttask", "ecs:createservice", "ecs:updateservice")

@@ -10,7 +10,7 @@ from api.ec2.network import VPC
 from cluster.records.vpcs import DEFAULT_VPC
 from tests.api.virtual import Failed
 from tests.support.api.callers import model_of, sample
-from tests.support.api.ec2 import client, code, listed, new_group, new_network
+from tests.support.api.ec2 import client, code, create, listed, new_group, new_network
 from tests.support.api.tenants import Refused, shared_cluster
 
 
@@ -18,13 +18,15 @@ async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_p
     async with shared_cluster(tmp_path) as it:
         data, zebra, admin, both = (client(it.app, name) for name in ("data", "zebra", "admin", "both"))
         own, theirs, operators = [await new_network(each) for each in (data, zebra, admin)]
-        for ids in (own, theirs, operators):
+        for owner, ids in ((data, own), (zebra, theirs), (admin, operators)):
             [rule] = await listed(admin, "SecurityGroupRules", {"group-id": ids["GroupId"]})
             ids["Resources"] = rule["SecurityGroupRuleId"]
+            parts = {name: ids[name] for name in ("SubnetId", "AllocationId")}
+            ids["NatGatewayId"] = await create(owner, "NatGateway", **parts)
         allowed = set()
         for name in (each for each in SERVICE.handlers if not each.startswith("Describe")):
             shape = model_of("ec2", SERVICE.version).operation_model(name).input_shape
-            given = own | {"DryRun": True, "Key": "k"}
+            given = own | {"DryRun": True, "Key": "k", "RuleAction": "allow", "RuleNumber": 1}
             assert await code(data(name, **sample(shape, given))) != "UnauthorizedOperation", name
             for key in own.keys() & shape.members.keys():
                 for foreign in (theirs[key], operators[key]):

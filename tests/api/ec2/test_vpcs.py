@@ -68,7 +68,7 @@ async def test_what_cannot_be_true_is_refused_and_changes_nothing(tmp_path, auto
         assert await code(subnet(CidrBlock="10.0.0.0/23")) == "InvalidSubnet.Conflict"
         assert await code(subnet(AvailabilityZone="moon")) == "InvalidParameterValue"
         assert await code(subnet(VpcId="a/b")) == "InvalidVpcID.NotFound"
-        assert await code(route(NatGatewayId="nat-1")) == "UnsupportedOperationException"
+        assert await code(route(TransitGatewayId="tgw-1")) == "UnsupportedOperationException"
         assert await code(route(DestinationCidrBlock="8.0.0.0/8")) == "UnsupportedOperationException"
         assert await code(route(GatewayId=other["InternetGatewayId"])) == "InvalidParameterValue"
         assert (
@@ -98,6 +98,8 @@ async def test_a_network_is_taken_down_without_a_trace(tmp_path, autojump_clock)
         assert [route["GatewayId"] for route in shown["Routes"]] == ["local", gateway]
         await ec2("DetachInternetGateway", VpcId=vpc, InternetGatewayId=gateway)
         assert not await listed(ec2, "RouteTables", {"route.gateway-id": gateway})
+        await ec2("CreateTags", Resources=[ids["NetworkAclId"]], Tags=[{"Key": "k", "Value": "v"}])
+        await ec2("ReleaseAddress", AllocationId=ids["AllocationId"])
         for what in ("Subnet", "InternetGateway", "RouteTable"):
             await ec2(f"Delete{what}", **{f"{what}Id": ids[f"{what}Id"]})
             assert (
@@ -170,3 +172,60 @@ async def test_a_balancers_private_link_setting_reads_back(tmp_path, autojump_cl
                 "SetSecurityGroups", LoadBalancerArn=balancer["LoadBalancerArn"], SecurityGroups=[], **given
             )
             assert (await create_or_get())["LoadBalancers"][0][setting] == "on"
+
+
+async def test_an_acl_takes_only_rules_that_allow_everything(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        acl = (await new_network(ec2))["NetworkAclId"]
+        inbound = partial(ec2, NetworkAclId=acl, Egress=False, RuleNumber=100)
+        put = partial(inbound, "CreateNetworkAclEntry", Protocol="-1", RuleAction="allow")
+
+        async def rules():
+            [shown] = await listed(ec2, "NetworkAcls", NetworkAclIds=[acl])
+            entries = (entry for entry in shown["Entries"] if not entry["Egress"])
+            return {
+                entry["RuleNumber"]: entry.get("CidrBlock") or entry["Ipv6CidrBlock"] for entry in entries
+            }
+
+        for more in ({"RuleAction": "deny"}, {"Protocol": "6"}, {"CidrBlock": "10.0.0.0/8"}):
+            assert await code(put(**{"CidrBlock": "0.0.0.0/0"} | more)) == "UnsupportedOperationException"
+        assert await code(put(CidrBlock="0.0.0.0/0", RuleNumber=0)) == "InvalidParameterValue"
+        await inbound("DeleteNetworkAclEntry")
+        assert await rules() == {100: "0.0.0.0/0"}, "traffic still passes"
+        await put(Ipv6CidrBlock="::/0")
+        assert await rules() == {100: "::/0", 101: "0.0.0.0/0"}
+        assert await code(put(CidrBlock="0.0.0.0/0")) == "NetworkAclEntryAlreadyExists"
+        await put(CidrBlock="0.0.0.0/0", RuleNumber=7)
+        await inbound("DeleteNetworkAclEntry")
+        assert await rules() == {7: "0.0.0.0/0"}
+        assert await code(inbound("DeleteNetworkAclEntry")) == "InvalidNetworkAclEntry.NotFound"
+
+
+async def test_a_nat_gateway_is_a_way_out_that_holds_its_subnet_and_address(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        ec2 = Client(app, "ec2")
+        ids, other = await new_network(ec2), await new_network(ec2)
+        subnet, address = {"SubnetId": ids["SubnetId"]}, {"AllocationId": ids["AllocationId"]}
+        new = partial(create, ec2, "NatGateway", **subnet, **address)
+        for more in ({"ConnectivityType": "private"}, {"PrivateIpAddress": "10.0.1.9"}):
+            assert await code(new(**more)) == "UnsupportedOperationException"
+        assert await code(ec2("AllocateAddress", Address="192.0.2.1")) == "UnsupportedOperationException"
+        [gateway] = {await new(ClientToken="once") for _ in range(2)}
+        assert await code(new()) == "Resource.AlreadyAssociated"
+        for subnet_id, count in ((ids["SubnetId"], 1), (other["SubnetId"], 0)):
+            shown = await ec2("DescribeNatGateways", Filter=[{"Name": "subnet-id", "Values": [subnet_id]}])
+            assert len(shown["NatGateways"]) == count
+        assert not any("PublicIp" in shown for shown in await listed(ec2, "Addresses"))
+
+        route = partial(ec2, "CreateRoute", DestinationCidrBlock="0.0.0.0/0", NatGatewayId=gateway)
+        assert await code(route(RouteTableId=other["RouteTableId"])) == "InvalidParameterValue"
+        await route(RouteTableId=ids["RouteTableId"])
+        routed = partial(listed, ec2, "RouteTables", {"route.nat-gateway-id": gateway})
+        assert len(await routed()) == 1
+        assert await code(ec2("DeleteSubnet", **subnet)) == "DependencyViolation"
+        assert await code(ec2("ReleaseAddress", **address)) == "InvalidIPAddress.InUse"
+        await ec2("DeleteNatGateway", NatGatewayId=gateway)
+        assert not await routed()
+        await ec2("DeleteSubnet", **subnet)
+        await ec2("ReleaseAddress", **address)

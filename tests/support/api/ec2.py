@@ -53,7 +53,10 @@ async def new_network(ec2):
         "RouteTableId": await create(ec2, "RouteTable", **vpc),
     }
     association = (await ec2("AssociateRouteTable", **pair))["AssociationId"]
+    [acl] = await listed(ec2, "NetworkAcls", {"vpc-id": vpc["VpcId"]})
     return {
+        "NetworkAclId": acl["NetworkAclId"],
+        "AllocationId": (await ec2("AllocateAddress"))["AllocationId"],
         **vpc,
         **gateway,
         **pair,
@@ -95,6 +98,13 @@ async def network_for(ec2, operation):
             await ec2("DetachInternetGateway", InternetGatewayId=gateway, VpcId=good["VpcId"])
         case "DeleteRouteTable":
             await ec2("DisassociateRouteTable", AssociationId=good["AssociationId"])
+        case "CreateNatGateway":
+            del good["VpcId"]
+        case "DeleteNatGateway":
+            parts = {name: good[name] for name in ("SubnetId", "AllocationId")}
+            good["NatGatewayId"] = await create(ec2, "NatGateway", **parts)
+        case "CreateNetworkAclEntry" | "ReplaceNetworkAclEntry" | "DeleteNetworkAclEntry":
+            good |= {"RuleNumber": 100, "Protocol": "-1", "RuleAction": "allow", "CidrBlock": "0.0.0.0/0"}
         case "DeleteVpc":
             good["VpcId"] = await create(ec2, "Vpc", CidrBlock="10.0.0.0/16")
     return good

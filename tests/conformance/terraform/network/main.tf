@@ -223,3 +223,62 @@ data "aws_network_interfaces" "net" {
     values = [aws_vpc.net.id]
   }
 }
+
+# A private subnet, with a way out and a default ACL that allows everything.
+resource "aws_eip" "net" {
+  domain = "vpc"
+}
+
+resource "aws_nat_gateway" "net" {
+  allocation_id = aws_eip.net.id
+  subnet_id     = aws_subnet.net[0].id
+}
+
+resource "aws_route_table" "private" {
+  vpc_id = aws_vpc.net.id
+}
+
+resource "aws_route" "private" {
+  route_table_id         = aws_route_table.private.id
+  destination_cidr_block = "0.0.0.0/0"
+  nat_gateway_id         = aws_nat_gateway.net.id
+}
+
+resource "aws_default_network_acl" "net" {
+  default_network_acl_id = aws_vpc.net.default_network_acl_id
+  ingress {
+    rule_no    = 100 * var.v
+    action     = "allow"
+    protocol   = "-1"
+    from_port  = 0
+    to_port    = 0
+    cidr_block = "0.0.0.0/0"
+  }
+  ingress {
+    rule_no         = 101
+    action          = "allow"
+    protocol        = "-1"
+    from_port       = 0
+    to_port         = 0
+    ipv6_cidr_block = "::/0"
+  }
+  egress {
+    rule_no    = 100
+    action     = "allow"
+    protocol   = "-1"
+    from_port  = 0
+    to_port    = 0
+    cidr_block = "0.0.0.0/0"
+  }
+  lifecycle {
+    ignore_changes = [subnet_ids]
+  }
+}
+
+data "aws_nat_gateway" "net" {
+  subnet_id = aws_nat_gateway.net.subnet_id
+}
+
+data "aws_eip" "net" {
+  id = aws_eip.net.id
+}
