@@ -366,6 +366,7 @@ class Balancing:
             usage=self.usage_address,
             enforces_groups=True,
             shifts=self._shifts.report(self.meter.totals),
+            uid=os.geteuid(),
         )
         try:
             with trio.move_on_after(JOURNAL_S):

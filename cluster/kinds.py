@@ -346,6 +346,9 @@ class Kind(StrEnum):
     BALANCER_MEMBER = "balancer member", Declaration(
         "network/balancer/<process>", "records.memberships.Member", "the same of a balancer process",
         scheduler="put delete", agent_reads="network/**")
+    BALANCER_USER = "balancer user", Declaration(
+        "network/user/<process>", "records.memberships.BalancerUser", "the user that such a process runs as",
+        scheduler="put delete", agent_reads="network/**")
 
     # Providers of pools' machines
     PROVIDER = "provider", Declaration(

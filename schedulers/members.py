@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from cluster import keys
+from cluster.codec import Record
 from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.network.aliases import Alias, aliases_of, connect_of
-from cluster.network.memberships import balancer_member, task_member
-from cluster.records.memberships import Member
+from cluster.network.memberships import balancer_member, balancer_user, task_member
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 
 _OF_TASK = (Kind.TASK, Kind.STATUS, Kind.TASK_MEMBER)
-_OF_PROCESS = (Kind.BALANCER_PROCESS, Kind.BALANCER_MEMBER)
+_OF_PROCESS = (Kind.BALANCER_PROCESS, Kind.BALANCER_MEMBER, Kind.BALANCER_USER)
 _HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _OF_BALANCER = (Kind.BALANCER, Kind.LISTENER)
 _OF_ALIASES = (Kind.SERVICE, Kind.CLUSTER, Kind.NAMESPACE)
@@ -93,7 +93,8 @@ def _aliases(state: ClusterState) -> _Aliases:
 
 
 def _processes(state: ClusterState) -> list[Key]:
-    return [(name,) for name in sorted({*state.balancer_processes, *state.records(Kind.BALANCER_MEMBER)})]
+    published = (*state.records(Kind.BALANCER_MEMBER), *state.records(Kind.BALANCER_USER))
+    return [(name,) for name in sorted({*state.balancer_processes, *published})]
 
 
 def _of_task(state: ClusterState, aliases: _Aliases, cluster: str, task: str) -> Result:
@@ -106,18 +107,22 @@ def _of_task(state: ClusterState, aliases: _Aliases, cluster: str, task: str) ->
     if (member := task_member(state, cluster, task, before, own)) == before:
         return Result()
     reads = [keys.status(cluster, view.instance, task), keys.instance(cluster, view.instance)] if view else []
-    return _publish(state, Kind.TASK_MEMBER.key(cluster, task), member, *reads)
+    return Result([_publish(state, Kind.TASK_MEMBER.key(cluster, task), member, *reads)])
 
 
 def _of_process(state: ClusterState, process: str) -> Result:
-    at = state.records(Kind.BALANCER_MEMBER).get(process)
-    before = at.record if at else None
-    if (member := balancer_member(state, process, before)) == before:
-        return Result()
+    """Its user has an offer of its own, because nodes of earlier releases refuse that record."""
+    kinds = Kind.BALANCER_USER, Kind.BALANCER_MEMBER
+    old_user, old_member = (at.record if (at := state.records(kind).get(process)) else None for kind in kinds)
+    member = balancer_member(state, process, old_member)
+    user = balancer_user(state, process, old_user) if member else None
     reads = Kind.BALANCER_PROCESS.key(process), *map(Kind.BALANCER.key, state.balancers)
-    return _publish(state, Kind.BALANCER_MEMBER.key(process), member, *reads)
+    changes = zip(kinds, (old_user, old_member), (user, member), strict=True)
+    return Result(
+        [_publish(state, kind.key(process), new, *reads) for kind, old, new in changes if new != old]
+    )
 
 
-def _publish(state: ClusterState, key: bytes, member: Member | None, *reads: bytes) -> Result:
-    change = Put(key, member.pack()) if member else Delete(key)
-    return Result([Offer((change,), reads=(key, *reads), at=state.revision, label="members of groups")])
+def _publish(state: ClusterState, key: bytes, record: Record | None, *reads: bytes) -> Offer:
+    change = Put(key, record.pack()) if record else Delete(key)
+    return Offer((change,), reads=(key, *reads), at=state.revision, label="members of groups")

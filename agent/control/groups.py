@@ -10,6 +10,7 @@ import errno
 import math
 import os
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -106,9 +107,13 @@ class Groups:
 
     async def run(self, journal: Journal) -> None:
         """Keep the rules of running tasks up to date, until cancelled."""
-        while not (self._is_needed.is_set() or any(it.task.membership for it in self.tasks().values())):
-            with trio.move_on_after(RETRY_S):
-                await self._is_needed.wait()
+        async with trio.open_nursery() as nursery:
+            if self.site.is_routed:
+                nursery.start_soon(self._await_balancer, journal)
+            while not (self._is_needed.is_set() or any(it.task.membership for it in self.tasks().values())):
+                with trio.move_on_after(RETRY_S):
+                    await self._is_needed.wait()
+            nursery.cancel_scope.cancel()
         warn = partial(self.log.warning, "groups.not_followed")
         refused = partial(self.log.error, "machine.refused", action="security groups")
         async with trio.open_nursery() as nursery:
@@ -116,6 +121,22 @@ class Groups:
             await self._is_heard.wait()
             nursery.start_soon(repeat, self._release, RETRY_S, (), warn)
             await repeat(self._keep, RETRY_S, OSError, refused)
+
+    async def _await_balancer(self, journal: Journal) -> None:
+        """Even without members here, a balancer's neighbours must not pass for it on other machines."""
+        while True:
+            with suppress(JournalError, OSError):  # nodes of release 0.2.0 refuse the read
+                async with follow(journal, [Kind.BALANCER_MEMBER.key()]) as feed:
+                    seen: Mapping[str, object] = {}
+                    while not self.site.balancers(feed.state):
+                        if seen == (present := dict(feed.state.records(Kind.BALANCER_MEMBER))):
+                            await feed.step()
+                        else:
+                            seen = present
+                            await self._locate()
+                self._is_needed.set()
+                return
+            await trio.sleep(RETRY_S)
 
     async def _follow(self, journal: Journal) -> None:
         async with follow(journal, [Kind.SECURITY_GROUP.area]) as feed:
@@ -135,6 +156,8 @@ class Groups:
         for parsed in filter(None, (keys.parse(change.key) for change in commit.changes)):
             if parsed.kind in (Kind.SUBNET, Kind.SECURITY_GROUP):
                 self._start_over()
+            elif parsed.kind is Kind.BALANCER_USER:
+                self._changed.set()
             elif parsed.kind in (Kind.TASK_MEMBER, Kind.BALANCER_MEMBER):
                 ids = self._members.update(self._state, (parsed.cluster, parsed.task or parsed.name))
                 self._reserve(parsed.task)
@@ -171,7 +194,7 @@ class Groups:
         """Load the rules that have changed; return False if a task had no namespace to be found."""
         tasks = [it for it in self.tasks().values() if it.task.security_groups and not self.is_over(it.id)]
         self._loaded = {it.id: self._loaded[it.id] for it in tasks if it.id in self._loaded}
-        if tasks:
+        if tasks or (self.network and self._state.records(Kind.BALANCER_MEMBER)):
             await self._locate()
         is_complete, errors = True, []
         for local in tasks:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.decide.nat import NAT_TTL_MAX, Untranslated
+from cluster.kinds import Kind
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.network.group_rules import ALIASED, PROXIES, Grant, Members, Rules, covers
 from cluster.records.memberships import Member
@@ -34,6 +35,11 @@ class Site:
     is_routed: bool = False
     services: tuple[Service, ...] = ()
     """What every task may reach: DNS and the metadata endpoint."""
+
+    def balancers(self, state: ClusterState) -> list[str]:
+        """Return the balancer processes on this machine."""
+        members = state.records(Kind.BALANCER_MEMBER).items()
+        return [name for name, at in members if at.record.is_on(self.host, self.addresses)]
 
     def addresses_of(self, cluster: str, member: Member) -> Iterable[str]:
         """Return a member's addresses as tasks here see them."""
@@ -70,7 +76,7 @@ class Compiler:
     """
 
     def __init__(self, state: ClusterState, members: Members, site: Site) -> None:
-        self._rules, self._members, self._site = Rules(state), members, site
+        self._state, self._rules, self._members, self._site = state, Rules(state), members, site
         self._peers: dict[str, _Peer] = {}
         self._aliases: dict[str, list[tuple[str, int]]] = {}
         """By range, the aliases of the tasks in it."""
@@ -97,7 +103,14 @@ class Compiler:
             (it.machine, port) for _, it in self._members.of(PROXIES) for port in it.listeners
         )
         members = (self._members.by_key.get((self._site.cluster, task)) for task in tasks)
-        return Untranslated(frozenset(it.address for it in members if it and it.address), listeners)
+        addresses = frozenset(it.address for it in members if it and it.address)
+        return Untranslated(addresses, listeners, self._balancer_uids())
+
+    def _balancer_uids(self) -> frozenset[int]:
+        """Return none if one is unknown: that balancer would lose its targets."""
+        users, balancers = self._state.records(Kind.BALANCER_USER), self._site.balancers(self._state)
+        are_known = all(name in users for name in balancers)
+        return frozenset(users[name].record.uid for name in balancers if are_known)
 
     def _compile(self, groups: tuple[str, ...], aliased: frozenset[int]) -> Compiled:
         """``aliased``: the ports at which balancers apply the task's rules for it."""

@@ -3,6 +3,7 @@
 NAT gives containers the machine's address, by which a balancer is known. So their packets to tasks get a
 low TTL, and tasks take only a higher one for a balancer's. Unlike a mark, a TTL reaches other machines;
 unlike DSCP, no network resets it; and it does not matter whose rule did the translation.
+The machine's own processes have that address too, so they get the low TTL unless their user is a balancer's.
 
 NAT also hides a member from the balancers of other machines. So it is skipped for listeners that have groups.
 
@@ -28,6 +29,8 @@ class Untranslated(NamedTuple):
 
     members: frozenset[str] = frozenset()
     listeners: frozenset[tuple[str, int]] = frozenset()
+    balancer_uids: frozenset[int] = frozenset()
+    """The users whose packets keep their TTL. Empty: all, because no balancer is known by its user here."""
 
 
 def nat_table(network: Network, untranslated: Untranslated | None) -> str:
@@ -67,7 +70,14 @@ def nat_table(network: Network, untranslated: Untranslated | None) -> str:
             f"add rule {table} before ip saddr @members ip daddr . tcp dport @listeners snat to ip saddr",
             *_fill(f"{table} members", untranslated.members),
             *_fill(f"{table} listeners", listeners),
+            f"add chain {table} users {{ type filter hook postrouting priority 101; }}",
+            f"flush chain {table} users",
         )
+        if uids := ", ".join(map(str, sorted(untranslated.balancer_uids))):
+            # A packet without an owner does not match: the last ones of a closed socket keep their TTL.
+            is_others = f"ct direction original meta skuid != {{ {uids} }}"
+            targets = (f"{{ {tasks} }}", "@members")
+            lines += (f"add rule {table} users {is_others} ip daddr {to} {lower}" for to in targets)
     return "\n".join((*lines, ""))
 
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from cluster.kinds import NAME, Kind
 from cluster.network.aliases import Alias, ports_of
 from cluster.records import InstanceStatus
-from cluster.records.memberships import Member, MemberAlias, Membership, ipv4_or_empty
+from cluster.records.memberships import BalancerUser, Member, MemberAlias, Membership, ipv4_or_empty
 from cluster.records.vpcs import DEFAULT_GROUP
 from cluster.state import ClusterState
 
@@ -104,3 +104,11 @@ def balancer_member(state: ClusterState, process: str, before: Member | None) ->
         is_proxy=is_proxy,
         listeners=tuple(sorted(ports.union(kept.listeners))),
     )
+
+
+def balancer_user(state: ClusterState, process: str, before: BalancerUser | None) -> BalancerUser | None:
+    """Return the user of a balancer that is a member. HAProxy keeps it when its balancer is gone."""
+    if (at := state.balancer_processes.get(process)) is None:
+        return before
+    user = None if at.record.uid is None else BalancerUser(uid=at.record.uid)
+    return None if user is None or user.problem() else user

@@ -276,6 +276,8 @@ class BalancerProcess(Record):
     """Those of release 0.2.0 do not."""
     shifts: Mapping[str, Shift] | None = None
     """By staged deployment. None: it is of an earlier release, and knows none."""
+    uid: int | None = None
+    """The user that its HAProxy runs as. Earlier releases do not say."""
 
     @property
     def reached_at(self) -> str:

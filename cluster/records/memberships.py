@@ -9,6 +9,8 @@ from ipaddress import IPv4Address
 from cluster.codec import Record
 from cluster.records.names import ALIAS_NUMBERS, PORT_MAX
 
+UID_MAX = 2**32 - 2
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership(Record):
@@ -65,6 +67,19 @@ class Member(Record):
             return f"an alias's number is outside 0 to {ALIAS_NUMBERS - 1}"
         wrong = [it for it in (self.address, self.machine) if it and not ipv4_or_empty(it)]
         return f"{wrong[0][:60]!r} is not an IPv4 address" if wrong else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BalancerUser(Record):
+    """The user of a balancer that is a member, by which its machine's agent tells it from other processes.
+
+    It is no field of ``Member``, which schedulers of earlier releases would keep writing without it.
+    """
+
+    uid: int
+
+    def problem(self) -> str | None:
+        return None if 0 <= self.uid <= UID_MAX else f"the uid is outside 0 to {UID_MAX}"
 
 
 def ipv4_or_empty(text: str) -> str:

@@ -1,7 +1,9 @@
 """Who counts as a member of a security group, and for how long. ``enclosed/groups.py`` has the packets."""
 
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -12,6 +14,7 @@ from balancer.clients import client_files
 from balancer.groups import Machine, with_groups
 from balancer.wanted import AliasPort, Wanted
 from cluster import keys
+from cluster.controller import Context
 from cluster.fit.demands import escape_by_engine
 from cluster.kinds import Kind
 from cluster.network.group_rules import Members
@@ -36,11 +39,12 @@ from cluster.records import (
     resources,
 )
 from cluster.records.balancing import ForwardTo
-from cluster.records.memberships import Member, MemberAlias, Membership
+from cluster.records.memberships import BalancerUser, Member, MemberAlias, Membership
 from cluster.records.vpcs import DEFAULT_GROUP, DEFAULT_VPC, SecurityGroup, SecurityGroupRule, Subnet
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 from journal.program.logs import get_logger
+from schedulers.members import MemberController
 from tests.agent.world import world
 
 SITE = Site(cluster="c", host="h", addresses=frozenset({"10.0.0.1"}), is_routed=True)
@@ -252,6 +256,46 @@ def test_tasks_go_on_admitting_a_load_balancer_whose_record_is_invalid():
 def test_an_agent_tells_its_nat_table_of_members_even_without_listeners():
     state = state_of({KEY: MEMBER})
     assert Compiler(state, Members(state), SITE).untranslated(["t"]).members == {MEMBER.address}
+
+
+@pytest.mark.parametrize(("uids", "spared"), [((0, 998), {0, 998}), ((998, None), set()), ((), set())])
+def test_only_the_users_of_the_machines_own_balancers_keep_their_ttl(uids, spared):
+    records = {}
+    for name, (machine, uid) in enumerate([("10.0.0.2", 7), *(("10.0.0.1", uid) for uid in uids)]):
+        records[Kind.BALANCER_MEMBER.key(str(name))] = Member(membership=OF_DEFAULT, machine=machine)
+        if uid is not None:
+            records[Kind.BALANCER_USER.key(str(name))] = BalancerUser(uid=uid)
+    state = state_of(records)
+    assert Compiler(state, Members(state), SITE).untranslated([]).balancer_uids == spared
+
+
+def test_a_balancers_user_is_published_for_as_long_as_it_is_a_member():
+    def changes(records):
+        context = Context(state_of(records), now=0, rng=Random(0))
+        return [offer.mutations[0] for offer in MemberController().reconcile(context, ("p",)).offers]
+
+    records = {keys.balancer("b"): Balancer(name="b", id="0", security_groups=(DEFAULT_GROUP.id,))}
+    user, member = changes(records | {keys.balancer_process("p"): BalancerProcess(uid=998)})
+    assert user == Put(Kind.BALANCER_USER.key("p"), BalancerUser(uid=998).pack())
+    records |= {user.key: user.value, member.key: member.value}
+    assert not changes(records | {Kind.SEEN_TARGETS.key("c", "i", "t", "p"): SeenTargets()})
+    assert changes(records) == [Delete(user.key), Delete(member.key)]
+
+
+async def test_an_agent_without_members_guards_the_balancer_beside_it(tmp_path, autojump_clock):
+    network = SimpleNamespace(keep_sources=AsyncMock())
+    groups = Groups(SITE, tmp_path, dict, bool, None, get_logger(), network)
+    groups._locate = AsyncMock()
+    async with world(tmp_path) as here:
+        here.nursery.start_soon(groups.run, here.journal)
+        for kind, record, spared in (
+            (Kind.BALANCER_MEMBER, Member(membership=OF_DEFAULT, machine="10.0.0.2"), []),
+            (Kind.BALANCER_MEMBER, Member(membership=OF_DEFAULT, machine="10.0.0.1"), [set()]),
+            (Kind.BALANCER_USER, BalancerUser(uid=998), [set(), {998}]),
+        ):
+            await here.journal.put(kind.key("b"), record.pack())
+            await trio.sleep(10)
+            assert [call.args[0].balancer_uids for call in network.keep_sources.await_args_list] == spared
 
 
 def test_an_engine_whose_default_runtime_has_its_own_network_stack_cannot_enforce():

@@ -291,6 +291,15 @@ RECORDS: dict[bytes, Any] = {
     },
     keys.balancer_process(BALANCER): {"serves": True, "ports": [80]},
     Kind.INTERNET_GATEWAY.key("igw-1"): {"id": "igw-1", "vpcId": "vpc-1"},
+    Kind.BALANCER_USER.key("p"): {"uid": 998},
+    Kind.NAT_GATEWAY.key("nat-1"): {
+        "id": "nat-1",
+        "vpcId": "vpc-1",
+        "subnetId": "subnet-1",
+        "allocationId": "eipalloc-1",
+    },
+    Kind.ELASTIC_IP.key("eipalloc-1"): {"id": "eipalloc-1"},
+    Kind.NETWORK_ACL.key("acl-1"): {"id": "acl-1", "vpcId": "vpc-1", "rules": [{"number": 100}]},
     Kind.ROUTE_TABLE.key("rtb-1"): {"id": "rtb-1", "vpcId": "vpc-1", "subnets": {"rtbassoc-1": "subnet-1"}},
     Kind.VPC.key("vpc-1"): {"id": "vpc-1", "cidrBlock": "10.0.0.0/16"},
     Kind.SUBNET.key("subnet-1"): {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import socket
 import sys
@@ -58,6 +59,7 @@ machines = shared.machines
 SILENCE_S = 0.2
 """The kernel itself completes a handshake, so this does not depend on any process being scheduled."""
 IP_RECVTTL = 12
+LIBC, NOBODY = ctypes.CDLL(None), 65_534
 CLOSED, DROPPED = "closed", "dropped"
 HTTP = {"protocol": "tcp", "from_port": 8080, "to_port": 8080}
 OUT = {"egress": True, "cidr_ipv4": EVERYWHERE}
@@ -68,9 +70,18 @@ class Peer:
     namespace: int
     address: str
     pid: int = 0
+    uid: int = 0
+
+    def _owned_socket(self, kind):
+        """A socket belongs to the file system user of the thread that makes it."""
+        before = LIBC.setfsuid(self.uid)
+        try:
+            return socket.socket(*kind)
+        finally:
+            LIBC.setfsuid(before)
 
     async def socket(self, *kind, within_s=SILENCE_S):
-        made = await within(self.namespace, partial(socket.socket, *kind))
+        made = await within(self.namespace, partial(self._owned_socket, kind))
         made.settimeout(within_s)
         return made
 
@@ -184,7 +195,7 @@ async def test_groups_restrict_tasks(machines):
             await balancers_subnets_and_addresses_are_sources(it)
             async with aliased_service(it) as (backend, alias):
                 await an_alias_admits_whom_its_tasks_admit(it, backend, alias)
-                await nat_does_not_pass_for_a_balancer(it, backend, alias)
+                await neither_nat_nor_another_user_passes_for_a_balancer(it, backend, alias)
                 await a_load_balancer_has_rules_of_its_own(it, backend, machines)
             await rules_outlive_the_agent_and_fail_closed(it, machines)
             await journal.offer(Offer((Delete(Kind.BALANCER.key("b")),)))
@@ -353,15 +364,18 @@ async def an_alias_admits_whom_its_tasks_admit(it, backend, alias):
             nursery.start_soon(each.comes_to_get, alias, 80, CLOSED)
 
 
-async def nat_does_not_pass_for_a_balancer(it, backend, alias):
+async def neither_nat_nor_another_user_passes_for_a_balancer(it, backend, alias):
     await it.place("bridged", 3, mode="bridge")
     pid, _ = await inside_of(await it.container("bridged", lambda each: each.network_bindings), it.engine)
     bridged, machine = it.peer(f"/proc/{pid}/ns/net", ""), it.peer("/run/netns/sytnm3", "")
+    neighbour = replace(machine, uid=NOBODY)
     for name in ("other1", "other3"):
-        await bridged.comes_to_reach(await it.running(name))
+        for peer in (bridged, neighbour):
+            await peer.comes_to_reach(await it.running(name))
     for target in (backend, await it.running("db1"), await it.running("db3")):
         await machine.comes_to_reach(target)
         assert not await bridged.reaches(target)
+        assert not await neighbour.reaches(target)
     assert await bridged.get(alias, 80) == CLOSED
 
 
