@@ -433,5 +433,7 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     ).split() == ["1", "1", "3"]
     failed = shop.synod("service", "update", "steps-app", "-e", "RELEASE=4", "--before", "false")
     assert failed.code == 1 and "the command before it did" in failed.err, failed
-    again = shop.synod("service", "update", "steps-app", "-e", "RELEASE=5")
-    assert again.code == 1 and "the command before it did" in again.err, again
+    shop.until_steady("steps-app")
+    shop.must("service", "update", "steps-app", "-e", "RELEASE=5", "--before", "sleep 600", "--detach")
+    shop.must("service", "update", "steps-app", "-e", "RELEASE=6", "--detach")
+    assert "runs first" in shop.must("service", "show", "steps-app").out
