@@ -139,7 +139,7 @@ def test_every_feature_is_listed_and_has_no_misspelt_hook():
     }
     assert defined == {kind.__name__ for kind in main.FEATURES}
     public = {name for kind in main.FEATURES for name in vars(kind) if not name.startswith("_")}
-    for_others = {"knows", "provide_for_image", "drop_fetched", "is_fetching_for"}
+    for_others = {"knows", "provide_for_image", "drop_fetched", "is_fetching_for", "fetch"}
     assert public - set(dir(Feature)) == for_others, "these are not hooks"
 
 
@@ -155,7 +155,7 @@ ASSIGNABLE = {
     *("self._earlier.totals", "left.amounts", "tally.kept_at", "gauge.owed"),
     *("self._last.kept_at", "known.counted", "known.volume", "known.size"),
     *("watched.saved", "watched.due_at", "used.peak_bytes"),
-    *("pax_headers", "self._file.header_left"),
+    *("pax_headers", "self._file.header_left", "self._keeper.of_compose"),
 }
 
 

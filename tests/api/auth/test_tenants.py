@@ -99,6 +99,7 @@ def of_aws(work):
         **dict.fromkeys(("jobId", "jobs"), work.batch_job),
         "jobQueue": "default",
         "family": f"{work.owner}-other",
+        "serviceDeploymentArn": arn("ecs", f"service-deployment/{service}/{work.deployment}"),
         "serviceDeploymentArns": arn("ecs", f"service-deployment/{service}/{work.deployment}"),
         "serviceRevisionArns": arn("ecs", f"service-revision/{service}/{work.deployment}"),
     }

@@ -63,6 +63,7 @@ GIVEN: dict[str, dict[str, Any]] = {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
         "capacityProviders": "FARGATE",
         "resourceArn": arn("ecs", "service/web/api"),
+        "serviceDeploymentArn": arn("ecs", "service-deployment/web/api/1"),
         "serviceDeploymentArns": arn("ecs", "service-deployment/web/api/1"),
         "serviceRevisionArns": arn("ecs", "service-revision/web/api/1"),
     },
