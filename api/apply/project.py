@@ -287,7 +287,8 @@ class _Planning:
         if scaled(self._state, self._cluster, name):
             params.pop("desiredCount", None)
         has_breaker = "deploymentCircuitBreaker" in member.service.get(_CONFIGURATION, ())
-        if view and is_active(view) and view.service.load_balancers and not has_breaker:
+        is_exposed = params.get("loadBalancers") or (view and is_active(view) and view.service.load_balancers)
+        if is_exposed and not has_breaker:
             params[GRACE] = GRACE_S  # as `synod expose` has set it
         if view and is_active(view) and view.service.health_check_grace_period_seconds not in _OWN_GRACES:
             params.pop(GRACE, None)

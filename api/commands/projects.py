@@ -15,7 +15,7 @@ from api.apply.rehearsal import Rehearsal
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need
 from api.commands.deploy import require_secret
-from api.commands.removal import close_routes
+from api.commands.removal import close_routes, exposed_groups
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
@@ -32,6 +32,7 @@ from cluster.deployments.projects import (
     services_of,
 )
 from cluster.keys import Kind, check_name
+from cluster.network.targets import group_of_arn
 from cluster.offers.common import delete_if
 from cluster.ops import ProjectNotFound, near
 from cluster.records import ServiceStatus
@@ -162,6 +163,8 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         removed = {step.name for step in plan.steps if step.action == REMOVE}
         for view in services_of((await session.feed()).state, cluster, spec.name):
             if not is_active(view):
+                if view.name in removed and _has_other_groups(call.state, view):
+                    plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
                 await close_routes(
                     session, view, hosts_too=not call.api.teams.names(), is_quiet=view.name not in removed
                 )
@@ -171,6 +174,18 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         for it in plan.steps
     ]
     return {"cluster": cluster, "project": spec.name, "dry_run": dry_run, "steps": steps, "notes": plan.notes}
+
+
+def _has_other_groups(state: ClusterState, view: ServiceView) -> bool:
+    """Say whether a service has groups that neither go with it nor have passed to another."""
+    heirs = (it for it in services_of(state, view.cluster, view.service.project) if is_active(it))
+    passed = {entry.target_group_arn for it in heirs for entry in it.service.load_balancers}
+    left = {
+        group_of_arn(it.target_group_arn)
+        for it in view.service.load_balancers
+        if it.target_group_arn not in passed
+    }
+    return bool(left.difference(exposed_groups(state, view)))
 
 
 def _refuse_renaming(session: Session, state: ClusterState, cluster: str, spec: ProjectSpec) -> None:

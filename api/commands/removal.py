@@ -78,7 +78,7 @@ async def close_routes(
     await session.feed()
     call = await session.context()
     served = balanced_services(call.state)
-    for group in _exposed_groups(call.state, view):
+    for group in exposed_groups(call.state, view):
         at = call.state.target_groups.get(group)
         if not at or any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
             continue
@@ -99,7 +99,7 @@ async def close_routes(
             session.note(f"synod: target group {group} of service {view.name} stays: {error.message}")
 
 
-def _exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
+def exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
     """Return a service's groups that have the name that ``synod expose`` gives, and no other targets."""
     kinds = (Exposure(0), Exposure(0, tcp=True), Exposure(0, grpc=True))
     whose = view.cluster, view.name, view.service.team

@@ -32,6 +32,7 @@ ECS_FOR_TENANTS = r"""
     (Run|Start|Stop)Task | (Describe|List)(Tasks|Services|Clusters|ContainerInstances) | .*TaskProtection
     | (Create|Update|Delete)Service | .*Service(Deployments|Revisions) | (Tag|Untag|ListTagsFor)Resource
     | ListAttributes | ListAccountSettings | DescribeCapacityProviders | .*TaskDefinition.*
+    | ContinueServiceDeployment
 """
 ROUTES_NOT_FOR_TENANTS = r".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?)"
 
