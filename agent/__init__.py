@@ -3,6 +3,7 @@
 * ``main``: the program, and its list of features. ``assembly`` builds what they share.
 * ``features``: each one's attributes, hooks, routes and background work. Their machinery is further down.
 * ``runtimes`` sets up the runtimes that the ``options`` name.
+* ``backups``: saves and restores volumes with restic.
 * ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
 * ``disk``: measures what tasks take of the disk.
 * ``images``: the images that `synod apply` builds.

@@ -105,7 +105,15 @@ def inventory(cluster_name: str, instance_id: str) -> bytes:
 
 def volume(cluster_name: str, name: str) -> bytes:
     """Return the key of a pinned volume, whose name may hold dots, and never starts with an underscore."""
-    return Kind.VOLUME.key(cluster_name, name if NAME.fullmatch(name) else f"_{digest(name)}")
+    return Kind.VOLUME.key(cluster_name, _of_volume(name))
+
+
+def backup_plan(cluster_name: str, volume_name: str) -> bytes:
+    return Kind.BACKUP_PLAN.key(cluster_name, _of_volume(volume_name))
+
+
+def _of_volume(name: str) -> str:
+    return name if NAME.fullmatch(name) else f"_{digest(name)}"
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)

@@ -105,8 +105,19 @@ class Kind(StrEnum):
         "the named volumes on the machine", agent="put", agent_reads="cluster/*/inventory/{self}")
     VOLUME = "volume", Declaration(
         "cluster/<cluster>/volume/<volume>", "records.VolumeHome",
-        "where a pinned volume lives; written with its first task", scheduler="create",
+        "where a pinned volume lives; written with its first task", scheduler="put",
         agent_reads="cluster/*/volume/**")
+    BACKUP_PLAN = "backup plan", Declaration(
+        "cluster/<cluster>/backup/<volume>", "records.backups.BackupPlan",
+        "how and when a volume is backed up")
+    BACKUP_RUN = "backup run", Declaration(
+        "cluster/<cluster>/backuprun/<instance>/<backup run>", "records.backups.BackupRun",
+        "an agent is to save, restore or list a volume's snapshots; and the outcome", scheduler="put delete",
+        agent_reads="cluster/*/backuprun/{self}/**")
+    BACKUP_REPORT = "backup report", Declaration(
+        "cluster/<cluster>/backupreport/<instance>/<backup run>", "records.backups.BackupReport",
+        "how far the agent is with that", scheduler="delete", agent="put",
+        agent_reads="cluster/*/backupreport/{self}/**")
 
     # Tasks, and what starts them
     TASK = "task", Declaration(

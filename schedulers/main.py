@@ -23,6 +23,7 @@ from schedulers.names.controller import AliasController, NameController
 from schedulers.pools.controller import PoolController
 from schedulers.pools.provider import ProviderController
 from schedulers.scaling.controller import ScalingController
+from schedulers.schedule.backups import BackupController
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
@@ -86,7 +87,7 @@ def controllers(
             FrameworkController(grace_s=grace_s),
             PoolController(),
         ],
-        SCHEDULE: [ScheduleController()],
+        SCHEDULE: [ScheduleController(), BackupController()],
     }
     return [controller for kind in by_kind if kind in kinds for controller in by_kind[kind]]
 

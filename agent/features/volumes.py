@@ -1,4 +1,4 @@
-"""Provides, reports and serves pinned volumes (``agent.volumes``)."""
+"""Provides, reports and serves pinned volumes (``agent.volumes``), and backs them up (``agent.backups``)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from contextlib import suppress
 
 import trio
 
+from agent.backups.orders import Orders
+from agent.backups.work import Site
 from agent.decide.model import LocalTask
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.outsiders import OF_PROJECTS, compose_containers
@@ -40,7 +42,11 @@ class Volumes(Feature):
     async def run(self) -> None:
         if self.context.engine is not None:
             self.context.nursery.start_soon(self._watch_compose, self.context.engine)
-        await self._keeper.run(self.context.agent.presence.has_connected)
+        agent = self.context.agent
+        await agent.presence.has_connected.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keeper.run, agent.presence.has_connected)
+            nursery.start_soon(Orders(Site(self._keeper, agent.start_command, agent.is_over)).run)
 
     async def _watch_compose(self, engine: DockerApi) -> None:
         """Report Compose's containers at once: `synod apply` may follow `docker compose` within a second."""

@@ -30,8 +30,6 @@ from cluster.secrets.references import (
     find_all,
     needs,
     needs_of,
-    parse,
-    records_of,
     registry_secret,
     text_of,
 )
@@ -84,15 +82,13 @@ class Giver:
         return None
 
     async def _secrets(self, local: LocalTask, wanted: Sequence[Need]) -> dict[str, str]:
-        places = list(dict.fromkeys(key for need in wanted for key in records_of(parse(need.value_from))))
-        records = (await self.journal.get_many(places)).records if places else []
-        there = {key: at.value for key, at in zip(places, records, strict=True) if at is not None}
-        found = find_all(wanted, there.get, REGION)
+        read = await store.reading(self.journal, [need.value_from for need in wanted])
+        found = find_all(wanted, read, REGION)
         kind = keys.Kind.PREPARATION if local.is_preparation else keys.Kind.TASK
         reason = kind.key(self.cluster, self.instance, local.id.removeprefix(PREPARATION))
         texts = {}
         for value_from, place in found.items():
-            if why := why_denied(place.record, there.get, from_task(local.id, local.task, local.definition)):
+            if why := why_denied(place.record, read, from_task(local.id, local.task, local.definition)):
                 raise SecretMissing(why)  # nodes check it too, but only for an agent with a certificate
             value = await store.read(self.journal, place.record, place.version, reason)
             if value is None:  # it was deleted since

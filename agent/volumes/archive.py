@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import os
+import posixpath
 import stat
 import tarfile
 from collections.abc import Awaitable, Callable, Iterator
@@ -31,6 +33,10 @@ TAR_BUFFER_BYTES = 32 * 1024
 """Small, because ``tarfile`` copies its whole buffer at every write."""
 DEPTH_MAX = 256
 """Directories within one another. Each takes an open file while it is packed."""
+
+
+class Damaged(VolumeError):
+    """A stream is no tar archive, or not all of one."""
 
 
 class Checksum(NamedTuple):
@@ -126,6 +132,79 @@ async def checksum(receive: Receive) -> Checksum:
     return await _in_thread(run)
 
 
+def has_files(whole: bytes) -> bool:
+    """Say whether a small archive has more than directories, such as a new disk's ``lost+found``."""
+    try:
+        return any(not member.isdir() for member in TarReader(io.BytesIO(whole)))
+    except tarfile.TarError as error:
+        raise Damaged(f"the archive is damaged: {error}") from None
+
+
+def top_at(directory: Path) -> tarfile.TarInfo:
+    """Return the entry of a volume's own directory. Raises ``OSError``."""
+    top, about = tarfile.TarInfo(TOP), directory.stat()
+    top.type, top.mode, top.uid, top.gid = tarfile.DIRTYPE, about.st_mode, about.st_uid, about.st_gid
+    return top
+
+
+async def top_of(export: Export) -> tarfile.TarInfo:
+    """The same from the beginning of a stream. The rest is not read."""
+    beginning = bytearray()
+
+    async def keep(piece: bytes) -> None:
+        beginning.extend(piece)
+        if len(beginning) >= tarfile.RECORDSIZE:
+            scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+    with trio.CancelScope() as scope:
+        await export(keep)
+    with suppress(tarfile.TarError, StopIteration):
+        return next(iter(TarReader(io.BytesIO(beginning))))
+    raise VolumeError("its directory cannot be read")
+
+
+async def put_below(top: tarfile.TarInfo, send: Send, receive: Receive) -> set[str]:
+    """Turn somebody's archive of a volume's files into one of ours. What ``unpack`` would refuse raises.
+
+    A task wrote it and root will unpack it, so it brings no devices and no set-id programs.
+    Returns the names at its top.
+    """
+
+    def run() -> set[str]:
+        source, writer = TarReader(Reader(receive)), Writer(send)
+        is_directory = {TOP: True}
+        with tarfile.open(fileobj=cast(IO[bytes], writer), mode="w|", bufsize=TAR_BUFFER_BYTES) as tar:
+            tar.addfile(top)
+            for member in source:
+                member.name = name = _below_top(member.name)
+                if member.isdir() and is_directory.get(name):
+                    continue
+                if name in is_directory or not is_directory.get(posixpath.dirname(name), True):
+                    raise tarfile.ReadError(f"it names {name[:200]!r} twice, or below a file or a link")
+                if member.ischr() or member.isblk():
+                    raise tarfile.ReadError(f"{name[:200]!r} is a device")
+                if not member.isdir():
+                    member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
+                if member.islnk():
+                    member.linkname = _below_top(member.linkname)
+                is_directory[name] = member.isdir()
+                content = source.content(member) if member.isreg() else None
+                member.type = tarfile.REGTYPE if content else member.type  # a sparse file's holes are filled
+                tar.addfile(member, content)
+                cast(Any, tar).members.clear()
+        writer.flush()
+        return {name.split("/")[1] for name in is_directory if name != TOP}
+
+    return await _in_thread(run)
+
+
+def _below_top(name: str) -> str:
+    if name.startswith("/") or ".." in name.split("/"):
+        raise tarfile.ReadError(f"it names {name[:200]!r}, which is outside of the volume")
+    return posixpath.normpath(f"{TOP}/{name}")
+
+
 async def piped(export: Export, consume: Callable[[Receive], Awaitable[T]]) -> T:
     """Feed what ``export`` sends to ``consume``, and return its result. Raises the first error of either."""
     into, out_of = trio.open_memory_channel[bytes](2)
@@ -189,7 +268,7 @@ async def _in_thread(run: Callable[[], T]) -> T:
     try:
         return await trio.to_thread.run_sync(run)
     except tarfile.TarError as error:
-        raise VolumeError(f"the archive is damaged: {error}") from None
+        raise Damaged(f"the archive is damaged: {error}") from None
     except (OSError, ValueError, OverflowError) as error:
         raise VolumeError(str(error)) from None
 

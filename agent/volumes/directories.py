@@ -34,7 +34,10 @@ class DirectoryStore:
         def run() -> dict[str, Found]:
             there = (each for each in self._folder.glob(f"{VOLUMES}/*/{archive.TOP}") if each.is_dir())
             points = mount_points()
-            return {data.parent.name: Found(id=id_at(_written_id(data), data, points)) for data in there}
+            return {
+                data.parent.name: Found(id=id_at(_written_id(data), data, points), directory=str(data))
+                for data in there
+            }
 
         return self._instance, await _on_disk(run)
 

@@ -67,6 +67,7 @@ class EngineStore:
                 foreign=spec.TASK in labels or owner not in (None, self._cluster),
                 is_claimed=owner == self._cluster,
                 portable=portable,
+                directory=volume["Mountpoint"] if portable else "",
             )
         return found
 

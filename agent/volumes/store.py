@@ -46,6 +46,8 @@ class Found:
     """Its data is the store's own, not that of a driver or a device."""
     store: str = ""
     """See ``VolumeCopy``."""
+    directory: str = field(default="", compare=False)
+    """Where its data is, if the store has it itself. The agent may be unable to open it."""
 
 
 class Store(Protocol):

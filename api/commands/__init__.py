@@ -64,6 +64,10 @@ OPERATIONS = {
         "quotas": ("ListQuotas", "ListUsage", "PutQuota", "DeleteQuota"),
         "pools": ("ListPools", "DescribePool", "CreatePool", "ScalePool", "DeletePool", "ReleaseFromPool"),
         "frameworks": ("ListFrameworks", "TearDownFramework"),
+        "backups": (
+            *("ListBackups", "BackUpVolume", "StopBackups", "FindSnapshots", "RestoreVolume"),
+            "WaitBackup",
+        ),
         "alarms": ("ListAlarms",),
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),

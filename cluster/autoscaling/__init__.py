@@ -1,1 +1,1 @@
-"""How services scale, and the alarms that scaling policies and deployments watch."""
+"""How services scale, and alarms: those that policies and deployments watch, and built-in ones."""

@@ -51,14 +51,15 @@ def change_cluster(old: Cluster, new: Cluster, revision: Revision) -> Offer:
 def delete_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offer:
     """Make a cluster INACTIVE that was seen without instances, tasks, services and work at revision ``at``.
 
-    Its shares go with it: a later cluster of that name must not admit their teams.
+    Its shares go with it: a later cluster of that name must not admit their teams. So do its backup
+    plans, which would be missed for ever.
     """
     cluster = record.cluster_name
     check(CLUSTER, record.status, ClusterStatus.INACTIVE, f"cluster {cluster}")
     inactive = replace(record, status=ClusterStatus.INACTIVE)
     deleted = put_if(keys.cluster(cluster), revision, inactive, f"delete-cluster {cluster}")
     contents = (keys.within(cluster, kind) for kind in (Kind.INSTANCE, Kind.TASK, Kind.SERVICE, Kind.JOB))
-    kinds = Kind.SHARE, Kind.QUOTA, Kind.CHARGE, Kind.HOLD, Kind.HOLD_GUARD
+    kinds = Kind.SHARE, Kind.QUOTA, Kind.CHARGE, Kind.HOLD, Kind.HOLD_GUARD, Kind.BACKUP_PLAN
     sharing = (keys.within(cluster, kind) for kind in kinds)
     mutations = (*deleted.mutations, *(DeleteRange(*prefix_range(prefix)) for prefix in sharing))
     return deleted._replace(mutations=mutations, ranges=tuple(map(prefix_range, contents)), at=at)

@@ -12,6 +12,7 @@ Times are seconds since the epoch as a float, as ECS sends them; cpu is in CPU u
 * ``clusters``: clusters, tokens of requests, queued runs, slots, account settings;
 * ``jobs``: jobs, their steps and attempts; ``shares``: teams' shares and quotas, holds;
 * ``pins``, ``volumes``: which volumes are pinned; where each lives, and which ones each machine has;
+* ``backups``: how volumes are backed up, and the runs that do it;
 * ``succession``: which journal takes the place of another one.
 
 A field of ECS that nothing here acts on is kept as it came: in ``extra``, or in a map.

@@ -1,7 +1,7 @@
-"""Which secrets an agent may open: those that a task on its own instance refers to, and no others. PURE.
+"""Which secrets an agent may open: those that a task or a backup on its own instance refers to. PURE.
 
-The reason that it gives is the key of the task, or of the preparation for one. So a machine that was taken
-over shows what its own tasks were given, and nothing of what runs elsewhere.
+The reason that it gives is the key of the task, of the preparation for one, or of the backup's run. So a
+machine that was taken over shows what it was given, and nothing of what runs elsewhere.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.records import Listener, Task, TaskDefinition
+from cluster.records.backups import BackupRun
 from cluster.records.preparations import Preparation
 from cluster.records.tasks import TAKEN_IN
-from cluster.secrets.policies import BALANCER, from_task, why_denied
+from cluster.secrets.policies import BACKUP, BALANCER, from_task, why_denied
 from cluster.secrets.references import SecretMissing, find, needs, parse, registry_secret
 from cluster.secrets.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
@@ -27,6 +28,8 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     anything, so these are no reason.
     """
     at = keys.parse(reason)
+    if at is not None and at.kind is Kind.BACKUP_RUN and at.instance == instance:
+        return _why_not_repository(name, reason, read)
     if at is None or at.kind not in (Kind.TASK, Kind.PREPARATION) or at.instance != instance:
         return "its reason must be a task that is placed on its own instance"
     record, at = read(reason), at._replace(task=at.task or at.service)
@@ -53,6 +56,17 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     if secret := _record_among(name, wanted, read):
         return why_denied(secret, read, from_task(at.task, task, defined))
     return f"task {at.task} does not refer to it"
+
+
+def _why_not_repository(name: bytes, reason: bytes, read: Read) -> str:
+    record = read(reason)
+    try:
+        run = BackupRun.unpack(record) if record else None
+    except RecordInvalid:
+        run = None
+    if run and run.ended_at is None and (secret := _record_among(name, [run.plan.secret], read)):
+        return why_denied(secret, read, BACKUP)
+    return "no backup or restore in progress on its instance refers to it"
 
 
 def why_not_certificate(name: bytes, reason: bytes, read: Read) -> str:

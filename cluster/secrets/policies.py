@@ -1,4 +1,4 @@
-"""What a secret's resource policy says to those who read it without the API: tasks and balancers. PURE."""
+"""What a secret's resource policy says to its readers outside the API: tasks, balancers, backups. PURE."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from journal.security.policy import Read
 
 READ = "secretsmanager:GetSecretValue"
 BALANCER = from_service("elasticloadbalancing", "loadbalancer")
+BACKUP = from_service("backup", "backup-plan")
 
 
 def from_task(task_id: str, task: Task, definition: TaskDefinition) -> Mapping[str, str]:

@@ -14,6 +14,7 @@ from cluster.update import Table, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import Delete, DeleteRange, Offer, prefix_range
+from journal.security.policy import Read
 
 SECRETS = Table(StoredSecret, keys.secret, keys.NAMED_SECRETS)
 
@@ -84,6 +85,13 @@ async def locate(journal: Journal, value_from: str, reader: Mapping[str, str] | 
     if found and reader and (why := why_denied(found.record, stored.get, reader)):
         raise SecretMissing(why)
     return found
+
+
+async def reading(journal: Journal, references: Iterable[str]) -> Read:
+    """Fetch the records that these ``valueFrom`` may mean, for ``find``. Raises ``SecretMissing``."""
+    places = list(dict.fromkeys(key for value_from in references for key in records_of(parse(value_from))))
+    records = (await journal.get_many(places)).records if places else []
+    return {key: at.value for key, at in zip(places, records, strict=True) if at is not None}.get
 
 
 async def read(journal: Journal, key: bytes, version: str, reason: bytes = b"") -> bytes | None:

@@ -1,1 +1,1 @@
-"""Where tasks' data is: volumes, logs and Mesos's sandboxes."""
+"""Where tasks' data is: volumes and their backups, logs and Mesos's sandboxes."""

@@ -41,7 +41,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "lb": ("expose", "List routes and load balancers."),
         "instance": ("instance", "List, drain and remove container instances."),
         "pool": ("pool", "Grow and shrink pools of machines with the work."),
-        "volume": ("volume", "List, move and remove pinned volumes."),
+        "volume": ("volume", "List, move, back up and remove pinned volumes."),
         "secret": ("secret", "Manage secrets for tasks."),
         "metric": ("metric", "List, read and publish metrics."),
         "sql": ("sql", "Query the cluster's state with SQL."),

@@ -33,8 +33,8 @@ def doctor(
 ) -> int:
     """Check this machine, and print how to fix what is wrong.
 
-    Checks ports, Docker and its live-restore, HAProxy, control groups, the firewall, the clock, the disk of
-    --dir and the limit of open files. That needs no cluster and changes nothing.
+    Checks ports, Docker and its live-restore, HAProxy, restic, control groups, the firewall, the clock, the
+    disk of --dir and the limit of open files. That needs no cluster and changes nothing.
 
     If a cluster runs here, it also asks its programs whether they are ready, and runs small trial tasks: they
     must start, resolve names and be reachable. Exit code 1 if there is a problem; a warning alone gives 0.

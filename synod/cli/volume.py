@@ -20,6 +20,7 @@ from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed, misuse
 from synod.cli.options import examples, option
 from synod.cli.output import emit, emit_table, warn
 from synod.cli.tasks import SHOWN_INSTANCE
+from synod.cli.volume_backups import COMMANDS
 
 Find = Callable[[str], InstanceView]
 Act = Callable[[Volumes, Find], Awaitable[tuple[dict[str, Any], list[str]]]]
@@ -31,13 +32,18 @@ Act = Callable[[Volumes, Find], Awaitable[tuple[dict[str, Any], list[str]]]]
         "synod volume list",
         "synod volume move shop_data --to 77b0",
         "synod volume pin shop_data 3f2a       of two copies, use this one",
+        "synod volume backup shop_data --repository sftp:nas:/shop --secret restic",
         "synod volume rm shop_data",
         "",
         "Name an instance by its id, a prefix of its id, or its host name.",
     )
 )
 def volume() -> None:
-    """List, move and remove pinned volumes."""
+    """List, move, back up and remove pinned volumes."""
+
+
+for _command in COMMANDS:
+    volume.add_command(_command)
 
 
 @volume.command(

@@ -21,7 +21,7 @@ class Taken:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """Docker or HAProxy: what was found, or else the problem and its fix."""
+    """Docker, HAProxy or restic: what was found, or else the problem and its fix."""
 
     found: str = ""
     problem: str = ""
@@ -51,6 +51,7 @@ class Facts:
     docker: Program
     has_live_restore: bool
     haproxy: Program
+    restic: Program
     missing_tools: tuple[tuple[str, str], ...] = ()
     """Programs that tasks' networks need, each with its package."""
     cgroups_problem: str

@@ -57,6 +57,7 @@ def gather(
         docker=Program(found, engine.problem, engine.fix),
         has_live_restore=engine.has_live_restore,
         haproxy=_haproxy(),
+        restic=_restic(),
         missing_tools=tuple(missing_network_tools().items()),
         cgroups_problem=Cgroups.problem(),
         blocks=_blocks(address),
@@ -88,6 +89,13 @@ def _haproxy() -> Program:
         return Program(problem=str(error), fix="install a later one, or use another machine as the edge")
     except HaproxyError:
         return Program(problem="not found", fix=INSTALL_HAPROXY)
+
+
+def _restic() -> Program:
+    path = shutil.which("restic")
+    return (
+        Program(path) if path else Program(problem="not found", fix="install it: sudo apt-get install restic")
+    )
 
 
 def _blocks(address: str) -> tuple[tuple[str, Block], ...] | None:

@@ -42,6 +42,7 @@ def judge(facts: Facts) -> list[Finding]:
         _program("docker", facts.docker, "images are not run"),
         *([_live_restore(facts)] if facts.docker.found else []),
         _program("haproxy", facts.haproxy, "services cannot be exposed"),
+        _program("restic", facts.restic, "volumes cannot be backed up or restored here"),
         *([] if facts.serves_dns is None else [_dns(facts.serves_dns)]),
         _network_tools(facts.missing_tools),
         _cgroups(facts),

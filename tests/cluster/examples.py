@@ -119,6 +119,7 @@ _CONNECT = {"portName": "http", "clientAliases": [{"port": 80, "dnsName": "web"}
 _FORWARD = [{"type": "forward", "forward": [{"group": "web", "weight": 1}]}]
 _RULE = {"id": "r", "priority": 1, "conditions": [{"field": "path-pattern", "values": ["/a*"]}]}
 _TIMES = {"changedAt": THEN, "startDate": THEN, "endDate": NOW + 600, "startingDeadline": 900}
+_PLAN = {"volume": "data", "repository": "/r", "secret": "s", "series": "a", "schedule": "@hourly"}
 _MOUNTS = {**CONTAINER, "mountPoints": [{"sourceVolume": "data", "containerPath": "/data"}]}
 
 RECORDS: dict[bytes, Any] = {
@@ -132,6 +133,9 @@ RECORDS: dict[bytes, Any] = {
     keys.away(C, "i2"): {"since": THEN},
     keys.inventory(C, INSTANCE): {"store": "s", "volumes": {"data": {"id": "v", "missing": False}}},
     keys.volume(C, "data"): {"name": "data", "instance": INSTANCE},
+    keys.backup_plan(C, "data"): _PLAN,
+    keys.Kind.BACKUP_RUN.key(C, INSTANCE, "r"): {"action": "restore", "plan": _PLAN, "createdAt": THEN},
+    keys.Kind.BACKUP_REPORT.key(C, INSTANCE, "r"): {"step": "done", "copy": "v"},
     **_service("web", serviceConnectConfiguration={"enabled": True, "services": [_CONNECT]}, **PLACEMENT),
     **_service("daemon", schedulingStrategy="DAEMON", deploymentConfiguration={}),
     **_task("ended", "web", "STOPPED"),

@@ -42,6 +42,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.alarms import CompositeAlarm, MissingData
+from cluster.records.backups import BackupPlan, BackupReport
 from cluster.records.batch import JobDefinition, JobSettings, definition_id
 from cluster.records.bundles import Bundle
 from cluster.records.events import Rule, rule_key
@@ -140,6 +141,8 @@ def work_for_all(name):
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
         Kind.ALARM.key(name): alarm(name, treat_missing_data=MissingData.BREACHING),
         Kind.COMPOSITE_ALARM.key(f"{name}-all"): CompositeAlarm(name=f"{name}-all", rule="TRUE"),
+        Kind.BACKUP_REPORT.key(name, "i", "orphan"): BackupReport(),
+        keys.backup_plan(name, "v"): BackupPlan(volume="v", repository="/r", secret="db", series="s"),
         series_key(name): StoredMetric(metric=Metric(namespace=name, name="m"), written_at=LONG_AGO),
         Chunk(name, TIERS[0], int(LONG_AGO)).key: Buckets(),
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
@@ -163,10 +166,9 @@ def work_for_all(name):
 
 def is_for(name, offer):
     written = [getattr(mutation, "key", None) or mutation.start for mutation in offer.mutations]
-    return any(
-        name.encode() in key or key in (keys.secret(name), *map(Kind.ALARM_STATE.key, (name, f"{name}-all")))
-        for key in written
-    )
+    alarms = map(Kind.ALARM_STATE.key, (name, f"{name}-all", f"synod:backup/{name}/v"))
+    hashed = (keys.secret(name), *alarms)
+    return any(name.encode() in key or key in hashed for key in written)
 
 
 class Faulty:
@@ -220,6 +222,8 @@ WITHIN_S = {
     "pools": 0.3,
     "alarms": 0.3,
     "composite-alarms": 0.3,
+    "backups": 0.3,
+    "backup-alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
     **dict.fromkeys(("log-deletions", "job-definitions", "metrics", "metric-buckets"), SWEEP_S + 0.1),

@@ -21,7 +21,9 @@ from tests.synod.cli.conftest import Done, Synod
 
 
 @contextmanager
-def local_cluster(folder: Path, engines: Sequence[Path | None], tls: str) -> Iterator[LocalCluster]:
+def local_cluster(
+    folder: Path, engines: Sequence[Path | None], tls: str, *scheduler_args: str
+) -> Iterator[LocalCluster]:
     """Run one node, a scheduler, the API, and an agent for each engine's socket (None: for processes)."""
     cluster = LocalCluster.create(
         folder,
@@ -30,7 +32,7 @@ def local_cluster(folder: Path, engines: Sequence[Path | None], tls: str) -> Ite
         api_port=free_ports(1)[0],
         tls=tls,
         agent_args=("--pull", "prefer-cached"),
-        scheduler_args=("--healthy-after", "0"),
+        scheduler_args=("--healthy-after", "0", *scheduler_args),
     )
     try:
         cluster.start()

@@ -58,6 +58,7 @@ OTHERWISE = {
     ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
     ".*/synod/[A-Za-z]+Pools?": {"admin"},
+    ".*/synod/(BackUpVolume|(List|Stop)Backups|FindSnapshots|RestoreVolume|WaitBackup)": {"admin"},
     "/_synod/image": WRITERS,
     RESET: {"admin"},
 }
@@ -139,6 +140,8 @@ def of_commands(app, task):
         "account": "1",
         "runs": ["x"],
         "job": "x",
+        "instance": "x",
+        "run": "x",
         "digest": "a" * 64,
         "framework": "x",
         "documents": {"app.json": json.dumps({"id": f"{CLUSTER}-x", "cmd": "x", "instances": 0})},

@@ -30,6 +30,7 @@ SOUND = Facts(
     docker=Program("28"),
     has_live_restore=True,
     haproxy=Program("/usr/sbin/haproxy"),
+    restic=Program("/usr/bin/restic"),
     cgroups_problem="",
     blocks=(),
     is_clock_synchronized=True,

@@ -1,0 +1,107 @@
+"""Follows an instance's runs in the journal. One that ends or is deleted there is cancelled here."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from agent.backups.restic import Restic, variables_of
+from agent.backups.work import Order, Site, Work
+from agent.repeat import repeat
+from agent.sessions.command import CannotRun
+from agent.volumes.store import VolumeError
+from cluster.codec import RecordInvalid
+from cluster.keys import Kind
+from cluster.records.backups import BackupRun, Step
+from cluster.secrets import store
+from cluster.secrets.policies import BACKUP, why_denied
+from cluster.secrets.references import FAILED, SecretMissing, find, parse, text_of
+from cluster.storage.backups import BackupRefused
+from journal.client import SnapshotPage
+from journal.errors import JournalError
+from journal.program.process import leaves
+
+RETRY_S = 1.0
+FOLLOW_AGAIN_S = 10.0
+CACHE = "restic-cache"
+"""In the agent's directory."""
+EXPECTED = (VolumeError, BackupRefused, SecretMissing, CannotRun, JournalError, OSError, RecordInvalid)
+
+
+@dataclass
+class Orders:
+    site: Site
+
+    def __post_init__(self) -> None:
+        self._keeper = self.site.keeper
+        self._prefix = Kind.BACKUP_RUN.key(self._keeper.cluster, self._keeper.instance)
+        self._orders: dict[bytes, tuple[Order, trio.CancelScope]] = {}
+
+    async def run(self) -> None:
+        """Nodes of an earlier release refuse the tail, so it is tried again until they are upgraded."""
+        async with trio.open_nursery() as nursery:
+            log = partial(self._keeper.log.info, "backups.not_followed")
+            await repeat(partial(self._follow, nursery), FOLLOW_AGAIN_S, JournalError, log)
+
+    async def _follow(self, nursery: trio.Nursery) -> None:
+        values: dict[bytes, bytes | None] = {}
+        async with self._keeper.journal.tail(None, [self._prefix], snapshot=True) as tail:
+            async for message in tail:
+                if isinstance(message, SnapshotPage):
+                    values = dict.fromkeys(self._orders) if message.first else values
+                    values |= {key: record.value for key, record in message.items}
+                    if not message.last:
+                        continue
+                else:
+                    values = {change.key: change.value for it in message.commits for change in it.changes}
+                for key, value in values.items():
+                    self._hear(nursery, key, value)
+
+    def _hear(self, nursery: trio.Nursery, key: bytes, value: bytes | None) -> None:
+        run = None
+        with suppress(RecordInvalid):
+            run = BackupRun.unpack(value) if value else None
+        if run is None or run.ended_at is not None:
+            if key in self._orders:
+                self._orders.pop(key)[1].cancel()
+        elif key in self._orders:
+            self._orders[key][0].hear(run)
+        else:
+            report_key = Kind.BACKUP_REPORT.key(self._keeper.cluster, self._keeper.instance)
+            order = Order(self._keeper.journal, report_key + key.removeprefix(self._prefix), run)
+            self._orders[key] = order, trio.CancelScope()
+            nursery.start_soon(self._carry_out, key, *self._orders[key])
+
+    async def _carry_out(self, key: bytes, order: Order, scope: trio.CancelScope) -> None:
+        run, error = order.run, ""
+        log = self._keeper.log.bind(volume=run.plan.volume, action=str(run.action))
+        with scope:
+            try:
+                await order.begin()
+                if order.report.step is Step.DONE:
+                    return None
+                await Work(self.site, order, await self._restic(key, run)).do()
+            except Exception as raised:  # whatever a repository or a task's command does, the agent goes on
+                cause = leaves(raised)[0] if isinstance(raised, ExceptionGroup) else raised
+                error = str(cause).removeprefix(FAILED)[:800] or type(cause).__name__
+                log.warning("backup.failed", reason=error, exc_info=not isinstance(cause, EXPECTED))
+            order.note(error=error)
+            while True:
+                with suppress(JournalError):
+                    return await order.tell(Step.DONE)
+                await trio.sleep(RETRY_S)
+
+    async def _restic(self, key: bytes, run: BackupRun) -> Restic:
+        journal, name = self._keeper.journal, run.plan.secret
+        read = await store.reading(journal, [name])
+        place = find(parse(name), read)
+        if place and (why := why_denied(place.record, read, BACKUP)):
+            raise VolumeError(why)
+        value = await store.read(journal, place.record, place.version, key) if place else None
+        if value is None:
+            raise VolumeError(f"there is no secret {name}")
+        variables = variables_of(text_of(name, value), name)
+        return Restic(self._keeper.cluster, run.plan, variables, self._keeper.folder / CACHE)

@@ -1,0 +1,286 @@
+"""restic, as a store of streams. A snapshot has one file, and tags that say whose it is.
+
+restic saves whatever it has read when its input ends, and an agent that is killed ends it. So each call has a
+guard: a shell that holds the input open, and kills restic if the agent goes without saying that all was sent.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import IO, Any
+from urllib.parse import quote
+
+import trio
+
+from agent.volumes.archive import piped
+from agent.volumes.store import Export, Receive, Send, VolumeError
+from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
+
+INSTALL = "sudo apt-get install restic"
+STALL_S = 120.0
+"""How long restic may neither take nor give a byte."""
+LOCKED_PAUSE_S = 5.0
+OUTPUT_BYTES_MAX = 64 * 1024 * 1024
+ERROR_CHARACTERS_MAX = 400
+ARCHIVE, DUMP = "volume.tar", "dump"
+PASSWORD, GOOGLE_KEY = "RESTIC_PASSWORD", "GOOGLE_APPLICATION_CREDENTIALS"
+VARIABLES = re.compile(
+    r"RESTIC_(PASSWORD|REST_USERNAME|REST_PASSWORD)|B2_ACCOUNT_(ID|KEY)|ST_(AUTH|USER|KEY)"
+    r"|AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|DEFAULT_REGION)|AZURE_ACCOUNT_(NAME|KEY|SAS)"
+    r"|GOOGLE_(PROJECT_ID|ACCESS_TOKEN|APPLICATION_CREDENTIALS)"
+    r"|OS_(AUTH_(URL|TOKEN)|STORAGE_URL|USERNAME|PASSWORD|[A-Z_]+_(ID|NAME|SECRET))"
+)
+"""What a secret may set. Others name files or programs, and whoever can write a secret is not root here."""
+INHERITED = re.compile(r"PATH|HOME|TMPDIR|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
+GUARD = "trap '' HUP INT TERM; read -r sent && exec >&- && read -r never; kill -KILL 0"
+
+
+class Locked(VolumeError):
+    """Another restic has the repository to itself, or had it when it was killed."""
+
+
+class NoRepository(VolumeError):
+    """It does not exist, or cannot be reached."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """What a volume is created with when it is restored."""
+
+    runtime: str
+    labels: Mapping[str, str]
+
+
+def variables_of(text: str, name: str) -> dict[str, str]:
+    """Return what the secret ``name`` gives restic. Raises ``VolumeError``, which shows no value."""
+    if not text.lstrip().startswith("{"):
+        text = json.dumps({PASSWORD: text.strip()})  # as restic reads a password's file
+    try:
+        given = json.loads(text)
+    except (ValueError, RecursionError):
+        raise VolumeError(f"the secret {name} begins with a brace, and is not valid JSON") from None
+    if isinstance(key := given.get(GOOGLE_KEY), dict) and key.get("type") == "service_account":
+        given[GOOGLE_KEY] = json.dumps(key)
+    elif key is not None:  # other types of key name files and programs
+        raise VolumeError(f"{GOOGLE_KEY} in the secret {name} must be a service account's key, as an object")
+    for variable, value in given.items():
+        if not VARIABLES.fullmatch(variable):
+            raise VolumeError(f"the secret {name} sets {variable[:60]!r}, which is not passed to restic")
+        if not isinstance(value, str) or re.search(r"[\x00\ud800-\udfff]", value):
+            raise VolumeError(f"{variable} in the secret {name} is not text")
+    if not given.get(PASSWORD):
+        raise VolumeError(f"the secret {name} has no {PASSWORD}")
+    return dict(given)
+
+
+@dataclass(frozen=True, slots=True)
+class _Call:
+    process: trio.Process
+    guard: trio.Process
+    input: trio.lowlevel.FdStream
+
+    async def read(self) -> bytes:
+        assert self.process.stdout is not None
+        return bytes(await self.process.stdout.receive_some(1024 * 1024))
+
+    async def end_input(self) -> None:
+        assert self.guard.stdin is not None
+        await self.input.aclose()
+        await self.guard.stdin.send_all(b"\n")
+
+
+@dataclass(frozen=True, slots=True)
+class Restic:
+    """The snapshots of one volume. Every method raises ``VolumeError``."""
+
+    cluster: str
+    plan: BackupPlan
+    variables: Mapping[str, str]
+    cache: Path
+
+    async def create(self) -> None:
+        with _unless_stalled():
+            await self._output("init")
+
+    async def snapshots(self) -> dict[Snapshot, Origin]:
+        """Return the volume's snapshots, the oldest first. A lost machine's lock is not in the way."""
+        with _unless_stalled():
+            output = await self._output("snapshots", "--json", "--no-lock", "--tag", ",".join(self._tags))
+        try:
+            return dict(sorted(map(_parsed, json.loads(output) or ()), key=lambda pair: pair[0].created_at))
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise VolumeError("restic's list of snapshots cannot be read") from None
+
+    async def save(self, export: Export, copy: str, origin: Origin) -> str:
+        """Save a stream, all of it or nothing, and return the beginning of the snapshot's id.
+
+        ``export`` is called only when restic has opened and locked the repository.
+        """
+        labels = base64.urlsafe_b64encode(json.dumps(origin.labels).encode()).decode()
+        tags = (*self._tags, f"series={self.plan.series}", f"copy={copy}", f"runtime={origin.runtime}")
+        name = DUMP if self.plan.load else ARCHIVE
+        options = ("--stdin", "--stdin-filename", name, "--tag", ",".join((*tags, f"labels={labels}")))
+
+        async def send(piece: bytes) -> None:
+            with _unless_stalled():
+                await call.input.send_all(piece)
+
+        async def feed(_send: Send) -> None:
+            await export(send)
+            await call.end_input()
+
+        async def last_lines(_receive: Receive) -> bytes:
+            lines = b""
+            while piece := await call.read():
+                lines = (lines + piece)[-4096:]
+            if await call.process.wait():
+                raise trio.BrokenResourceError  # which ends ``feed`` too
+            return lines
+
+        output = b""
+        async with self._running("backup", "--json", *options) as call:
+            with _unless_stalled():
+                while b'"status"' not in output and (piece := await call.read()):
+                    output = output[-100:] + piece
+            if b'"status"' in output:
+                output = await piped(feed, last_lines)
+        if not (saved := re.search(rb'"snapshot_id": ?"([0-9a-f]+)"', output)):
+            raise VolumeError("restic has not named a new snapshot")
+        return saved[1].decode()
+
+    async def read(self, snapshot: Snapshot, send: Send) -> None:
+        """Send a snapshot's file. It was whole only if this returns."""
+        name = DUMP if snapshot.is_dump else ARCHIVE
+        async with self._running("dump", "--no-lock", snapshot.id, f"/{name}") as call:
+            while True:
+                with _unless_stalled():
+                    piece = await call.read()
+                if not piece:
+                    return
+                await send(piece)
+
+    async def forget(self, snapshots: Sequence[Snapshot]) -> None:
+        await self._output("forget", "--prune", "--quiet", *(snapshot.id for snapshot in snapshots))
+
+    async def unlock(self) -> None:
+        """Remove the locks of processes that are gone."""
+        with _unless_stalled():
+            await self._output("unlock")
+
+    @property
+    def _tags(self) -> tuple[str, ...]:
+        return "synod", f"cluster={self.cluster}", f"volume={self.plan.volume}"
+
+    async def _output(self, *arguments: str) -> bytes:
+        output = bytearray()
+        async with self._running(*arguments) as call:
+            while piece := await call.read():
+                output += piece
+                if len(output) > OUTPUT_BYTES_MAX:
+                    raise VolumeError(f"restic {arguments[0]} printed over {OUTPUT_BYTES_MAX} bytes")
+        return bytes(output)
+
+    @asynccontextmanager
+    async def _running(self, *arguments: str) -> AsyncIterator[_Call]:
+        """Run restic. When the body ends it must succeed; if the body raises, it is killed."""
+        if (program := shutil.which("restic")) is None:
+            raise VolumeError(f"restic is not installed on {os.uname().nodename}: {INSTALL}")
+        with ExitStack() as files:
+            errors, key = (
+                files.enter_context(os.fdopen(os.memfd_create("restic"), "r+b", 0)) for _ in range(2)
+            )
+            key.write(self.variables.get(GOOGLE_KEY, "").encode())
+            reading, writing = os.pipe()
+            source, sink = files.enter_context(os.fdopen(reading, "rb")), trio.lowlevel.FdStream(writing)
+            files.callback(sink.close)
+            guard = await trio.lowlevel.open_process(
+                ["/bin/sh", "-c", GUARD], stdin=subprocess.PIPE, stdout=writing, process_group=0, env={}
+            )
+            started = [guard]
+            try:
+                process = await trio.lowlevel.open_process(
+                    [program, "--cache-dir", str(self.cache), "--cleanup-cache", *arguments],
+                    stdin=source,
+                    stdout=subprocess.PIPE,
+                    stderr=errors,
+                    env=self._environment(key.fileno()),
+                    pass_fds=(key.fileno(),),
+                    process_group=guard.pid,
+                )
+                started.append(process)
+                source.close()
+                is_cut_off = True
+                with suppress(trio.BrokenResourceError):  # it has ended, and says why
+                    yield _Call(process, guard, sink)
+                    is_cut_off = False
+                with _unless_stalled():
+                    if await process.wait() or is_cut_off:
+                        raise self._failure(arguments[0], process.returncode, errors)
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(guard.pid, signal.SIGKILL)
+                with trio.move_on_after(1, shield=True):  # one that hangs in a file system is left
+                    for child in started:
+                        await (child.stdin or child.stdout or sink).aclose()
+                        await child.wait()
+
+    def _environment(self, key_file: int) -> dict[str, str]:
+        environment = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)}
+        environment |= {**self.variables, "RESTIC_PROGRESS_FPS": "4"}
+        if GOOGLE_KEY in environment:
+            environment[GOOGLE_KEY] = f"/proc/self/fd/{key_file}"
+        repository = self.plan.repository
+        user, password = (
+            quote(environment.get(f"RESTIC_REST_{it}", ""), "") for it in ("USERNAME", "PASSWORD")
+        )
+        if user:  # before 0.16, restic knows these only from the URL
+            repository = re.sub(r"^(rest:https?://)([^/@]*@)?", rf"\g<1>{user}:{password}@", repository)
+        return environment | {"RESTIC_REPOSITORY": repository}
+
+    def _failure(self, command: str, code: int | None, errors: IO[bytes]) -> VolumeError:
+        errors.seek(max(errors.seek(0, os.SEEK_END) - 16_384, 0))
+        text = errors.read().decode(errors="replace")
+        with suppress(ValueError, KeyError, TypeError, IndexError):
+            text = str(json.loads(text.splitlines()[-1])["message"])  # from 0.18 on
+        kind = (
+            Locked if "already locked" in text else NoRepository if "Is there a repo" in text else VolumeError
+        )
+        text = text.partition("Is there a repo")[0]
+        for value in sorted(filter(None, self.variables.values()), key=len, reverse=True):
+            text = text.replace(value, "***").replace(quote(value, ""), "***")
+        text = " ".join(text.rpartition("Fatal: ")[2].split())[:ERROR_CHARACTERS_MAX]
+        return kind(f"restic {command}: {text or f'exit code {code}'}")
+
+
+@contextmanager
+def _unless_stalled() -> Iterator[None]:
+    with trio.move_on_after(STALL_S):
+        yield
+        return
+    raise VolumeError(f"the repository has not responded for {STALL_S:g} s")
+
+
+def _parsed(listed: Mapping[str, Any]) -> tuple[Snapshot, Origin]:
+    tags = dict(tag.partition("=")[::2] for tag in listed["tags"])
+    if not SNAPSHOT_ID.fullmatch(listed["id"]):
+        raise ValueError(listed["id"])
+    snapshot = Snapshot(
+        id=listed["id"],
+        created_at=datetime.fromisoformat(listed["time"]).timestamp(),
+        series=tags.get("series", "")[:64],
+        copy=tags.get("copy", "")[:64],
+        is_dump=listed["paths"] == [f"/{DUMP}"],
+    )
+    labels = json.loads(base64.urlsafe_b64decode(tags.get("labels", "")) or "{}")
+    return snapshot, Origin(runtime=tags.get("runtime", ""), labels={**labels})

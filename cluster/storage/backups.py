@@ -1,0 +1,248 @@
+"""The rules of volumes' backups: when a run can start, and which snapshots are restored and kept. PURE.
+
+A command or ``schedulers.schedule.backups`` writes a run, the agent (``agent.backups``) carries it out and
+reports, and that controller ends it. So nothing depends on the command, or on the API, staying alive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from cluster import keys
+from cluster.keys import Kind
+from cluster.offers.common import label_of, put_if
+from cluster.records import ContainerDefinition, DesiredStatus, InstanceStatus, LastStatus, ServiceStatus
+from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Snapshot
+from cluster.records.pins import Pinned
+from cluster.state import At, ClusterState, TaskView
+from cluster.storage.volumes import SHOWN, copies, locate, tasks_using, volumes_of_task
+from journal.offers import Delete, Offer, prefix_range
+
+
+class BackupRefused(Exception):
+    """A backup or a restore cannot be done; the text says why."""
+
+
+class RunView(NamedTuple):
+    cluster: str
+    instance: str
+    id: str
+    run: BackupRun
+    revision: int
+    report: BackupReport | None
+
+    @property
+    def key(self) -> bytes:
+        return Kind.BACKUP_RUN.key(self.cluster, self.instance, self.id)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it may be using its volume."""
+        return self.run.ended_at is None and self.run.action is not Action.LIST
+
+
+class History(NamedTuple):
+    """The runs of one plan that count."""
+
+    busy: RunView | None
+    latest: RunView | None
+    """Of the backups that have ended."""
+    success: RunView | None
+
+
+def plans(state: ClusterState, cluster: str) -> dict[str, At[BackupPlan]]:
+    """Return a cluster's plans, by volume."""
+    return {at.record.volume: at for at in state.records(Kind.BACKUP_PLAN, cluster).values()}
+
+
+def runs(state: ClusterState, cluster: str) -> list[RunView]:
+    """Return a cluster's runs, the oldest first."""
+    views = (run_of(state, *names) for names, _ in state.records_below(Kind.BACKUP_RUN, cluster))
+    return sorted(filter(None, views), key=lambda view: (view.run.created_at, view.id))
+
+
+def run_of(state: ClusterState, cluster: str, instance: str, run_id: str) -> RunView | None:
+    at = state.records(Kind.BACKUP_RUN, cluster, instance).get(run_id)
+    report = state.records(Kind.BACKUP_REPORT, cluster, instance).get(run_id)
+    if at is None:
+        return None
+    return RunView(cluster, instance, run_id, at.record, at.revision, report.record if report else None)
+
+
+def history(plan: BackupPlan, views: Iterable[RunView]) -> History:
+    """Backups to another repository do not count."""
+    busy = latest = success = None
+    for view in (view for view in views if view.run.plan.volume == plan.volume):
+        is_alike = (view.run.plan.series, view.run.plan.repository) == (plan.series, plan.repository)
+        if view.is_busy:
+            busy = view
+        elif view.run.action is Action.BACKUP and is_alike:
+            latest, success = view, success if view.run.error else view
+    return History(busy, latest, success)
+
+
+# -- runs -------------------------------------------------------------------------------
+
+
+def order(state: ClusterState, cluster: str, instance: str, run_id: str, run: BackupRun) -> Offer:
+    """Return the offer that creates a run, unless a plan or another run has changed."""
+    key = Kind.BACKUP_RUN.key(cluster, instance, run_id)
+    ranges = tuple(prefix_range(kind.key(cluster)) for kind in (Kind.BACKUP_PLAN, Kind.BACKUP_RUN))
+    return put_if(key, 0, run, f"{run.action} of {run.plan.volume}")._replace(
+        ranges=ranges, at=state.revision
+    )
+
+
+def deletion(view: RunView) -> Offer:
+    """Return the offer that deletes a run. If it has not ended, its agent gives it up."""
+    report = Kind.BACKUP_REPORT.key(view.cluster, view.instance, view.id)
+    label = label_of(f"forget {view.run.action} of {view.run.plan.volume}")
+    return Offer((Delete(view.key), Delete(report)), expect=((view.key, view.revision),), label=label)
+
+
+def put_plan(cluster: str, plan: BackupPlan, revision: int) -> Offer:
+    return put_if(keys.backup_plan(cluster, plan.volume), revision, plan, f"backups of {plan.volume}")
+
+
+def next_backup(
+    state: ClusterState, cluster: str, plan: BackupPlan, views: Sequence[RunView], now: float
+) -> tuple[str, BackupRun]:
+    """Return the instance that is to back a volume up, and its run. Raises ``BackupRefused``."""
+    past = history(plan, views)
+    if past.busy:
+        raise BackupRefused(f"a {past.busy.run.action} of it is in progress")
+    creating = (view.run.plan.repository for view in views if view.is_busy and view.run.may_create)
+    if plan.repository in creating:  # two that create a repository at once would give it two keys
+        raise BackupRefused("the first backup of another volume to its repository is in progress")
+    home, task, container = live_home(state, cluster, plan.volume), "", ""
+    if plan.dump:
+        task, container = workplace(state, cluster, plan, home)
+    else:
+        to_stop(state, cluster, plan.volume, home, Action.BACKUP)
+    return home, BackupRun(
+        action=Action.BACKUP,
+        plan=plan,
+        created_at=now,
+        may_create=past.success is None,
+        task=task,
+        container=container,
+    )
+
+
+def live_home(state: ClusterState, cluster: str, name: str) -> str:
+    """Return the connected instance that has a volume's data. Raises ``BackupRefused``."""
+    location = locate(state, cluster, Pinned(name=name, writes=False))
+    if location.problem:
+        raise BackupRefused(f"it {location.problem}")
+    view = state.instance(cluster, location.instance)
+    if location.instance and (view is None or not view.connected):
+        raise BackupRefused(f"the agent of its instance {location.instance[:SHOWN]} is not connected")
+    if location.instance not in copies(state, cluster, name):
+        raise BackupRefused("it has no data")
+    return location.instance
+
+
+def has_data_elsewhere(state: ClusterState, cluster: str, name: str, instance: str) -> str:
+    """Return the volume's home, if that is another instance, is connected, and has the data; else ""."""
+    home = locate(state, cluster, Pinned(name=name, writes=False)).instance
+    view = state.instance(cluster, home)
+    return (
+        home if home != instance and view and view.connected and home in copies(state, cluster, name) else ""
+    )
+
+
+def workplace(state: ClusterState, cluster: str, plan: BackupPlan, instance: str) -> tuple[str, str]:
+    """Return the task and the container in which a plan's commands run. Raises ``BackupRefused``."""
+    tasks: dict[str, str] = {}
+    for view in tasks_using(state, cluster, plan.volume, instance):
+        at = state.definition(view.task.task_definition)
+        if at and view.last_status is LastStatus.RUNNING and view.desired_status is DesiredStatus.RUNNING:
+            tasks |= dict.fromkeys(_containers(view, at.record.container_definitions, state, plan), view.id)
+    if not tasks:
+        named = f"named {plan.container}" if plan.container else "that writes to it"
+        raise BackupRefused(f"no container {named} is running")
+    if len(tasks) > 1:
+        raise BackupRefused(f"its dump command could run in {' or '.join(sorted(tasks))}: use --container")
+    [(container, task)] = tasks.items()
+    return task, container
+
+
+def _containers(
+    view: TaskView, containers: Sequence[ContainerDefinition], state: ClusterState, plan: BackupPlan
+) -> list[str]:
+    if plan.container:
+        return [container.name for container in containers if container.name == plan.container]
+    if not any(volume.name == plan.volume and volume.writes for volume in volumes_of_task(state, view)):
+        return []
+    mounting = [
+        container.name
+        for container in containers
+        if any(mount.source_volume == plan.volume and not mount.read_only for mount in container.mount_points)
+    ]
+    return mounting or [container.name for container in containers]  # an image's VOLUME has no mount point
+
+
+def to_stop(state: ClusterState, cluster: str, name: str, instance: str, action: Action) -> list[TaskView]:
+    """Return the tasks that are in a run's way. Raises ``BackupRefused`` if one might not come back."""
+    tasks = []
+    for view in tasks_using(state, cluster, name, instance):
+        pinned = [volume for volume in volumes_of_task(state, view) if volume.name == name]
+        if action is Action.BACKUP and pinned and not pinned[0].writes:
+            continue
+        if not pinned:  # its successor would not wait
+            raise BackupRefused(f"task {view.id[:SHOWN]} mounts it without pinning it")
+        if view.desired_status is DesiredStatus.RUNNING:
+            _require_successor(state, view, action)
+        tasks.append(view)
+    return tasks
+
+
+def _require_successor(state: ClusterState, view: TaskView, action: Action) -> None:
+    service = state.service(view.cluster, view.task.service) if view.task.service else None
+    instance = state.instance(view.cluster, view.instance)
+    if service is None or service.service.status is not ServiceStatus.ACTIVE:
+        raise BackupRefused(f"task {view.id[:SHOWN]} uses it, and no service would start that again")
+    if instance is None or instance.status is not InstanceStatus.ACTIVE:
+        raise BackupRefused(f"its instance is not ACTIVE, so service {service.name} would not start again")
+    if action is Action.BACKUP and len(service.service.deployments) > 1:  # a restore may be what it lacks
+        raise BackupRefused(f"service {service.name} is being deployed, and might not start again")
+
+
+# -- snapshots --------------------------------------------------------------------------
+
+
+def to_restore(snapshots: Sequence[Snapshot], run: BackupRun, copy: str | None) -> Snapshot:
+    """Choose among a volume's snapshots, the oldest first. Raises ``BackupRefused``.
+
+    ``copy``: the id of the volume on the target, if it has one. A volume that was started empty after a loss
+    is backed up too, and its latest snapshot is then hardly the one that is wanted.
+    """
+    see = f"see `synod volume snapshots {run.plan.volume}`"
+    if run.snapshot:
+        matching = [snapshot for snapshot in snapshots if snapshot.id.startswith(run.snapshot)]
+        if len(matching) != 1:
+            raise BackupRefused(f"it has {len(matching) or 'no'} snapshots with the id {run.snapshot}; {see}")
+        return matching[0]
+    own = [snapshot for snapshot in snapshots if snapshot.series == run.plan.series]
+    if not own:
+        raise BackupRefused(f"this cluster has no snapshot of it: name another's with --snapshot; {see}")
+    earlier = [
+        snapshot for snapshot in snapshots if (snapshot.series, snapshot.copy) != (own[-1].series, copy)
+    ]
+    if own[-1].copy == copy and earlier:
+        raise BackupRefused(
+            f"choose with --snapshot: {own[-1].id[:SHOWN]} is the latest of its present data, and"
+            f" {earlier[-1].id[:SHOWN]} the latest of other data; {see}"
+        )
+    return own[-1]
+
+
+def expired(snapshots: Sequence[Snapshot], newest: Snapshot, keep: int) -> list[Snapshot]:
+    """Return what a new snapshot pushes out: only those of the same plan and of the same copy."""
+    alike = [
+        snapshot
+        for snapshot in snapshots
+        if (snapshot.series, snapshot.copy) == (newest.series, newest.copy) and snapshot.id != newest.id
+    ]
+    return alike[: max(len(alike) + 1 - keep, 0)] if keep else []

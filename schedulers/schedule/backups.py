@@ -1,0 +1,221 @@
+"""Orders volumes' backups when they are due, stops the tasks that are in a run's way, and ends runs. PURE.
+
+Nothing in the journal keeps a stopped writer away. Its service places the next task at once, and that waits
+on the agent, which holds the volume in memory only. So whichever process dies, the writer comes back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from math import inf
+
+from cluster import keys, offers
+from cluster.controller import Context, Controller, Key, Result
+from cluster.keys import Kind, Parsed
+from cluster.offers.common import delete_if, put_if
+from cluster.offers.tasks import stopping
+from cluster.records import InstanceStatus, StopCode, VolumeHome
+from cluster.records.backups import Action, BackupPlan, BackupReport, Step
+from cluster.state import ClusterState, TaskView
+from cluster.storage import backups
+from cluster.storage.backups import BackupRefused, History, RunView
+from cluster.storage.volumes import SHOWN, tasks_using
+from journal.offers import Offer, prefix_range
+from journal.types import Revision
+from schedulers.schedule.expression import times
+from schedulers.schedule.fields import ExpressionInvalid
+from schedulers.schedule.zones import zone_of
+
+KINDS = (Kind.BACKUP_PLAN, Kind.BACKUP_RUN, Kind.BACKUP_REPORT)
+LOOK_AGAIN_S = 5.0
+"""While a run is in progress, or one is due and cannot start."""
+ANSWER_S = 60.0
+"""How long an agent may be away, or take to begin."""
+RETRY_S, ATTEMPTS_MAX = 300.0, 3
+LATE_S = 300.0
+"""A backup that has not begun so long after it was due is missed."""
+ENDED_KEPT_S = 600.0
+"""For the command that waits for a run."""
+
+
+class BackupController(Controller):
+    """Its keys are clusters. Each run and each plan is a part."""
+
+    name = "backups"
+    kinds = KINDS
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        return [(cluster,) for cluster in context.state.clusters]
+
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        return [(changed.cluster,)]
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        (cluster,), state, now = key, context.state, context.now
+        views, wakes = backups.runs(state, cluster), []
+        parts: dict[str, Offer | Exception] = dict(_orphans(state, cluster))
+        kept: set[str] = set()
+        for name, at in backups.plans(state, cluster).items():
+            past = backups.history(at.record, views)
+            kept.update(view.id for view in past if view)
+            try:
+                start_at, attempt = _next_start(at.record, past)
+                wakes.append(start_at if start_at > now else now + LOOK_AGAIN_S)
+                if start_at <= now:
+                    instance, run = backups.next_backup(state, cluster, at.record, views, now)
+                    run_id = f"{context.rng.getrandbits(64):016x}"
+                    parts[name] = backups.order(
+                        state, cluster, instance, run_id, replace(run, attempt=attempt)
+                    )
+            except (BackupRefused, ExpressionInvalid):
+                continue  # the alarm says why
+        for view in views:
+            if view.run.ended_at is None:
+                wakes.append(now + LOOK_AGAIN_S)
+                if offer := _advance(state, view, now):
+                    parts[view.id] = offer
+            elif view.id not in kept and now < view.run.ended_at + ENDED_KEPT_S:
+                wakes.append(view.run.ended_at + ENDED_KEPT_S)
+            elif view.id not in kept:
+                parts[view.id] = backups.deletion(view)
+        return Result(parts=parts, wake_at=min((at for at in wakes if at < inf), default=None))
+
+
+def _orphans(state: ClusterState, cluster: str) -> Iterator[tuple[str, Offer]]:
+    """Yield the deletions of reports whose runs are gone."""
+    for names, at in state.records_below(Kind.BACKUP_REPORT, cluster):
+        if backups.run_of(state, *names) is None:
+            yield (
+                names[-1],
+                delete_if(Kind.BACKUP_REPORT.key(*names), at.revision, "forget a backup's report"),
+            )
+
+
+# -- when -------------------------------------------------------------------------------
+
+
+def due_after(plan: BackupPlan, moment: float) -> float:
+    """Return the schedule's next time; infinity if it has none. Raises ``ExpressionInvalid``."""
+    schedule = times(plan.schedule, zone_of(plan.timezone), datetime.fromtimestamp(plan.changed_at, UTC))
+    following = schedule.after(datetime.fromtimestamp(moment, UTC))
+    return following.timestamp() if following else inf
+
+
+def due_at(plan: BackupPlan, past: History) -> float:
+    """Return when the backup after the last good one is, or was, due. The first is due at once."""
+    if past.success is None:
+        return plan.changed_at
+    return due_after(plan, max(past.success.run.created_at, plan.changed_at))
+
+
+def _next_start(plan: BackupPlan, past: History) -> tuple[float, int]:
+    """Return when to begin, and which attempt that is. One that has cost an outage is not repeated."""
+    failed = past.latest.run if past.latest and past.latest.run.error else None
+    if failed is None or failed.ended_at is None:
+        return due_at(plan, past), 1
+    scheduled = due_after(plan, failed.ended_at), 1
+    if failed.stopped or failed.attempt >= ATTEMPTS_MAX:
+        return scheduled
+    return min(scheduled, (failed.ended_at + RETRY_S, failed.attempt + 1))
+
+
+def trouble(
+    state: ClusterState, cluster: str, plan: BackupPlan, views: Sequence[RunView], now: float
+) -> tuple[str, float]:
+    """Return why a plan's alarm is raised, or ""; and when to ask again though no run has changed."""
+    past, what = backups.history(plan, views), f"The backup of volume {plan.volume} in cluster {cluster}"
+    if past.latest and past.latest.run.error:
+        return f"{what} failed: {past.latest.run.error}", inf
+    try:
+        missed_at = due_at(plan, past) + LATE_S
+    except ExpressionInvalid as error:
+        return f"{what} has an invalid schedule: {error}", inf
+    if past.busy and past.busy.run.action is Action.BACKUP and past.busy.run.created_at <= missed_at:
+        missed_at += plan.time_limit_s
+    if now < missed_at:
+        return "", missed_at
+    try:
+        backups.next_backup(state, cluster, plan, views, now)
+        why = "no scheduler of this release has started it"
+    except BackupRefused as refused:
+        why = str(refused)
+    return f"{what} was missed: {why}", now + LATE_S
+
+
+# -- a run in progress ------------------------------------------------------------------
+
+
+def _advance(state: ClusterState, view: RunView, now: float) -> Offer | None:
+    run, report = view.run, view.report
+    try:
+        if report and report.step is Step.DONE:
+            if report.error or not report.copy:
+                return _end(view, now, report.error)
+            return offers.together(_end(view, now), *_rehoming(state, view, report, now))
+        _require_agent(state, view, now)
+        if report and report.step is Step.HOLDING and not run.is_cleared:
+            return _clearing(state, view, now)
+    except BackupRefused as refused:
+        return _end(view, now, str(refused))
+    return None
+
+
+def _end(view: RunView, now: float, error: str = "") -> Offer:
+    label = f"{view.run.action} of {view.run.plan.volume} {'failed' if error else 'ended'}"
+    return put_if(view.key, view.revision, replace(view.run, ended_at=now, error=error), label)
+
+
+def _require_agent(state: ClusterState, view: RunView, now: float) -> None:
+    instance, agent = state.instance(view.cluster, view.instance), f"the agent of {view.instance[:SHOWN]}"
+    if instance is None or instance.status is InstanceStatus.INACTIVE:
+        raise BackupRefused(f"instance {view.instance[:SHOWN]} was removed")
+    if not instance.connected and instance.away and now > instance.away.record.since + ANSWER_S:
+        raise BackupRefused(f"{agent} is not connected")
+    if view.report is None and now > view.run.created_at + ANSWER_S:
+        raise BackupRefused(f"{agent} did not begin: it, or a node, may be of an earlier release")
+
+
+def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:
+    """Stop the tasks that were placed before the agent took the volume. Later ones wait there."""
+    run, name = view.run, view.run.plan.volume
+    tasks = backups.to_stop(state, view.cluster, name, view.instance, run.action)
+    cleared = replace(run, is_cleared=True, stopped=tuple(task.id for task in tasks))
+    reason = f"Volume {name} is being {'backed up' if run.action is Action.BACKUP else 'restored'}"
+    report_key = Kind.BACKUP_REPORT.key(view.cluster, view.instance, view.id)
+    offer = put_if(view.key, view.revision, cleared, reason)._replace(reads=(report_key,), at=state.revision)
+    return offers.together(offer, *_stops(tasks, reason, now))
+
+
+def _rehoming(state: ClusterState, view: RunView, report: BackupReport, now: float) -> list[Offer]:
+    """Make the restored copy the volume. The former home's copy stays where it is, unused."""
+    cluster, name, target = view.cluster, view.run.plan.volume, view.instance
+    at, inventory = state.volume(cluster, name), state.inventories(cluster).get(target)
+    copy = inventory.record.volumes.get(name) if inventory else None
+    if copy is None or copy.missing or copy.id != report.copy or (at and at.record.removing):
+        raise BackupRefused("it was removed while it was restored")
+    if other := backups.has_data_elsewhere(state, cluster, name, target):
+        raise BackupRefused(
+            f"instance {other[:SHOWN]} is back with its data, which stays in use; to use the restored copy"
+            f" instead: synod volume pin {name} {target[:SHOWN]}"
+        )
+    old = at.record if at else VolumeHome(name=name, instance=target)
+    home = replace(old, instance=target, moving_to="", moved_from="", has_predecessor=False)
+    unchanged = Offer(mutations=(), reads=(keys.inventory(cluster, target),), at=state.revision)
+    left_behind: list[TaskView] = []
+    if old.instance != target and state.instance(cluster, old.instance):
+        left_behind = tasks_using(state, cluster, name, old.instance)
+        unchanged = unchanged._replace(
+            reads=(*unchanged.reads, keys.alive(cluster, old.instance)),
+            ranges=(prefix_range(keys.tasks_of(cluster, old.instance)),),
+        )
+    return [
+        offers.put_volume(cluster, home, at.revision if at else Revision(0)),
+        unchanged,
+        *_stops(left_behind, f"Volume {name} was restored on another instance", now),
+    ]
+
+
+def _stops(tasks: Iterable[TaskView], reason: str, now: float) -> Iterator[Offer]:
+    return filter(None, (stopping(task, StopCode.USER_INITIATED, reason, now) for task in tasks))

@@ -1,0 +1,336 @@
+"""What is decided about backups: when they start, what stops, what is kept, and who may do what."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+import tarfile
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from agent.backups.restic import Restic, variables_of
+from agent.volumes import archive
+from agent.volumes.store import VolumeError
+from cluster import keys
+from cluster.controller import Context
+from cluster.keys import Kind
+from cluster.records import (
+    Alive,
+    Away,
+    Cluster,
+    ContainerDefinition,
+    ContainerInstance,
+    Deployment,
+    DesiredStatus,
+    DockerVolume,
+    InstanceStatus,
+    LastStatus,
+    MountPoint,
+    Service,
+    TaskDefinition,
+    TaskStatus,
+    Volume,
+    VolumeCopy,
+    VolumeHome,
+    VolumeInventory,
+    resources,
+    task_of,
+)
+from cluster.records.backups import Action, BackupPlan, BackupReport, BackupRun, Snapshot, Step
+from cluster.records.secrets import SecretVersion, StoredSecret
+from cluster.secrets.access import why_not
+from cluster.state import ClusterState
+from cluster.storage import backups
+from cluster.storage.backups import BackupRefused, expired, to_restore
+from journal.offers import Put
+from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
+from tests.support.api.tenants import Refused, shared_cluster
+
+DAY = 86_400
+PLAN = BackupPlan(volume="data", repository="/r", secret="restic", series="ours")
+MACHINE = ContainerInstance(registered_resources=resources(1000, 1000))
+RELEASE = Deployment(id="ecs-svc/1", task_definition="db:1", created_at=0)
+SERVICE = Service(service_name="db", task_definition="db:1", desired_count=1, deployments=(RELEASE,))
+
+
+def definition(family, *, read_only=False, pinned="true"):
+    mount = MountPoint(source_volume="data", container_path="/d", read_only=read_only)
+    docker = DockerVolume(scope="shared", autoprovision=True, labels={"io.synod.pinned": pinned})
+    return TaskDefinition(
+        family=family,
+        revision=1,
+        memory=1,
+        container_definitions=(ContainerDefinition(name=family, mount_points=(mount,)),),
+        volumes=(Volume(name="data", docker_volume_configuration=docker),),
+    )
+
+
+def task(name, **how):
+    defined = definition(name, **how)
+    return {
+        keys.task_definition(defined.name): defined,
+        keys.service("c", name): replace(SERVICE, service_name=name),
+        keys.task("c", "a", name): task_of(
+            defined, created_at=0, group=f"service:{name}", started_by=RELEASE.id
+        ),
+        keys.status("c", "a", name): TaskStatus(last_status=LastStatus.RUNNING, started_at=0),
+    }
+
+
+class World:
+    """The volume ``data`` on instance ``a``, with a writer; and the instance ``b``."""
+
+    def __init__(self, plan=PLAN):
+        self.rng = random.Random(0)
+        self.records = {
+            keys.cluster("c"): Cluster(cluster_name="c"),
+            **{keys.instance("c", name): MACHINE for name in "ab"},
+            **{keys.alive("c", name): Alive(incarnation="x") for name in "ab"},
+            keys.inventory("c", "a"): VolumeInventory(store="a", volumes={"data": VolumeCopy(id="one")}),
+            keys.volume("c", "data"): VolumeHome(name="data", instance="a"),
+            keys.backup_plan("c", "data"): plan,
+            **task("db"),
+        }
+
+    @property
+    def state(self):
+        state = ClusterState()
+        state.load([(key, it.pack(), 1) for key, it in self.records.items() if it is not None], 1)
+        assert not state.invalid
+        return state
+
+    @property
+    def runs(self):
+        return backups.runs(self.state, "c")
+
+    def step(self, now):
+        for offer in BackupController().reconcile(Context(self.state, now, self.rng), ("c",)).parts.values():
+            for change in offer.mutations:
+                is_put = isinstance(change, Put)
+                self.records[change.key] = (
+                    keys.parse(change.key).kind.record.unpack(change.value) if is_put else None
+                )
+        return [view for view in self.runs if view.is_busy]
+
+    def report(self, now, step=Step.DONE, **fields):
+        [view] = (view for view in self.runs if view.is_busy)
+        self.records[Kind.BACKUP_REPORT.key("c", view.instance, view.id)] = BackupReport(step=step, **fields)
+        self.step(now)
+        return backups.run_of(self.state, "c", view.instance, view.id).run
+
+    def trouble(self, now):
+        return trouble(self.state, "c", self.records[keys.backup_plan("c", "data")], self.runs, now)[0]
+
+    def stopping(self):
+        return [view.id for view in self.state.tasks("c") if view.desired_status is DesiredStatus.STOPPED]
+
+
+def test_a_backup_runs_once_when_it_is_due_and_only_the_first_may_create_the_repository():
+    world = World()
+    assert world.step(10)[0].run.may_create and len(world.step(11)) == 1
+    world.report(12)
+    assert not world.step(DAY - 1)
+    [late] = world.step(3 * DAY + 5)
+    assert not late.run.may_create
+    world.report(3 * DAY + 6)
+    assert not world.step(3 * DAY + 7) and len(world.runs) == 1
+
+
+def test_two_volumes_do_not_create_one_repository_at_once():
+    world = World()
+    first = BackupRun(action=Action.BACKUP, plan=replace(PLAN, volume="other"), created_at=0, may_create=True)
+    world.records[Kind.BACKUP_RUN.key("c", "b", "first")] = first
+    assert len(world.step(1)) == 1
+
+
+def test_a_failure_is_an_alarm_and_is_retried_twice_unless_it_cost_an_outage():
+    world, now = World(), 0
+    for _ in range(3):
+        assert world.step(now)
+        world.report(now, error="no route")
+        assert world.trouble(now).endswith("failed: no route") and not world.step(now + RETRY_S - 1)
+        now += RETRY_S
+    assert not world.step(DAY - 1) and world.step(DAY)
+    world.report(DAY, Step.HOLDING)
+    world.report(DAY, error="it hangs")
+    assert not world.step(2 * DAY - 1) and world.step(2 * DAY)
+    assert world.trouble(2 * DAY)
+    world.report(2 * DAY)
+    assert not world.trouble(2 * DAY)
+
+
+def test_a_backup_that_nobody_starts_or_ends_is_missed():
+    world = World()
+    assert not world.trouble(LATE_S - 1) and "missed: no scheduler" in world.trouble(LATE_S)
+    world.step(0)
+    assert not world.trouble(LATE_S + 1) and "missed" in world.trouble(LATE_S + PLAN.time_limit_s)
+    world.step(ANSWER_S + 1)
+    assert "may be of an earlier release" in world.trouble(ANSWER_S + 1)
+
+
+def test_a_run_on_a_lost_machine_ends():
+    world = World()
+    world.step(0)
+    world.records |= {keys.alive("c", "a"): None, keys.away("c", "a"): Away(since=0)}
+    assert world.report(ANSWER_S, Step.SAVING).ended_at is None
+    assert "not connected" in world.report(ANSWER_S + 1, Step.SAVING).error
+
+
+NO_WAY_BACK = {
+    "is not ACTIVE": {keys.instance("c", "a"): replace(MACHINE, status=InstanceStatus.DRAINING)},
+    "being deployed": {
+        keys.service("c", "db"): replace(SERVICE, deployments=(RELEASE, replace(RELEASE, id="2")))
+    },
+    "no service would": {keys.service("c", "db"): None},
+    "without pinning": task("loose", pinned="false"),
+}
+NO_DATA = {
+    "not connected": {keys.alive("c", "a"): None},
+    "vanished": {keys.inventory("c", "a"): VolumeInventory(volumes={"data": VolumeCopy(missing=True)})},
+    "no data": {keys.inventory("c", "a"): VolumeInventory()},
+}
+
+
+@pytest.mark.parametrize("why", [*NO_WAY_BACK, *NO_DATA])
+def test_a_backup_that_cannot_start_is_missed_with_the_reason(why):
+    world = World()
+    world.records |= (NO_WAY_BACK | NO_DATA)[why]
+    assert not world.step(0) and why in world.trouble(LATE_S)
+
+
+@pytest.mark.parametrize("why", NO_WAY_BACK)
+def test_no_writer_is_stopped_that_might_not_come_back(why):
+    world = World()
+    world.step(0)
+    world.records |= NO_WAY_BACK[why]
+    assert why in world.report(1, Step.HOLDING).error and not world.stopping()
+
+
+def test_only_writers_are_stopped_and_not_their_successors():
+    world = World()
+    world.records |= task("web", read_only=True)
+    world.step(0)
+    assert not world.stopping() and world.report(1, Step.HOLDING).stopped == ("db",)
+    world.records |= task("successor")
+    world.step(2)
+    assert world.stopping() == ["db"]
+
+
+def test_a_dump_runs_in_the_one_writer_or_where_it_is_told():
+    world = World(replace(PLAN, dump=("dump",)))
+    world.records |= task("web", read_only=True)
+    assert backups.workplace(world.state, "c", PLAN, "a") == ("db", "db")
+    world.records |= task("worker")
+    assert not world.step(0) and "db or worker: use --container" in world.trouble(LATE_S)
+    assert backups.workplace(world.state, "c", replace(PLAN, container="web"), "a") == ("web", "web")
+
+
+@pytest.mark.parametrize(
+    ("is_back", "copy", "error"), [(False, "two", ""), (True, "two", "is back"), (False, "other", "removed")]
+)
+def test_a_restored_copy_becomes_the_volume_unless_its_home_is_back(is_back, copy, error):
+    world = World()
+    world.records |= {
+        keys.alive("c", "a"): Alive(incarnation="y") if is_back else None,
+        keys.inventory("c", "b"): VolumeInventory(store="b", volumes={"data": VolumeCopy(id=copy)}),
+        Kind.BACKUP_RUN.key("c", "b", "r"): BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0),
+    }
+    assert error in world.report(1, copy="two").error
+    home = world.state.volume("c", "data").record.instance
+    assert (home, world.stopping()) == (("a", []) if error else ("b", ["db"]))
+
+
+def snapshots(*names):
+    """Each is its series, its copy, and a number."""
+    return [Snapshot(id=name, created_at=0, series=name.split()[0], copy=name.split()[1]) for name in names]
+
+
+def test_a_snapshot_pushes_out_only_those_of_its_own_plan_and_copy():
+    listed = snapshots("ours lost 1", "theirs new 2", "ours new 3", "ours new 4", "ours new 5")
+    assert expired(listed, listed[-1], 2) == [listed[2]]
+    assert expired(listed, listed[2], 1) == listed[3:], "whatever the clocks said, the new one stays"
+    assert expired(listed, listed[-1], 0) == expired(listed, listed[-1], 4) == []
+
+
+def test_the_latest_is_restored_unless_it_is_anothers_or_of_data_that_replaced_a_loss():
+    listed = snapshots("ours lost 1", "ours new 2", "theirs x 3")
+    run = BackupRun(action=Action.RESTORE, plan=PLAN, created_at=0)
+    assert to_restore(listed, run, None) == to_restore(listed[1:2], run, "new") == listed[1]
+    assert to_restore(listed, replace(run, snapshot="theirs"), "new") == listed[2]
+    for among, asked in ((listed[:2], ""), (listed[2:], ""), (listed, "ours"), (listed, "none")):
+        with pytest.raises(BackupRefused, match="synod volume snapshots data"):
+            to_restore(among, replace(run, snapshot=asked), "new")
+
+
+def test_an_agent_opens_the_repositorys_secret_only_during_a_run_of_its_own():
+    version = SecretVersion(id="v", stages=("AWSCURRENT",), created_at=0)
+    run, key = BackupRun(action=Action.LIST, plan=PLAN, created_at=0), Kind.BACKUP_RUN.key("c", "a", "r")
+    records = {keys.secret(it): StoredSecret(name=it, versions=(version,)).pack() for it in ("restic", "db")}
+
+    def may(instance, secret, run):
+        return not why_not(
+            instance, keys.sealed(keys.secret(secret), "v"), key, {**records, key: run.pack()}.get
+        )
+
+    assert may("a", "restic", run)
+    assert not (
+        may("b", "restic", run) or may("a", "db", run) or may("a", "restic", replace(run, ended_at=0.0))
+    )
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"RESTIC_PASSWORD_COMMAND": "hunter2"},
+        {"AWS_CONFIG_FILE": "hunter2"},
+        {"GOOGLE_APPLICATION_CREDENTIALS": "/hunter2"},
+        {"GOOGLE_APPLICATION_CREDENTIALS": {"type": "external_account"}},
+        {"AWS_ACCESS_KEY_ID": ["hunter2"]},
+        {"RESTIC_PASSWORD": ""},
+    ],
+)
+def test_a_secret_names_no_file_or_program_and_is_not_shown(more):
+    with pytest.raises(VolumeError, match=next(iter(more))) as refused:
+        variables_of(json.dumps({"RESTIC_PASSWORD": "hunter2", **more}), "s")
+    assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize("url", ["rest:https://me:secret@host/", "sftp:-oProxyCommand=x:/r", "--help", "r"])
+def test_a_repository_has_no_password_or_option(url):
+    assert replace(PLAN, repository=url).problem()
+
+
+async def test_a_missing_restic_is_named(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(VolumeError, match="apt-get install restic"):
+        await Restic("c", PLAN, {}, tmp_path).snapshots()
+
+
+async def test_a_tenant_reaches_no_repository(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        for operation in ("BackUpVolume", "RestoreVolume", "FindSnapshots", "StopBackups"):
+            with pytest.raises(Refused, match="is not authorized"):
+                await it.command("data", operation, name="data-x")
+
+
+@pytest.mark.parametrize(
+    "names", [["../up"], ["/etc"], ["twice", "./twice"], ["file", "file/below"], ["sda"]]
+)
+async def test_a_dump_that_could_not_be_restored_is_no_backup(names):
+    file = io.BytesIO()
+    with tarfile.open(fileobj=file, mode="w") as tar:
+        for name in names:
+            member = tarfile.TarInfo(name)
+            member.type = tarfile.BLKTYPE if name == "sda" else tarfile.REGTYPE
+            tar.addfile(member)
+
+    async def discard(_piece):
+        pass
+
+    with pytest.raises(archive.Damaged):
+        await archive.piped(
+            lambda send: send(file.getvalue()), partial(archive.put_below, tarfile.TarInfo(), discard)
+        )
