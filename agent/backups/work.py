@@ -26,7 +26,7 @@ from agent.volumes import archive
 from agent.volumes.archive import piped
 from agent.volumes.engine import ID
 from agent.volumes.keeper import VolumeKeeper
-from agent.volumes.mounts import ID_CHARACTERS
+from agent.volumes.mounts import ID_CHARACTERS, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError
 from cluster import keys
 from cluster.containers.runtimes import DOCKER, PROCESS
@@ -175,13 +175,20 @@ class Work:
             beginning.extend(piece[: SMALL_BYTES - len(beginning)])
             await send(piece)
 
+        async def export_to_both(check: Send) -> None:
+            async def to_both(piece: bytes) -> None:
+                await watch(piece)
+                await check(piece)
+
+            await self._keeper.store.export(self._name, to_both)
+
         if self._plan.dump:
             await self._order.tell(Step.SAVING)
             await self._dump(volume, watch)
         else:
             async with self._alone():
                 await self._order.tell(Step.SAVING)
-                await self._keeper.store.export(self._name, watch)
+                await piped(export_to_both, archive.require_whole)
                 await self._require_no_writer()
         after = await self._keeper.find(self._name)
         if after is None or after.id != volume.id:
@@ -218,20 +225,25 @@ class Work:
         run, snapshots, present = self._order.run, await self._restic.snapshots(), await self._present()
         snapshot = to_restore(list(snapshots), run, present.id if present else None)
         self._order.note(snapshots=(snapshot,))
+        read = partial(self._restic.read, snapshot)
         if snapshot.is_dump:
             self._require_loadable(snapshot)
         if present is not None:
             self._require_replaceable(present, snapshot)
-            await self._restic.read(snapshot, _discard)  # nothing is given up for a damaged snapshot
+            # Nothing is given up for a damaged snapshot.
+            await (read(_discard) if snapshot.is_dump else piped(read, archive.require_whole))
         if snapshot.is_dump:
             await self._order.tell(Step.LOADING)
-            await self._command("load", self._plan.load, partial(self._restic.read, snapshot), _discard)
-            return
+            with trio.move_on_after(self._plan.time_limit_s):
+                return await self._command("load", self._plan.load, read, _discard)
+            raise VolumeError(
+                f"the load command did not end within {self._plan.time_limit_s} s (--time-limit)"
+            )
         async with self._alone():
             if await self._present() != present:
                 raise VolumeError("it was created or replaced meanwhile")
             await self._keeper.require_idle(self._name)
-            await self._fill(snapshot, snapshots[snapshot])
+            return await self._fill(snapshot, snapshots[snapshot])
 
     async def _resume(self) -> None:
         async with self._keeper.lock(self._name):
@@ -260,7 +272,7 @@ class Work:
             raise VolumeError(f"instance {self._keeper.instance[:SHOWN]} has data of it: add --overwrite")
         data = volume_directory(self._keeper.folder, self._name)
         if self._runtime == PROCESS:
-            is_own_disk = data.is_symlink() or os.path.ismount(data)
+            is_own_disk = data.is_symlink() or any(it.is_relative_to(data.resolve()) for it in mount_points())
         else:
             is_own_disk = not present.portable or present.id != present.labels.get(ID, "")[:ID_CHARACTERS]
         if is_own_disk and not snapshot.is_dump:

@@ -63,6 +63,14 @@ class TarReader:
         self._tar.extraction_filter = lambda entry, _path: entry
         self._tar.extractall(directory, entries, numeric_owner=True)
 
+    def require_end(self) -> None:
+        """After the last entry: raise unless the archive's end is marked, and nothing else follows."""
+        if len(self._file.last_header) != tarfile.BLOCKSIZE:
+            raise tarfile.ReadError("it is cut short")
+        while piece := self._file.read(PIECE_BYTES):
+            if piece.strip(b"\0"):
+                raise tarfile.ReadError("more follows its end, such as a second archive")
+
     def _open(self) -> None:
         if self._tar is None:
             self._tar = self._reading_header(

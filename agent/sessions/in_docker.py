@@ -119,9 +119,12 @@ class _InContainer:
         return await self._exit_code()
 
     async def _exit_code(self) -> int:
-        found = await self.api.exec_inspect(self.id)
-        self.has_ended = not found["Running"]
-        return int(found["ExitCode"] or 0)
+        with trio.move_on_after(END_S_MAX):
+            while (state := await self.api.exec_inspect(self.id))["Running"]:  # noqa: ASYNC110
+                await trio.sleep(POLL_S)
+            self.has_ended = True
+            return int(state["ExitCode"] or 0)
+        return 255  # its output was cut off, as ssh would say
 
     async def _read(self) -> bytes:
         try:

@@ -132,6 +132,17 @@ async def checksum(receive: Receive) -> Checksum:
     return await _in_thread(run)
 
 
+async def require_whole(receive: Receive) -> None:
+    """Read a stream to its end; raise ``Damaged`` unless it is all of one archive."""
+
+    def run() -> None:
+        for _member in (tar := TarReader(Reader(receive))):
+            pass
+        tar.require_end()
+
+    await _in_thread(run)
+
+
 def has_files(whole: bytes) -> bool:
     """Say whether a small archive has more than directories, such as a new disk's ``lost+found``."""
     try:
@@ -180,7 +191,10 @@ async def put_below(top: tarfile.TarInfo, send: Send, receive: Receive) -> set[s
                 member.name = name = _below_top(member.name)
                 if member.isdir() and is_directory.get(name):
                     continue
-                if name in is_directory or not is_directory.get(posixpath.dirname(name), True):
+                above = name
+                while (above := posixpath.dirname(above)) and above not in is_directory:
+                    is_directory[above] = True
+                if name in is_directory or not is_directory[above]:
                     raise tarfile.ReadError(f"it names {name[:200]!r} twice, or below a file or a link")
                 if member.ischr() or member.isblk():
                     raise tarfile.ReadError(f"{name[:200]!r} is a device")
@@ -188,11 +202,14 @@ async def put_below(top: tarfile.TarInfo, send: Send, receive: Receive) -> set[s
                     member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
                 if member.islnk():
                     member.linkname = _below_top(member.linkname)
+                    if is_directory.get(member.linkname, True):
+                        raise tarfile.ReadError(f"{name[:200]!r} links to a file that it does not have")
                 is_directory[name] = member.isdir()
                 content = source.content(member) if member.isreg() else None
                 member.type = tarfile.REGTYPE if content else member.type  # a sparse file's holes are filled
                 tar.addfile(member, content)
                 cast(Any, tar).members.clear()
+            source.require_end()
         writer.flush()
         return {name.split("/")[1] for name in is_directory if name != TOP}
 

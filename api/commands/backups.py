@@ -12,6 +12,7 @@ from dataclasses import replace
 from math import inf
 
 from api.auth.policy.needs import Need
+from api.commands.deploy import require_secret
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from cluster import keys, offers
@@ -19,8 +20,6 @@ from cluster.offers.common import delete_if
 from cluster.ops import find_cluster, find_instance, near
 from cluster.records import InstanceStatus
 from cluster.records.backups import SNAPSHOT_ID, Action, BackupPlan, BackupRun, Step
-from cluster.secrets import store
-from cluster.secrets.references import SecretMissing, find, parse
 from cluster.state import At, ClusterState, InstanceView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, RunView
@@ -102,7 +101,9 @@ async def back_up_volume(
     if dump == ():
         changes = {"load": (), "container": "", **changes}
     if secret is not None:
-        await _require_secret(session, secret)
+        await require_secret(session, secret, "--secret")
+    else:
+        await _require_right_to_secret(session, cluster, name)
 
     def decide(state: ClusterState) -> tuple[Offer | None, Place | str]:
         old, now = backups.plans(state, cluster).get(name), session.wall()
@@ -141,7 +142,10 @@ def _new_plan(state: ClusterState, cluster: str, name: str, changes: Json) -> Ba
 def _changed(old: BackupPlan, changes: Json, now: float) -> BackupPlan:
     with validating():
         plan = replace(old, **changes)
-        plan = replace(plan, changed_at=now) if plan != old else plan
+        is_due_anew = any(
+            getattr(plan, name) != getattr(old, name) for name in ("schedule", "timezone", "repository")
+        )
+        plan = replace(plan, changed_at=now) if is_due_anew or not old.changed_at else plan
         if problem := plan.problem():
             raise Misused(problem)
         if (first := due_after(plan, now)) == inf or due_after(plan, first) == inf:
@@ -149,12 +153,9 @@ def _changed(old: BackupPlan, changes: Json, now: float) -> BackupPlan:
     return plan
 
 
-async def _require_secret(session: Session, name: str) -> None:
-    await session.permissions.require_secret(name)
-    with suppress(SecretMissing):
-        if find(parse(name), await store.reading(session.journal, [name])):
-            return
-    raise Rejected(f"there is no secret {name[:255]}", "Create it with `synod secret put`.")
+async def _require_right_to_secret(session: Session, cluster: str, name: str) -> None:
+    if at := backups.plans((await session.feed()).state, cluster).get(name):
+        await session.permissions.require_secret(at.record.secret)
 
 
 async def stop_backups(session: Session, *, cluster: str, name: str) -> Json:
@@ -175,6 +176,7 @@ async def stop_backups(session: Session, *, cluster: str, name: str) -> Json:
 async def find_snapshots(session: Session, *, cluster: str, name: str, instance: str = "") -> Json:
     """Have an agent list a volume's snapshots: by default its home, or else any."""
     await session.permissions.require_all([MANAGE])
+    await _require_right_to_secret(session, cluster, name)
 
     def decide(state: ClusterState) -> tuple[Offer, Place]:
         plan, home = _plan(state, cluster, name).record, state.volume(cluster, name)
@@ -196,8 +198,9 @@ async def find_snapshots(session: Session, *, cluster: str, name: str, instance:
 async def restore_volume(
     session: Session, *, cluster: str, name: str, to: str = "", snapshot: str = "", overwrite: bool = False
 ) -> Json:
-    """Restore a volume, and wait for that. It cancels any other run of the volume."""
+    """Restore a volume, and wait for that. It cancels a backup; with ``overwrite``, another restore too."""
     await session.permissions.require_all([MANAGE])
+    await _require_right_to_secret(session, cluster, name)
     if snapshot and not SNAPSHOT_ID.fullmatch(snapshot):
         raise Misused(f"--snapshot: expected at least 8 hexadecimal digits of an id, got {snapshot[:70]!r}")
 
@@ -219,6 +222,8 @@ async def restore_volume(
             asked = view.run.action, view.instance, view.run.snapshot, view.run.overwrite
             if asked == (Action.RESTORE, target, snapshot, overwrite):
                 return None, (target, view.id)
+            if view.run.action is Action.RESTORE and not overwrite:
+                raise Rejected(f"another restore of volume {name} is in progress", "--overwrite replaces it.")
         place = target, _new_id()
         return offers.together(
             backups.order(state, cluster, *place, run), *map(backups.deletion, busy)

@@ -15,7 +15,7 @@ TEXT_CHARACTERS_MAX = 2_000
 SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
 
 _REPOSITORY = re.compile(r"(/|local:/|(s3|sftp|rest|b2|azure|gs|swift|rclone):[^-])[^\x00-\x1f]+")
-_WITH_PASSWORD = re.compile(r"://[^/]*:[^/]*@")
+_WITH_PASSWORD = re.compile(r"://[^/]*:.*@|^rclone::[^:]*=")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -104,10 +104,13 @@ def due_after(plan: BackupPlan, moment: float) -> float:
 
 
 def due_at(plan: BackupPlan, past: History) -> float:
-    """Return when the backup after the last good one is, or was, due. The first is due at once."""
+    """Return when the backup after the last good one is, or was, due. The first is due at once.
+
+    A time that passes during a backup is skipped, or a slow one would keep its writers stopped for ever.
+    """
     if past.success is None:
         return plan.changed_at
-    return due_after(plan, max(past.success.run.created_at, plan.changed_at))
+    return due_after(plan, max(past.success.run.ended_at or 0.0, plan.changed_at))
 
 
 def _next_start(plan: BackupPlan, past: History) -> tuple[float, int]:
@@ -151,11 +154,11 @@ def _advance(state: ClusterState, view: RunView, now: float) -> Offer | None:
     run, report = view.run, view.report
     try:
         if report and report.step is Step.DONE:
-            if report.error or not report.copy:
+            if report.error or not report.copy or run.action is not Action.RESTORE:
                 return _end(view, now, report.error)
             return offers.together(_end(view, now), *_rehoming(state, view, report, now))
         _require_agent(state, view, now)
-        if report and report.step is Step.HOLDING and not run.is_cleared:
+        if report and report.step is Step.HOLDING and view.is_busy and not run.is_cleared:
             return _clearing(state, view, now)
     except BackupRefused as refused:
         return _end(view, now, str(refused))

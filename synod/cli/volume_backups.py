@@ -8,13 +8,13 @@ from typing import Any
 import click
 
 from cluster.records.backups import KEEP_MAX, TIME_LIMIT_S_MAX
+from cluster.storage.volumes import SHOWN
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
 from synod.cli.options import WholeDuration, examples, option
 from synod.cli.output import clock, emit, emit_table, shortened, warn
 
-SHOWN = 8
 SHELL_WORDS = frozenset({"|", "||", "&&", ";", "<", ">", ">>"})
 
 

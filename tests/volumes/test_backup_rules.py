@@ -139,6 +139,25 @@ def test_a_backup_runs_once_when_it_is_due_and_only_the_first_may_create_the_rep
     assert not world.step(3 * DAY + 7) and len(world.runs) == 1
 
 
+def test_a_backup_that_outlasts_its_interval_is_not_followed_by_another_at_once():
+    world = World(replace(PLAN, schedule="rate(5 minutes)"))
+    world.step(0)
+    world.report(360)
+    assert not world.step(361) and world.step(600)
+
+
+def test_an_agent_that_lists_snapshots_does_not_become_the_home():
+    world = World()
+    world.records |= {
+        keys.alive("c", "a"): None,
+        keys.inventory("c", "b"): VolumeInventory(store="b", volumes={"data": VolumeCopy(id="two")}),
+        Kind.BACKUP_RUN.key("c", "b", "r"): BackupRun(action=Action.LIST, plan=PLAN, created_at=0),
+        Kind.BACKUP_REPORT.key("c", "b", "r"): BackupReport(step=Step.DONE, copy="two"),
+    }
+    world.step(1)
+    assert world.state.volume("c", "data").record.instance == "a"
+
+
 def test_two_volumes_do_not_create_one_repository_at_once():
     world = World()
     first = BackupRun(action=Action.BACKUP, plan=replace(PLAN, volume="other"), created_at=0, may_create=True)
@@ -298,7 +317,10 @@ def test_a_secret_names_no_file_or_program_and_is_not_shown(more):
     assert "hunter2" not in str(refused.value)
 
 
-@pytest.mark.parametrize("url", ["rest:https://me:secret@host/", "sftp:-oProxyCommand=x:/r", "--help", "r"])
+@pytest.mark.parametrize(
+    "url",
+    ["rest:https://me:se/cret@host/", "rclone::s3,key=secret:b", "sftp:-oProxyCommand=x:/r", "--help", "r"],
+)
 def test_a_repository_has_no_password_or_option(url):
     assert replace(PLAN, repository=url).problem()
 
@@ -317,20 +339,32 @@ async def test_a_tenant_reaches_no_repository(tmp_path, autojump_clock):
 
 
 @pytest.mark.parametrize(
-    "names", [["../up"], ["/etc"], ["twice", "./twice"], ["file", "file/below"], ["sda"]]
+    "names",
+    [
+        ["../up"],
+        ["/etc"],
+        ["twice", "./twice"],
+        ["file", "file/below"],
+        ["sda"],
+        ["a/b", "a"],
+        ["a", "a/x/y"],
+        ["link"],
+        ["cut"],
+        ["two"],
+    ],
 )
 async def test_a_dump_that_could_not_be_restored_is_no_backup(names):
     file = io.BytesIO()
     with tarfile.open(fileobj=file, mode="w") as tar:
         for name in names:
             member = tarfile.TarInfo(name)
-            member.type = tarfile.BLKTYPE if name == "sda" else tarfile.REGTYPE
+            member.type = {"sda": tarfile.BLKTYPE, "link": tarfile.LNKTYPE}.get(name, tarfile.REGTYPE)
+            member.linkname = "absent" if member.islnk() else ""
             tar.addfile(member)
+    dump = {"cut": file.getvalue()[:512], "two": file.getvalue() * 2}.get(names[0], file.getvalue())
 
     async def discard(_piece):
         pass
 
     with pytest.raises(archive.Damaged):
-        await archive.piped(
-            lambda send: send(file.getvalue()), partial(archive.put_below, tarfile.TarInfo(), discard)
-        )
+        await archive.piped(lambda send: send(dump), partial(archive.put_below, tarfile.TarInfo(), discard))
