@@ -11,6 +11,7 @@ killed HAProxy goes on with what it has, and the next balancer on the folder tak
 ``config``        HAProxy's configuration. PURE
 ``routing``       its part for listeners' rules; ``matching`` has their conditions. PURE
 ``headers``       its part for X-Forwarded-For and other headers. PURE
+``https``         its part for ACME's challenges, and redirects to HTTPS. PURE
 ``shifts``        the shares and errors of staged releases, as they are reported. PURE
 ``slots``         which target is in which of the places that the configuration has for them. PURE
 ``seen``          the health of targets, from what HAProxy and the probes say. PURE

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from balancer.clients import alias_file, listener_file
 from balancer.headers import forwarded_for, forwarded_to, host_and_port, response_headers
+from balancer.https import challenge_answers
 from balancer.matching import quoted
 from balancer.routing import BACKEND, routes
 from balancer.slots import Slot
@@ -154,6 +155,7 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
             yield "option http-restrict-req-hdr-names delete"
         yield "http-request allow if { stopping }"
         yield from forwarded_to(listener)
+        yield from challenge_answers(listener, wanted)
         yield from rules
         yield from forwarded_for(balancer.attributes)
         yield from response_headers(listener)

@@ -19,6 +19,7 @@ import psutil
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from balancer import https
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside
 from balancer.certificates import Certificates
@@ -85,6 +86,8 @@ class Balancing:
         self._certificates = Certificates(self.journal, self._haproxy, self.folder)
         self._changed = trio.Event()
         self._shifts = Shifts()
+        self._answers: tuple[str, ...] = ()
+        self._secures: tuple[str, ...] = ()
         self._lease = 0
         self._told: tuple[int, BalancerProcess] | None = None
         self._leaving_since: dict[Place, float] = {}
@@ -132,7 +135,7 @@ class Balancing:
 
     def _learn(self) -> None:
         state = self.feed.state
-        wanted = with_aliases(state, wanted_of(state))
+        wanted = with_aliases(state, https.without_unissued(wanted_of(state), self._certificates.has))
         wanted = reachable(with_set_aside(state, wanted, self._wanted, self.name))
         machine = Machine(socket.gethostname(), _own_addresses, _source_for, self.name)
         self._wanted = with_groups(state, wanted, machine)
@@ -244,7 +247,7 @@ class Balancing:
         except JournalError as error:
             delayed(self.log, self.journal, "certificates.delayed", error)
         troubles += self._certificates.troubles.values()
-        wanted = self._servable(troubles)
+        wanted = https.with_redirects(self._servable(troubles))
         slots = self._slots()
         if slots is None:
             return
@@ -272,6 +275,7 @@ class Balancing:
             self.running = await self._haproxy.look()
         if config.structure == self.running.structure:
             self._shifts.served = wanted.splits
+            self._answers, self._secures = https.answered(wanted), https.secured(wanted)
         if self._refused[0]:
             troubles.insert(0, self._refused[0])
 
@@ -365,6 +369,8 @@ class Balancing:
             troubles=self.troubles,
             usage=self.usage_address,
             enforces_groups=True,
+            answers=self._answers,
+            secures=self._secures,
             shifts=self._shifts.report(self.meter.totals),
             uid=os.geteuid(),
         )

@@ -49,7 +49,7 @@ def _answers(actions: Sequence[Action], listener: Listener) -> Iterator[str]:
         config = action.config
         if action.type == "redirect":
             yield "set-var-fmt(txn.to) " + quoted(_location(config, listener))
-            code = 301 if config.get("StatusCode") == "HTTP_301" else 302
+            code = {"HTTP_301": 301, "HTTP_308": 308}.get(str(config.get("StatusCode")), 302)
             yield "set-var(txn.to) var(txn.to),regsub([?]$,)"
             yield f"redirect code {code} location %[var(txn.to)]"
         elif action.type == "fixed-response":

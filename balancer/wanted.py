@@ -9,10 +9,12 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from balancer.slots import Place
+from cluster.network.https import certificate_of, secured_routes, settings_of
 from cluster.network.shifts import Split, group_named, splits_of, with_split
 from cluster.network.targets import Target, balanced_services, targets_of, used_groups
 from cluster.records import Balancer, Listener, TargetGroup
 from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
+from cluster.records.certificates import Certificate
 from cluster.state import ClusterState
 
 IDLE_S = 60
@@ -49,6 +51,10 @@ class Wanted(NamedTuple):
     """(load balancer, target group): the group has a target that only other load balancers may reach."""
     splits: Sequence[Split] = ()
     """The listeners have them already."""
+    certificates: Mapping[str, Certificate] = MappingProxyType({})
+    """By host, those from ACME that have a route."""
+    http_port: int = 0
+    """Where their challenges come in."""
 
     def balancer_of(self, listener: Listener) -> Balancer:
         """One whose record cannot be read counts as internal: it may well be."""
@@ -81,6 +87,7 @@ def wanted_of(state: ClusterState) -> Wanted:
         listeners = {port: with_split(listener, split) for port, listener in listeners.items()}
     used = sorted(used_groups(state).union(*(listener.groups for listener in listeners.values() if splits)))
     groups = {name: group for name in used if (group := group_named(state, name))}
+    hosts = sorted({host for host, _ in secured_routes(state)})
     return Wanted(
         tuple(listeners[port] for port in sorted(listeners)),
         groups,
@@ -88,6 +95,8 @@ def wanted_of(state: ClusterState) -> Wanted:
         tuple(troubles),
         {name: at.record for name, at in state.balancers.items()},
         splits=splits,
+        certificates={host: known.record for host in hosts if (known := certificate_of(state, host))},
+        http_port=settings_of(state).http_port,
     )
 
 

@@ -328,6 +328,15 @@ class Kind(StrEnum):
     BALANCER_PROCESS = "process", Declaration(
         "balancer/process/<process>", "records.BalancerProcess", "a live balancer; bound to its lease",
         balancer="put delete")
+    ACME_SETTINGS = "acme settings", Declaration(
+        "balancer/acme/<name>", "records.certificates.AcmeSettings", "which CA issues certificates",
+        reset=False)
+    CERTIFICATE = "certificate", Declaration(
+        "balancer/certificate/<digest>", "records.certificates.Certificate",
+        "the dates of a host's certificate, and its order")
+    ORDER_LOCK = "order lock", _on_demand(
+        "acmeorder/<digest>/line/<lease>", "", "the lock of the API process that orders a certificate",
+        reset=False)
 
     # The network
     VPC = "vpc", Declaration("network/vpc/<vpc>", "records.vpcs.Vpc", "a VPC", named_by="id")

@@ -122,13 +122,20 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 os.environ["SYNOD_DETECT"] = (
     "no"  # `synod up` leaves the machine's Docker and HAProxy alone, unless a test asks
 )
+os.environ["SYNOD_ACME_DIRECTORY"] = (
+    ""  # no CA by default: a test that forgets pebble must not reach a real one
+)
 
 
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
     """A person's own SYNOD_* variables must not decide what a test sees."""
     for name in os.environ:
-        if name.startswith("SYNOD_") and name not in ("SYNOD_REWRITE", "SYNOD_DETECT"):
+        if name.startswith("SYNOD_") and name not in (
+            "SYNOD_REWRITE",
+            "SYNOD_DETECT",
+            "SYNOD_ACME_DIRECTORY",
+        ):
             monkeypatch.delenv(name)
 
 

@@ -72,6 +72,7 @@ OPERATIONS = {
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),
         "expose": ("ExposeService",),
+        "certificates": ("ConfigureAcme",),
     }.items()
     for operation in operations
 }

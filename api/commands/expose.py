@@ -5,6 +5,7 @@ Every step is idempotent, so an interrupted command is completed by running it a
 Its listeners are on two load balancers that all teams share. There, the permission to change a route is the
 permission on the target group that it forwards to, and no route may take requests from another's group.
 A certificate takes the permission on the listener: it is served for every name that its secret ever holds.
+One from ACME is for one host, so it takes only that no other team has this host at any port.
 """
 
 from __future__ import annotations
@@ -27,10 +28,27 @@ from api.core.quotas import share_refusal
 from api.ecs.amended import update_amended, with_digests
 from api.ecs.balancing import GROUPS_MAX
 from api.elbv2.actions import check_form, conditions_of
-from api.elbv2.listeners import LISTENERS_MAX, RULES_MAX, SSL_POLICY, check_certificates, checked
+from api.elbv2.listeners import (
+    CERTIFICATES_MAX,
+    LISTENERS_MAX,
+    RULES_MAX,
+    SSL_POLICY,
+    check_certificates,
+    checked,
+)
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
 from api.elbv2.targets import health_in
 from cluster import keys
+from cluster.network.https import (
+    certificate_of,
+    hosts_of,
+    is_served_everywhere,
+    is_stuck,
+    secured_rules,
+    serving_balancers,
+    settings_of,
+    without_unused_certificates,
+)
 from cluster.network.targets import balanced_services, group_of_arn, used_groups
 from cluster.ops import ServiceNotFound
 from cluster.records import (
@@ -43,9 +61,11 @@ from cluster.records import (
     NetworkMode,
     Rule,
     Service,
+    Tag,
     TaskDefinition,
 )
 from cluster.records.balancing import DELAY_ATTRIBUTE
+from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
 from cluster.storage.volumes import volumes_of_service
@@ -57,6 +77,8 @@ SHARED = {"synod": "application", "synod-tcp": "network"}
 """The load balancers of new listeners, and their types."""
 NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
 """A listener's response to a request for which no service is exposed."""
+PROJECT_TAG = "synod:project"
+"""Of a rule that a Compose file asks for: ``CLUSTER/PROJECT``."""
 WITH_SERVICE_TAG = "synod:goes-with-service"
 """Of a target group that was created together with its service."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
@@ -82,8 +104,17 @@ class Exposure:
     drain_s: int | None = None
     sticky: bool | None = None
     goes_with_service: bool = False
+    https: bool = False
+    project: str = ""
+    """Whose Compose file asks for it."""
 
     def __post_init__(self) -> None:
+        if self.https and (self.tcp or self.certificate):
+            raise Misused(
+                f"--https obtains a certificate for HTTP: leave out --{'tcp' if self.tcp else 'certificate'}"
+            )
+        if self.https and (why := host_refusal(self.domain) if self.host else "give one with --host"):
+            raise Misused(f"--https needs a host: {why}")
         if self.tcp and (self.host is not None or self.path is not None):
             raise Misused("--host and --path are for HTTP, not for --tcp")
         if self.tcp and self.grpc and self.health_path is not None:
@@ -94,7 +125,21 @@ class Exposure:
     @property
     def protocol(self) -> str:
         plain, secure = ("TCP", "TLS") if self.tcp else ("HTTP", "HTTPS")
-        return secure if self.certificate else plain
+        return secure if self.secret else plain
+
+    @property
+    def domain(self) -> str:
+        return (self.host or "").lower()
+
+    @property
+    def secret(self) -> str | None:
+        """Return the name of its certificate."""
+        return SECRETS + self.domain if self.https else self.certificate
+
+    def routes(self, state: ClusterState) -> tuple[Exposure, ...]:
+        """With ``https`` there is a plain route too, which the balancers redirect once they can."""
+        plain = replace(self, port=settings_of(state).http_port, https=False)
+        return (plain, self) if self.https else (self,)
 
     @property
     def routes_calls(self) -> bool:
@@ -120,6 +165,7 @@ async def expose_service(
     tcp: bool = False,
     grpc: bool = False,
     certificate: str | None = None,
+    https: bool = False,
     health_path: str | None = None,
     drain_s: Annotated[int | None, range(3_601)] = None,
     sticky: bool | None = None,
@@ -127,7 +173,9 @@ async def expose_service(
     wait: bool = False,
 ) -> Json:
     """Route requests to a service, or ``remove`` that route. Returns the port's routes."""
-    wish = Exposure(port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky)
+    wish = Exposure(
+        port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky, https=https
+    )
     await session.permissions.require_all(BALANCERS)
     try:
         view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
@@ -135,7 +183,7 @@ async def expose_service(
         if not (remove and await _remove_abandoned(session, await session.context(), wish, name)):
             raise
         return await list_routes(session, port=port)
-    group = await (_withdraw if remove else _expose)(session, call, view, wish)
+    group = await (_withdraw if remove else expose)(session, call, view, wish)
     if group and not call.state.balancer_processes:
         session.note(NO_BALANCER)
     await session.warn_no_scheduler()
@@ -143,12 +191,23 @@ async def expose_service(
         awaited = group if view.service.desired_count else ""
         await wait_showing(
             session,
-            lambda state: is_served(
-                state, port, awaited, may_be_starting=_may_be_starting(session, state, view)
+            lambda state: (
+                (not https or _is_secured(state, wish, session.wall()))
+                and is_served(state, port, awaited, may_be_starting=_may_be_starting(session, state, view))
             ),
             lambda state: progress_lines(state, cluster, [name]),
         )
     return await list_routes(session, port=port)
+
+
+def _is_secured(state: ClusterState, wish: Exposure, now: float) -> bool:
+    """Say whether a host has its certificate at all balancers. Raises ``Failed`` if its order has failed."""
+    at = certificate_of(state, wish.domain)
+    if at and not at.record.expires_at and is_stuck(state, at.record, now):
+        hint = "The route stays, and the order is tried again: see `synod lb acme`."
+        raise Failed(f"{at.record.host} has no certificate: {at.record.cause}", hint)
+    is_served(state, wish.port, "")  # raises if the port is taken
+    return at is not None and at.record.redirects and is_served_everywhere(state, wish.domain)
 
 
 def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -> bool:
@@ -159,7 +218,7 @@ def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -
     return any(task.task.created_at > began for task in state.service_tasks(view.cluster, view.name))
 
 
-async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposure) -> str:
+async def expose(session: Session, call: Call, view: ServiceView, wish: Exposure) -> str:
     """Return the name of the service's target group."""
     at = call.state.definition(view.service.task_definition)
     if at is None or view.service.status != "ACTIVE":
@@ -176,11 +235,12 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
     entry = LoadBalancer(target_group_arn=arn, container_name=container, container_port=port)
     if entry in view.service.load_balancers:
         return name
-    if len(entries) < len(view.service.load_balancers) or not _is_stopped_first(call.state, view):
+    is_in_place = wish.project or _is_stopped_first(call.state, view)  # an apply has its own deployment
+    if len(entries) < len(view.service.load_balancers) or not is_in_place:
         await _set_entries(session, view, [*entries, entry], patient=bool(view.service.project))
     else:
         params = _with_entries(view, [*entries, entry], patient=True)
-        await update_amended(call, view, params, _in_place, session.permissions.require_all)
+        await update_amended(call, view, params, in_place, session.permissions.require_all)
     return name
 
 
@@ -190,7 +250,7 @@ def _is_stopped_first(state: ClusterState, view: ServiceView) -> bool:
     return writes or view.service.maximum_percent <= 100
 
 
-def _in_place(before: Service, new: Service) -> Service:
+def in_place(before: Service, new: Service) -> Service:
     """The present tasks join the group, and are judged there once they have passed its check."""
     return replace(new, deployments=before.deployments)
 
@@ -221,14 +281,15 @@ def without_rules(listener: Listener, rules: Iterable[Rule]) -> Mutation:
         else:
             listener = replace(listener, default_actions=NOT_FOUND)
     is_empty = not listener.rules and listener.default_actions == NOT_FOUND
-    return Delete(keys.listener(listener.id)) if is_empty else put(listener)
+    return Delete(keys.listener(listener.id)) if is_empty else put(without_unused_certificates(listener))
 
 
 async def check_route(session: Session, call: Call, wish: Exposure, group: str) -> None:
     """Refuse a route to a target group, before anything is created."""
-    action = "CreateRule" if _listener(call, wish.port) else "CreateListener"
-    await _require(session, call, wish, action, group)
-    _routed(session, call, wish, group)
+    for route in wish.routes(call.state):
+        action = "CreateRule" if _listener(call, route.port) else "CreateListener"
+        await _require(session, call, route, action, group)
+    _listeners(session, call, wish, group)
     check_form(wish.health_path or "/", r"/[!-~]{0,1023}", "--health-path")
     if wish.certificate:
         listener = _listener(call, wish.port)
@@ -243,17 +304,21 @@ async def add_route(
     session: Session, call: Call, wish: Exposure, group: str, port: int, *, by_address: bool
 ) -> str:
     """Create what ``check_route`` has allowed; return the group's ARN. ``port``: the container's."""
-    balancer = _routed(session, call, wish, group).balancer
+    balancers = {listener.balancer for listener in _listeners(session, call, wish, group)}
     arn = await _group(session, call, wish, group, port, by_address=by_address)
-    if balancer in SHARED:
+    if balancer := min(balancers & SHARED.keys(), default=""):
         shared = Balancer(name=balancer, id=new_id(call), type=SHARED[balancer], created_at=call.now())
         await change(call, lambda: ([] if balancer in call.state.balancers else [put(shared)], None))
-    await change(call, lambda: ([checked(call.state, _routed(session, call, wish, group))], None))
+    await change(
+        call, lambda: ([checked(call.state, one) for one in _listeners(session, call, wish, group)], None)
+    )
+    if wish.https and not ((at := certificate_of(call.state, wish.domain)) and at.record.expires_at):
+        session.note(f"synod: the certificate of {wish.domain} is being ordered: see `synod lb acme`")
     return arn
 
 
 async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Exposure) -> None:
-    """Undo ``_expose``. A listener without routes is deleted, and so is a group that nothing forwards to."""
+    """Undo ``expose``. A listener without routes is deleted, and so is a group that nothing forwards to."""
     own = {group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers}
     name = await remove_route(session, call, wish, view.name, own)
     if name not in used_groups(call.state) and view.service.status == "ACTIVE":
@@ -281,10 +346,22 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
         groups = groups_of(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
-        return [without_rules(listener, [rule])], groups[0]
+        return [without_rules(listener, [rule]), *_without_plain_twin(call, listener, rule)], groups[0]
 
     await _require(session, call, wish, "DeleteRule", decide()[1])
     return await change(call, decide)
+
+
+def _without_plain_twin(call: Call, listener: Listener, rule: Rule) -> list[Mutation]:
+    """Left alone, the route that was redirected would serve the host unencrypted."""
+    plain = _listener(call, settings_of(call.state).http_port)
+    if plain is None or plain is listener or all(rule != secured for _, secured in secured_rules(listener)):
+        return []
+    secured_at = (at.record for at in call.state.listeners.values() if at.record is not listener)
+    if any(one.conditions == rule.conditions for other in secured_at for _, one in secured_rules(other)):
+        return []  # it is redirected to another port now
+    twins = [one for one in plain.rules if (one.conditions, one.actions) == (rule.conditions, rule.actions)]
+    return [without_rules(plain, twins)] if twins and plain.balancer in SHARED else []
 
 
 async def delete_unused(session: Session, call: Call, group: str) -> None:
@@ -331,14 +408,18 @@ def _with_entries(view: ServiceView, entries: list[LoadBalancer], *, patient: bo
     return {**params, GRACE: GRACE_S} if patient and not has_limit else params
 
 
-def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, int]:
-    ports = [
+def tcp_ports(definition: TaskDefinition) -> list[tuple[str, int]]:
+    """Return the ports that a route can lead to, each after its container."""
+    return [
         (container.name, mapping.container_port)
         for container in definition.container_definitions
         for mapping in container.port_mappings
         if mapping.container_port and mapping.protocol == "tcp"
     ]
-    if not ports:
+
+
+def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, int]:
+    if not (ports := tcp_ports(definition)):
         raise invalid(f"task definition {definition.name} has no TCP port: add portMappings to a container")
     fitting = [pair for pair in ports if wish.container_port in (None, pair[1])]
     if len(fitting) != 1:
@@ -407,21 +488,49 @@ def _rule(listener: Listener, wish: Exposure) -> Rule | None:
     )
 
 
+def _listeners(session: Session, call: Call, wish: Exposure, group: str) -> list[Listener]:
+    """Return the listeners that a wish changes."""
+    if wish.https:
+        _check_https(session, call, wish, group)
+    return [_routed(session, call, route, group) for route in wish.routes(call.state)]
+
+
+def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> None:
+    state, owner = call.state, call.api.teams.owner
+    if wish.port == settings_of(state).http_port:
+        raise invalid(f"port {wish.port} is for the CA's challenges and the redirect: serve HTTPS at another")
+    for name, process in serving_balancers(state).items():
+        if process.answers is None:
+            raise Failed(f"balancer {name} is of an earlier release, and cannot answer a CA", "Upgrade it.")
+    claim = Rule(id="", priority=0, conditions=wish.conditions)
+    for listener in (at.record for at in state.listeners.values()):
+        _require_own(session, call, listener, filter(hosts_of, overlapped(listener, claim)))
+    secure = _listener(call, wish.port)
+    if secure and wish.secret not in secure.certificates:
+        owners = {
+            SECRETS + host: owner(min(groups_of(rule), default="")) for host, rule in secured_rules(secure)
+        }
+        held = (owners.get(name, "") for name in secure.certificates)
+        if why := share_refusal(owner(group), held, CERTIFICATES_MAX, f"certificates at port {wish.port}"):
+            raise invalid(why)
+
+
 def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listener:
     """Return the port's listener with the route to a group."""
     listener = _listener(call, wish.port) or _new_listener(session, call, wish, group)
     if listener.protocol != wish.protocol:
         raise invalid(f"port {wish.port} serves {listener.protocol}, not {wish.protocol}")
-    if wish.certificate and wish.certificate not in listener.certificates:
-        if not session.permissions.may(f"{SERVICE}:AddListenerCertificates", _resource_of(call, listener)):
+    if wish.secret and wish.secret not in listener.certificates:
+        may_add = session.permissions.may(f"{SERVICE}:AddListenerCertificates", _resource_of(call, listener))
+        if not (may_add or (wish.https and listener.balancer in SHARED)):
             raise Failed(f"you may not add a certificate to port {wish.port}", _who_adds(listener))
-        listener = replace(listener, certificates=(*listener.certificates, wish.certificate))
+        listener = replace(listener, certificates=(*listener.certificates, wish.secret))
     if wish.grpc and listener.protocol == "TLS":
         listener = replace(listener, alpn_policy="HTTP2Preferred")
     forward = (Action(forward=(ForwardTo(group=group),)),)
-    rule = _rule(listener, wish)
+    rule, tags = _rule(listener, wish), (Tag(key=PROJECT_TAG, value=wish.project),) * bool(wish.project)
     if rule is not None and rule.actions != forward:
-        if not _is_abandoned(call, rule):
+        if not (_is_abandoned(call, rule) or (tags and tags[0] in rule.tags)):
             taken = ", ".join(groups_of(rule)) or "another action"
             raise invalid(
                 f"these requests to port {wish.port} go to {taken}: use another port, a --host or a --path"
@@ -441,7 +550,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         _require_own(session, call, listener, overlapped(listener, rule))
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
-    return with_rule(listener, rule.id, replace(rule, actions=forward))
+    return with_rule(listener, rule.id, replace(rule, actions=forward, tags=tags or rule.tags))
 
 
 def _who_adds(listener: Listener) -> str:
@@ -467,7 +576,7 @@ def _new_listener(session: Session, call: Call, wish: Exposure, group: str) -> L
         balancer=balancer,
         protocol=wish.protocol,
         port=wish.port,
-        ssl_policy=SSL_POLICY if wish.certificate else "",
+        ssl_policy=SSL_POLICY if wish.secret else "",
         default_actions=NOT_FOUND,
     )
 

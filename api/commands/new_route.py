@@ -36,6 +36,7 @@ class RouteOptions(Record):
     path: str | None = None
     tcp: bool = False
     certificate: str | None = None
+    https: bool = False
     health_path: str | None = None
 
     def problem(self) -> str | None:
@@ -61,6 +62,7 @@ class NewRoute:
             path=given.path,
             tcp=given.tcp,
             certificate=given.certificate,
+            https=given.https,
             health_path=given.health_path,
             goes_with_service=True,
         )
@@ -85,8 +87,9 @@ class NewRoute:
         call, wish = await session.context(), self._wish
         arn = await expose.add_route(session, call, wish, self._group, self._container_port, by_address=False)
         try:
+            port = wish.routes(call.state)[0].port  # one for HTTPS opens only with its certificate
             with trio.move_on_after(LISTEN_S_MAX):
-                await (await session.feed()).until(lambda state: expose.is_served(state, wish.port, ""))
+                await (await session.feed()).until(lambda state: expose.is_served(state, port, ""))
             yield LoadBalancer(
                 target_group_arn=arn, container_name=self._name, container_port=self._container_port
             )

@@ -14,6 +14,7 @@ from api.apply.project import MEMBERS_MAX, Plan, Wishes, check_spec, plan_projec
 from api.apply.rehearsal import Rehearsal
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need
+from api.commands import https_routes
 from api.commands.deploy import require_secret
 from api.commands.removal import close_routes, exposed_groups
 from api.commands.services import permitted_service, progress_lines
@@ -156,7 +157,9 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
             await _require_new_schedulers(session)
         return None if dry_run else plan.offer, plan
 
+    await https_routes.check(session, cluster, spec, wishes.team)
     plan = await call.change(decide)
+    plan.steps += await https_routes.apply(session, cluster, spec, dry_run=dry_run)
     if plan.offer is not None and not dry_run:
         await session.warn_no_scheduler()
     if not dry_run:  # also of those that an interrupted command has removed

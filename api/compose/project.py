@@ -36,6 +36,8 @@ class Member(Record):
     files: ProjectFiles | None = None
     before: tuple[str, ...] = ()
     """The command of a job that each of its releases runs first."""
+    https: str | None = None
+    """Its label that asks for routes: see ``api.compose.https``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

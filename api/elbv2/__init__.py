@@ -10,6 +10,7 @@
 ``targets``     their targets, and how healthy these are
 ``attributes``  of balancers, listeners and groups
 ``tags``        of those, and of rules
+``certifier``   obtains certificates, with ``acme_client`` and ``acme_keys``
 ==============  ================================================================
 """
 
@@ -18,10 +19,17 @@ from __future__ import annotations
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
-from api.core.calls import Service
+from api.core.calls import Api, Background, Service
 from api.elbv2 import attributes, balancers, groups, listeners, rights, rules, tags, targets
 
 HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, targets)
+
+
+def _background(api: Api) -> Background:
+    from api.elbv2.certifier import Certifier  # commands have no use for it
+
+    return Background([Certifier(api)])
+
 
 SERVICE = Service(
     name="elbv2",
@@ -30,6 +38,7 @@ SERVICE = Service(
     arns=Arns,
     permissions=rights.PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, rights.needs),
+    background=_background,
     errors={
         errors.BAD_GROUP: "InvalidSecurityGroup",
         errors.BAD_SUBNET: "InvalidSubnet",

@@ -278,6 +278,10 @@ class BalancerProcess(Record):
     """By staged deployment. None: it is of an earlier release, and knows none."""
     uid: int | None = None
     """The user that its HAProxy runs as. Earlier releases do not say."""
+    answers: tuple[str, ...] | None = None
+    """Whose ACME challenges it answers: see ``cluster.network.https``. None: it is of an earlier release."""
+    secures: tuple[str, ...] | None = None
+    """The hosts whose certificates from ACME it serves."""
 
     @property
     def reached_at(self) -> str:

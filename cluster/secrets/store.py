@@ -47,23 +47,26 @@ async def change(journal: Journal, key: bytes, decide: Decide, label: str) -> No
     """Do what ``decide`` says of the secret or the parameter at ``key``. Raises what it raises, and
     ``VaultClosed``, ``Unavailable``."""
 
-    async def write(transaction: Transaction) -> None:
-        wanted = await decide(await transaction.get(key))
-        if wanted is None:
-            return
-        if wanted.record is None:
-            transaction.delete(key)
-        else:
-            transaction.put(key, wanted.record.pack())
-        for version in wanted.gone:
-            transaction.delete(keys.sealed(key, version))
-        if wanted.record is None or wanted.is_new:
-            transaction.delete_range(*prefix_range(keys.sealed_values(key)))
-        if wanted.value is not None:
-            place = keys.sealed(key, wanted.version)
-            transaction.put(place, await journal.seal(place, wanted.value))
+    async def attempt(transaction: Transaction) -> None:
+        if (wanted := await decide(await transaction.get(key))) is not None:
+            await write(journal, transaction, key, wanted)
 
-    await transact(journal, write, label)
+    await transact(journal, attempt, label)
+
+
+async def write(journal: Journal, transaction: Transaction, key: bytes, wanted: Change) -> None:
+    """Make a change as a part of a transaction."""
+    if wanted.record is None:
+        transaction.delete(key)
+    else:
+        transaction.put(key, wanted.record.pack())
+    for version in wanted.gone:
+        transaction.delete(keys.sealed(key, version))
+    if wanted.record is None or wanted.is_new:
+        transaction.delete_range(*prefix_range(keys.sealed_values(key)))
+    if wanted.value is not None:
+        place = keys.sealed(key, wanted.version)
+        transaction.put(place, await journal.seal(place, wanted.value))
 
 
 def erasure(key: bytes, revision: int) -> Offer:

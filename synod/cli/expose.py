@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from itertools import chain, product
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
@@ -12,18 +13,21 @@ from synod.cli import completing
 from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
-from synod.cli.failures import rejected
+from synod.cli.failures import misuse, rejected
 from synod.cli.options import PORT, WholeDuration, examples, option
 from synod.cli.output import emit_json, next_table, table, warn
-from synod.cli.service_options import routes_of, routing
+from synod.cli.service_options import HTTPS_PORT, routes_of, routing
 
 if TYPE_CHECKING:
     from journal.client import Journal
+
+ROOT_READ_BYTES_MAX = 64 * 1024
 
 
 @click.command(
     epilog=examples(
         "synod expose web --port 8080 --wait",
+        "synod expose web --host shop.example --https",
         "synod expose shop --port 443 --host shop.example --certificate shop-tls",
         "synod expose api --port 8080 --path '/api/*' --health-path /healthz",
         "synod expose db --port 5432 --tcp",
@@ -33,7 +37,13 @@ if TYPE_CHECKING:
 )
 @workload_options
 @click.argument("name", metavar="SERVICE", shell_complete=completing.services)
-@option("--port", "ports", type=PORT, multiple=True, required=True, help="Listener port; repeatable.")
+@option(
+    "--port",
+    "ports",
+    type=PORT,
+    multiple=True,
+    help="Listener port; repeatable.  [default with --https: 443]",
+)
 @routing
 @option("--container-port", type=PORT, help="Container port; required if the task has several.")
 @option("--grpc", is_flag=True, help="The service uses gRPC; --health-path is then a method to call.")
@@ -57,10 +67,14 @@ def expose(target: AnyTarget, cluster_name: str, ports: tuple[int, ...], **optio
     The first time, a rolling deployment replaces its tasks, unless that would stop one before its successor
     runs. The old ones serve meanwhile.
     """
+    if not (ports or options["https"]):
+        raise misuse("Missing option '--port'.")
+    if not options["https"]:
+        del options["https"]  # an API of an earlier release does not know it
     routes = routes_of(options | {"certificate": ()} if options["remove"] else options)
     rows: dict[int, list[Json]] = {}
-    for port, route in product(dict.fromkeys(ports), routes):
-        waits = options["wait"] and route is routes[-1]
+    for port, route in product(dict.fromkeys(ports or [HTTPS_PORT]), routes):
+        waits = options["wait"] and (route is routes[-1] or "https" in options)
         params = {"cluster": cluster_name, **options, **route, "port": port, "wait": waits}
         try:
             result = call(target, "synod", "ExposeService", params, waits=waits)
@@ -84,6 +98,43 @@ def lb() -> None:
 def list_(target: AnyTarget) -> None:
     """List routes, and the balancers that serve them."""
     _show(call(target, "synod", "ListRoutes", {}), target.as_json)
+
+
+@lb.command(
+    epilog=examples(
+        "synod lb acme --contact ops@shop.example",
+        "synod lb acme --directory https://ca.internal/acme/directory --root ca.pem",
+    )
+)
+@target_or_key_options
+@option("--directory", metavar="URL", help="The CA's ACME directory; '' is Let's Encrypt, as at first.")
+@option(
+    "--root",
+    type=click.File("rb"),
+    help="PEM certificate by which to trust that --directory.  [default: the public CAs]",
+)
+@option("--contact", metavar="EMAIL", help="Address at which the CA can reach you.")
+@option("--http-port", type=PORT, help="Port at which the CA's challenges arrive; at first 80.")
+def acme(target: AnyTarget, root: IO[bytes] | None, **given: Any) -> None:
+    """Show the certificates of --https, and set their CA.
+
+    After a change, failed orders are tried again at once. Another CA issues all certificates anew.
+    """
+    pem = root and root.read(ROOT_READ_BYTES_MAX).decode(errors="replace")
+    result = call(target, "synod", "ConfigureAcme", {**given, "root": pem})
+    if target.as_json:
+        emit_json(result)
+        return
+    table(("directory", "contact", "http port"), [itemgetter("directory", "contact", "http_port")(result)])
+    rows = [
+        (row["host"], _day(row["expires_at"]), _day(row["order_at"]), row["cause"])
+        for row in result["certificates"]
+    ]
+    next_table(("host", "expires", "next order", "problem"), rows)
+
+
+def _day(seconds: float | None) -> str:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds)) if seconds else ""
 
 
 @lb.command(epilog=examples("synod lb forget edge-2"))

@@ -24,7 +24,7 @@ from synod.cli.output import clock, emit, emit_table, next_table
     )
 )
 def project() -> None:
-    """List Compose projects, roll them back, and take them down."""
+    """List, roll back and take down Compose projects."""
 
 
 @project.command("list", epilog=examples("synod project list --json | jq -r '.projects[] | .project'"))

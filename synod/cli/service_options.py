@@ -20,6 +20,8 @@ from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
 from synod.cli.output import warn
 
+HTTPS_PORT = 443
+
 _HEALTH = {
     "health_interval": "interval",
     "health_timeout": "timeout",
@@ -135,6 +137,9 @@ routing = options(
     option(
         "--certificate", multiple=True, metavar="SECRET", help="TLS certificate and key, as PEM; repeatable."
     ),
+    option(
+        "--https", is_flag=True, help="Obtain and renew a certificate for each --host, and redirect HTTP."
+    ),
 )
 creating = options(
     option("--port", "ports", type=PORT, multiple=True, help="Port of the container; repeatable."),
@@ -203,8 +208,11 @@ def to_create(given: Json) -> Json:
     """Return the parameters of CreateService."""
     if given["publish"] and given["expose"]:
         raise misuse("give --publish or --expose; add further ports with `synod expose`")
-    ports = given["publish"] or [(public, None) for public in given["expose"] or [None]]
+    ports = given["publish"] or [
+        (public, None) for public in given["expose"] or [HTTPS_PORT if given["https"] else None]
+    ]
     shared = {"tcp": given["tcp"] or bool(given["publish"]), "healthPath": given["health_path"]}
+    shared["https"] = given["https"] or None
     routes = [
         _given({**route, **shared, "port": public, "containerPort": port})
         for public, port in ports

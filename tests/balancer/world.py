@@ -115,6 +115,7 @@ def fixed(body, status="200"):
 
 def certificate(host):
     words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={host}"
+    words += f" -addext subjectAltName=DNS:{host}"
     return subprocess.run(["openssl", *words.split()], capture_output=True, text=True, check=True).stdout
 
 

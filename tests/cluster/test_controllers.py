@@ -264,7 +264,8 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
     monkeypatch.setattr("cluster.measure.buckets.RENEW_S", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
-        assert every.keys() == {*WITHIN_S, "log-mover"}  # it makes calls instead of offers: see test_mover.py
+        calling = ("log-mover", "certifier")  # their work is calls: see test_mover.py and test_https.py
+        assert every.keys() == {*WITHIN_S, *calling}
         controller, runtimes = every[name], []
         journal = Faulty(here.journal, controller, fault)
         for offer in work_for_all("faulty"):

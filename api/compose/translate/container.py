@@ -6,6 +6,7 @@ import math
 import re
 import shlex
 
+from api.compose import https
 from api.compose.translate.draft import Draft
 from api.files.shape import said
 from cluster.containers.images import is_built
@@ -75,6 +76,11 @@ def _program(draft: Draft) -> None:
             draft.before = tuple(shlex.split(before))
         except ValueError as error:
             raise given.refuse("labels", f"{BEFORE_RELEASE}: {str(error).lower()}") from None
+    draft.https = labels.pop(https.LABEL, None) or None
+    try:
+        https.sites_in(draft.https)
+    except ValueError as error:
+        raise given.refuse("labels", str(error)) from None
     for name in labels:
         if name.startswith(_OWN_LABELS) and name not in (*HOOK_LABELS, SHARES_DATA):
             raise given.refuse("labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own")

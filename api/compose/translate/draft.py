@@ -27,6 +27,7 @@ class Draft:
     volumes: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Of the task definition, by name."""
     before: tuple[str, ...] = ()
+    https: str | None = None
 
     def set(self, **fields: Any) -> None:
         """Set the container's fields that have a value."""

@@ -124,6 +124,7 @@ def _member(
         ),
         restart=restart_of(main),
         before=main.before,
+        https=" ".join(draft.https for draft in group if draft.https) or None,
         restarts_with=tuple(sorted(restarts_with)),
         pulls=any(draft.given.text("pull_policy") == "always" for draft in group) or None,
     )

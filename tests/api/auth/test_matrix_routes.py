@@ -53,7 +53,7 @@ OTHERWISE = {
     ".*/(balancers|traffic)": {*READERS, "other"},
     ".*/(nodes|commits)": {"admin", "reader"},
     ".*/teams": WRITERS,  # the one user there is the team's
-    ".*/synod/(ListSecrets|ListRoutes|ListAlarms)": {*READERS, "other"},
+    ".*/synod/(ListSecrets|ListRoutes|ConfigureAcme|ListAlarms)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
     ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},

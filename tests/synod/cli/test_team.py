@@ -52,6 +52,7 @@ def site(tmp_path_factory):
         patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
         patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
         patch.setenv("SYNOD_DIR", str(cluster.folder))
+        patch.setenv("SYNOD_ACME_DIRECTORY", "")
         try:
             cluster.set_healthy_after(0.5)
             cluster.set_extra(*balancer_plan(cluster.folder))
@@ -322,6 +323,19 @@ def test_a_route_takes_nothing_from_another_team(people, idle):
     assert people.stranger(*theirs, "--host", "db.example").code == 0
     assert people.stranger(*theirs, "--host", "bank.example", "--remove").code == 2
     assert people.operator(*theirs, "--host", "bank.example", "--path", "/db").code == 0
+
+
+def test_a_team_gets_certificates_only_for_its_own_hosts(people, idle):
+    http, https, other = map(str, free_ports(3))
+    ours, theirs = idle("default", "mint"), idle("db", "forger")
+    assert refused(people.member("lb", "acme", "--http-port", http))
+    assert people.operator("lb", "acme", "--http-port", http).code == 0
+    assert people.member(*ours, other, "--host", "mint.example").code == 0
+    assert not_theirs(people.stranger(*theirs, https, "--host", "mint.example", "--https"))
+    assert people.member(*ours, https, "--host", "mint.example", "--https").code == 0
+    assert people.stranger(*theirs, https, "--host", "forger.example", "--https").code == 0
+    assert refused(people.member("secret", "get", "synod.acme/account"))
+    assert "Remove the routes" in people.operator("lb", "acme", "--http-port", other).err
 
 
 def test_the_routes_of_a_deleted_service_stay_its_teams(people, idle):

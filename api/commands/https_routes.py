@@ -1,0 +1,151 @@
+"""The routes that a Compose project asks for by a label, as a part of ``synod apply``.
+
+They are checked before the project changes, and made after it: an interrupted apply is completed by the next.
+Their rules have the project's tag, so those of ``synod expose`` are left alone. No task is replaced for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from api.apply.steps import CREATE, REMOVE, UPDATE, Step
+from api.commands import expose
+from api.commands.expose import PROJECT_TAG, Exposure
+from api.commands.services import permitted_service
+from api.commands.session import Misused, Session, validating
+from api.compose.https import LABEL, sites_in
+from api.compose.project import Member, ProjectSpec
+from api.console.viewer import BALANCERS
+from api.ecs.amended import update_amended
+from cluster.deployments.projects import is_active, service_name, services_of
+from cluster.network.https import secured_rules, settings_of
+from cluster.network.targets import group_of_arn, used_groups
+from cluster.records import Tag, TaskDefinition
+from cluster.state import ClusterState
+
+Place = tuple[str, int]
+"""A host and its port."""
+
+
+async def check(session: Session, cluster: str, spec: ProjectSpec, team: str) -> None:
+    """Refuse routes that cannot be made."""
+    if not (wishes := _wishes(cluster, spec)):
+        return
+    await session.permissions.require_all(BALANCERS)
+    call, taken = await session.context(), {port for _, port in wishes}
+    state = call.state
+    taken.add(settings_of(state).http_port)
+    for member in spec.members:
+        for container in _definition(member).container_definitions:
+            if published := taken & {
+                mapping.host_port for mapping in container.port_mappings if mapping.protocol == "tcp"
+            }:
+                why = f"{member.name} publishes port {min(published)}, which the balancers need for {LABEL}"
+                raise Misused(why, 'Give only the container\'s port, as in `ports: ["80"]`.')
+    for member, wish in wishes.values():
+        await expose.check_route(
+            session, call, wish, _group(session, state, cluster, spec, member, wish, team)
+        )
+    if not state.balancer_processes:
+        session.note(expose.NO_BALANCER)
+
+
+async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: bool) -> list[Step]:
+    """Make, move and remove a project's routes; return what that changes."""
+    call, wishes, steps = await session.context(), _wishes(cluster, spec), []
+    before = dict(_routes_of(call.state, f"{cluster}/{spec.name}"))
+    for place, (member, wish) in wishes.items():
+        name = service_name(spec.name, member.name)
+        if dry_run:
+            group = _group(session, call.state, cluster, spec, member, wish, "")
+        else:
+            view = await permitted_service(session, cluster, name, "UpdateService")
+            group = await expose.expose(session, call, view, wish)
+        if before.get(place) != group:
+            steps.append(_step(place, UPDATE if place in before else CREATE))
+    idle = {service_name(spec.name, name) for name in spec.inactive} | {*spec.inactive}
+    idle -= {service_name(spec.name, member.name) for member in spec.members}
+    kept = {group for name in idle for group in _groups_of(call.state, cluster, name)}
+    for (host, port), group in before.items():
+        if (host, port) not in wishes and group not in kept:
+            steps.append(_step((host, port), REMOVE))
+            if not dry_run:
+                await expose.remove_route(session, call, Exposure(port, host), spec.name, {group})
+    if not dry_run:
+        for group in sorted({*before.values()} - used_groups(call.state)):
+            await _leave(session, cluster, spec.name, group)
+    return steps
+
+
+def _step(place: Place, action: str) -> Step:
+    return Step("route", "https://{}:{}".format(*place), action, "")
+
+
+def _wishes(cluster: str, spec: ProjectSpec) -> dict[Place, tuple[Member, Exposure]]:
+    wishes: dict[Place, tuple[Member, Exposure]] = {}
+    owners: dict[str, str] = {}
+    for member in spec.members:
+        with validating(member.name):
+            sites = sites_in(member.https)
+        for host, port, container_port in sites:
+            if host in owners:
+                raise Misused(f"{LABEL}: {host} is named twice, by {owners[host]} and {member.name}")
+            owners[host] = member.name
+            wish = Exposure(port, host, container_port=container_port, https=True)
+            wishes[host, port] = member, replace(wish, project=f"{cluster}/{spec.name}")
+    return wishes
+
+
+def _definition(member: Member) -> TaskDefinition:
+    with validating(member.name):
+        return TaskDefinition.from_map({**member.definition, "revision": 1})
+
+
+def _group(
+    session: Session,
+    state: ClusterState,
+    cluster: str,
+    spec: ProjectSpec,
+    member: Member,
+    wish: Exposure,
+    team: str,
+) -> str:
+    """Return the name of the target group that a member has, or will have."""
+    ports = expose.tcp_ports(_definition(member))
+    fitting = [pair for pair in ports if wish.container_port in (None, pair[1])]
+    if len(fitting) != 1:
+        hint = f'List it as in `ports: ["80"]`. Of several, choose one as in `{LABEL}: {wish.host}=80`.'
+        raise Misused(f"{member.name}: {LABEL} needs one port of the container to send {wish.host} to", hint)
+    teams = [view.service.team for view in services_of(state, cluster, spec.name) if is_active(view)]
+    team = max(teams) if teams else session.permissions.payer(state, cluster, team).team
+    return expose.group_name(cluster, service_name(spec.name, member.name), team, *fitting[0], wish)
+
+
+def _routes_of(state: ClusterState, project: str) -> Iterator[tuple[Place, str]]:
+    """Yield the routes that have a project's tag, with their groups."""
+    for listener in (at.record for at in state.listeners.values()):
+        for host, rule in secured_rules(listener):
+            if (
+                Tag(key=PROJECT_TAG, value=project) in rule.tags
+                and len(groups := expose.groups_of(rule)) == 1
+            ):
+                yield (host, listener.port), groups[0]
+
+
+def _groups_of(state: ClusterState, cluster: str, service: str) -> set[str]:
+    view = state.service(cluster, service)
+    return {group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers} if view else set()
+
+
+async def _leave(session: Session, cluster: str, project: str, group: str) -> None:
+    """Delete a group that has lost its last route, and take its service out of it."""
+    call = await session.context()
+    for view in list(filter(is_active, services_of(call.state, cluster, project))):
+        entries = view.service.load_balancers
+        if len(kept := [one for one in entries if group_of_arn(one.target_group_arn) != group]) < len(
+            entries
+        ):
+            params = {"loadBalancers": [entry.to_map() for entry in kept]}
+            await update_amended(call, view, params, expose.in_place, session.permissions.require_all)
+    await expose.delete_unused(session, call, group)

@@ -1,0 +1,311 @@
+"""``--https`` with real balancers and a real CA, pebble."""
+
+from __future__ import annotations
+
+import http.client
+import http.server
+import json
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from urllib.parse import urlsplit
+
+import pytest
+
+from api.elbv2.acme_client import Order
+from api.elbv2.acme_keys import OrderFailed, new_key
+from cluster.records.certificates import AcmeSettings
+from synod.cli.failures import MISUSE
+from synod.local.state import free_ports
+from tests.balancer.pebble import Pebble
+from tests.balancer.world import ask, ask_on, certificate, until
+
+pytestmark = pytest.mark.system
+
+BALANCERS = ("127.0.0.1", "127.0.0.2")
+CHALLENGE = "/.well-known/acme-challenge/"
+SERVER = (sys.executable, "-c", """
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200); self.send_header("Content-Length", "2"); self.end_headers()
+        self.wfile.write(b"ok")
+    do_POST = do_GET
+http.server.ThreadingHTTPServer(("", int(os.environ["SYNOD_PORT_80"])), Handler).serve_forever()
+""")  # fmt: skip
+
+
+class Site:
+    def __init__(self, world, folder):
+        self.world, (self.http, self.https) = world, free_ports(2)
+        self.ca = Pebble(world.stack, folder, self.http)
+        self.trust = self.ca.trust()
+        world.synod("lb", "acme", *self.ca.options, "--http-port", self.http, "--contact", "ops@shop.example")
+        container = {"name": "main", "image": "-", "memory": 64, "portMappings": [{"containerPort": 80}]}
+        world.ecs.register_task_definition(
+            family="web", containerDefinitions=[{**container, "command": SERVER}]
+        )
+        world.ecs.create_service(serviceName="web", taskDefinition="web", desiredCount=0)
+        world.synod("expose", "web", "--port", self.http, "--host", "shop.example", "--drain", 0)
+        world.ecs.update_service(service="web", desiredCount=1)
+
+    def expose(self, host, *more, code=0):
+        return self.world.synod(
+            "expose", "web", "--port", self.https, "--host", host, "--https", *more, code=code
+        )
+
+    @contextmanager
+    def connection(self, host, at=BALANCERS[0], port=None, trust=None):
+        with closing(http.client.HTTPConnection(host)) as connection:
+            with socket.create_connection((at, port or self.https)) as plain:
+                connection.sock = (trust or self.trust).wrap_socket(plain, server_hostname=host)
+            yield connection
+
+    def ask(self, host, **options):
+        with self.connection(host, **options) as connection:
+            return ask_on(connection)
+
+    def browse(self, host, at, then_at):
+        """Ask as a client does that follows a redirect, to another balancer."""
+        with closing(http.client.HTTPConnection(at, self.http)) as connection:
+            connection.request("GET", "/", headers={"Host": host})
+            response = connection.getresponse()
+            if response.status != 308:
+                return response.read().decode()
+            return self.ask(host, at=then_at, port=urlsplit(response.getheader("Location")).port)
+
+    def is_redirected(self, host):
+        return all(ask(self.http, at=at, Host=host) == 308 for at in BALANCERS)
+
+    def routes(self, host):
+        return [
+            route["port"] for route in self.world.synod("lb", "list")["routes"] if route["requests"] == host
+        ]
+
+    def alarm(self, host):
+        """Return the reason of a host's alarm; "" unless it is raised."""
+        raised = {
+            row["name"]: row for row in self.world.synod("alarm", "list")["alarms"] if row["state"] == "ALARM"
+        }
+        return raised.get(f"synod:certificate/{host}", {}).get("reason", "")
+
+
+@pytest.fixture(scope="module")
+def site(world, tmp_path_factory):
+    return Site(world, tmp_path_factory.mktemp("ca"))
+
+
+@contextmanager
+def constantly(request):
+    """Fail unless every request gets "ok" while the block runs."""
+    done = threading.Event()
+
+    def load():
+        answers = {request()}
+        while not done.wait(0.01):
+            answers.add(request())
+        return answers | {request()}
+
+    with ThreadPoolExecutor() as pool:
+        answers = pool.submit(load)
+        try:
+            yield
+        finally:
+            done.set()
+        assert answers.result() == {"ok"}
+
+
+def test_a_site_gets_https_by_one_order_and_loses_no_request(site):
+    site.ca.dns("add-a", host="shop.example", addresses=[BALANCERS[1]])
+    with ExitStack() as stack:
+        words = (
+            "api",
+            "--dir",
+            site.world.cluster.folder,
+            "--listen",
+            f"127.0.0.1:{(port := free_ports(1)[0])}",
+        )
+        second = stack.enter_context(subprocess.Popen([sys.executable, "-m", "synod", *map(str, words)]))
+        stack.callback(second.kill)
+        until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
+        until(lambda: site.browse("shop.example", *BALANCERS) == "ok")
+        orders = site.ca.orders
+        with constantly(lambda: site.browse("shop.example", *BALANCERS)):
+            site.expose("shop.example", "--wait")
+            until(lambda: site.is_redirected("shop.example"))
+    assert site.ca.orders == orders + 1
+    assert [site.ask("shop.example", at=at) for at in BALANCERS] == ["ok", "ok"]
+    location = ask(site.http, "/a?b=c", show="Location", Host="shop.example")
+    assert location == f"https://shop.example:{site.https}/a?b=c"
+    answers = {ask(site.http, CHALLENGE + "to-ken", at=at, Host="shop.example") for at in BALANCERS}
+    assert len(answers) == 1 and answers.pop().startswith("to-ken.")
+    assert ask(site.http, CHALLENGE + "token", Host="other.example") == 404
+    at_plain = ("expose", "web", "--port", site.http, "--host", "a.example", "--https")
+    assert "serve HTTPS at another" in site.world.synod(*at_plain, code=2)
+    assert ask(site.http, CHALLENGE + "<script>", Host="shop.example") == 308
+
+
+def test_a_removed_route_takes_its_redirect_along_and_returns_without_an_order(site):
+    site.expose("shop.example", "--wait")
+    orders = site.ca.orders
+    site.world.synod("expose", "web", "--port", site.https, "--host", "shop.example", "--remove")
+    assert site.routes("shop.example") == []
+    assert "shop.example" not in str(site.world.synod("lb", "acme")["certificates"])
+    site.expose("shop.example", "--wait")
+    assert site.ask("shop.example") == "ok" and site.ca.orders == orders
+
+
+def test_the_order_of_a_killed_process_is_finished_by_the_next(site):
+    orders, cluster = site.ca.orders, site.world.cluster
+    site.expose("killed.example")
+    until(lambda: site.ca.count("http://killed.example"))
+    cluster.kill("api")
+    until(lambda: "api" not in cluster.running())
+    cluster.start_api()
+    until(lambda: site.ask("killed.example") == "ok")
+    assert site.ca.orders == orders + 1
+
+
+def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
+    def answers():
+        return {ask(site.http, CHALLENGE + "token", at=at, Host="lost.example") for at in BALANCERS}
+
+    site.ca.dns("set-servfail", host="lost.example")
+    orders = site.ca.orders
+    assert "Does lost.example point to the balancers" in site.expose("lost.example", "--wait", code=1)
+    until(lambda: "point to the balancers" in site.alarm("lost.example"))
+    assert ask(site.http, Host="lost.example") == "ok"
+    assert {balancer["trouble"] for balancer in site.world.synod("lb", "list")["balancers"]} == {""}
+    site.ca.dns("clear-servfail", host="lost.example")
+    site.expose("lost.example", "--remove")
+    until(lambda: not site.alarm("lost.example") and answers() == {404})
+    site.expose("lost.example", "--wait", code=1)
+    until(lambda: 404 not in answers())
+    assert site.ca.orders == orders + 1
+    site.world.synod("lb", "acme", "--contact", "other@shop.example")
+    site.expose("lost.example", "--wait")
+    until(lambda: not site.alarm("lost.example"))
+
+
+def test_a_supplied_certificate_is_served_until_it_is_replaced(site):
+    port, plain = free_ports(1)[0], ("expose", "web", "--host", "own.example")
+    site.world.secrets.create_secret(Name="own", SecretString=(pem := certificate("own.example")))
+    either = site.ca.trust()
+    either.load_verify_locations(cadata=pem[pem.index("-----BEGIN CERTIFICATE") :])
+    site.world.synod(*plain, "--port", port, "--certificate", "own", "--wait")
+    with constantly(lambda: site.ask("own.example", port=port, trust=either)):
+        site.world.synod(*plain, "--port", port, "--https", "--wait")
+        until(lambda: site.ask("own.example", port=port) == "ok")
+
+
+def test_a_new_service_has_https_and_needs_none_once_it_is_removed(site):
+    route = ("--port", 80, "--expose", site.https, "--host", "new.example", "--https")
+    site.world.ecs.create_cluster(clusterName="empty")  # so it needs no Docker
+    service = ("new", "--cluster-name", "empty")
+    created = site.world.synod("service", "create", *service, "--image", "new", "--count", 0, *route)
+    assert f"https://new.example:{site.https}/" in str(created)
+    until(lambda: site.ask("new.example") == 503)
+    site.world.synod("service", "rm", *service, "--force", "--wait")
+    assert "new.example" not in str(site.world.synod("lb", "acme"))
+
+
+def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
+    def apply(label, *more, ports=("80",), code=0):
+        labels = {"io.synod.https": label} if label else {}
+        service = {"image": "-", "command": SERVER, "ports": ports, "labels": labels}
+        (file := tmp_path / "compose.yaml").write_text(
+            json.dumps({"name": "blog", "services": {"app": service}})
+        )
+        return site.world.synod("apply", file, "--processes", *more, code=code)
+
+    def tasks():
+        return site.world.ecs.list_tasks(serviceName="blog-app")["taskArns"]
+
+    first, second = (f"{name}.example:{site.https}" for name in ("one", "two"))
+    assert "needs one port" in apply(first, ports=(), code=MISUSE)
+    assert "which the balancers need" in apply(first, ports=(f"{site.http}:80",), code=MISUSE)
+    assert "go to default-web" in apply(f"shop.example:{site.https}", code=2)
+    assert first in str(apply(first, "--dry-run")) and site.routes("one.example") == []
+    apply(first)
+    until(lambda: site.ask("one.example") == "ok")
+    running = tasks()
+    assert first not in str(apply(first))
+    site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--https")
+    apply(second)
+    assert [len(site.routes(f"{name}.example")) for name in ("one", "two", "hand")] == [0, 2, 2]
+    site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--remove")
+    apply("")
+    assert site.routes("two.example") == [] and tasks() == running
+    assert site.world.ecs.describe_services(services=["blog-app"])["services"][0]["loadBalancers"] == []
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("expose web --https", "needs a host"),
+        ("expose web --https --host *.shop.example", "wildcard"),
+        ("expose web --https --host a.example --tcp", "leave out --tcp"),
+        ("expose web --https --host a.example --certificate own", "leave out --certificate"),
+        ("lb acme --directory http://ca.example", "https:// URL"),
+        ("lb acme --contact nobody", "email address"),
+        ("lb acme --root /dev/null", "PEM certificate"),
+    ],
+)
+def test_bad_input_is_refused(site, words, why):
+    assert why in site.world.synod(*words.split(), code=1)
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "cause"),
+    [
+        (429, {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many"}, "too many"),
+        (503, None, "does not answer as an ACME CA"),
+        (200, [], "does not answer as an ACME CA"),
+    ],
+)
+def test_a_refusal_names_its_cause_and_the_pause_that_it_asks_for(site, status, body, cause):
+    class Refusing(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(status)
+            self.send_header("Retry-After", "7200")
+            self.send_header(
+                "Content-Length",
+                str(len(content := b"<html>" if body is None else json.dumps(body).encode())),
+            )
+            self.end_headers()
+            self.wfile.write(content)
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(site.ca.root, site.ca.key)
+    with http.server.HTTPServer(("127.0.0.1", 0), Refusing) as server, ThreadPoolExecutor() as pool:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        pool.submit(server.handle_request)
+        settings = AcmeSettings(
+            directory=f"https://127.0.0.1:{server.server_port}/", root=site.ca.root.read_text()
+        )
+        with pytest.raises(OrderFailed, match=cause) as failure:
+            Order(settings, new_key(), "shop.example", new_key()).log_in()
+    assert failure.value.retry_after_s == 7_200
+
+
+def test_a_certificate_is_renewed_and_outlasts_a_failing_ca(site, tmp_path):
+    """Last: it changes the CA of all hosts."""
+
+    def serial():
+        with site.connection("shop.example", trust=unchecked) as connection:
+            return connection.sock.getpeercert(binary_form=True)
+
+    unchecked = ssl._create_unverified_context()
+    site.expose("shop.example", "--wait")
+    lasting, brief = serial(), Pebble(site.world.stack, tmp_path, site.http, lifetime_s=4)
+    with constantly(lambda: site.ask("shop.example", trust=unchecked)):
+        site.world.synod("lb", "acme", "--directory", brief.directory)
+        until(lambda: "CERTIFICATE_VERIFY_FAILED" in site.alarm("shop.example"))
+        assert serial() == lasting
+        site.world.synod("lb", "acme", *brief.options)
+        seen = {lasting}
+        until(lambda: seen.add(serial()) or len(seen) == 3)

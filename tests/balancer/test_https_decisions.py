@@ -1,0 +1,158 @@
+"""When certificates are ordered and forgotten, and when plain requests are redirected."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from itertools import accumulate
+
+import pytest
+
+from api.compose.https import Site, sites_in
+from api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
+from api.elbv2.certifier import Certifier, directory_of
+from balancer.https import with_redirects, without_unissued
+from balancer.wanted import wanted_of
+from cluster import keys
+from cluster.controller import Context
+from cluster.kinds import Kind
+from cluster.network import https
+from cluster.records import Action, BalancerProcess, Condition, Listener, Rule
+from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, host_refusal
+from journal.offers import Delete, Offer, Put
+from tests.cluster.naive import NaiveJournal
+
+HOST, NOW, DAY_S = "shop.example", 1e9, 86_400
+SETTINGS = AcmeSettings()
+ISSUED = Certificate(host=HOST, valid_from=NOW, expires_at=NOW + 90 * DAY_S, obtained_at=NOW)
+FAILED = Certificate(host=HOST, asked=SETTINGS, failures=1, failed_at=NOW)
+
+
+def due_in_s(certificate, now=NOW, settings=SETTINGS, *, is_stored=True):
+    return max(0, https.order_at(certificate, settings, now, is_stored=is_stored) - now)
+
+
+@pytest.mark.parametrize("days", [6, 90])
+def test_renewal_begins_with_a_third_of_the_lifetime_left(days):
+    assert due_in_s(replace(ISSUED, expires_at=NOW + days * DAY_S)) == days * DAY_S * 2 / 3
+
+
+def test_a_wrong_clock_neither_orders_without_end_nor_lets_a_certificate_expire():
+    ahead, behind = NOW + 365 * DAY_S, NOW - 365 * DAY_S
+    assert due_in_s(replace(ISSUED, obtained_at=ahead), ahead) == 30 * DAY_S
+    assert due_in_s(replace(ISSUED, obtained_at=behind), behind) == 60 * DAY_S
+    assert due_in_s(replace(ISSUED, obtained_at=ahead)) == 60 * DAY_S  # it has been corrected
+    assert due_in_s(replace(FAILED, failed_at=ahead)) == 0
+
+
+def test_a_deleted_certificate_and_that_of_another_ca_are_replaced():
+    assert due_in_s(ISSUED, is_stored=False) == 0
+    assert due_in_s(ISSUED, settings=AcmeSettings(directory="https://ca.example")) == 0
+
+
+def test_failures_stay_within_the_limits_of_lets_encrypt():
+    times = [0, *accumulate(due_in_s(replace(FAILED, failures=count)) for count in range(1, 1_200))]
+    assert all(sixth - first > 3_600 for first, sixth in zip(times, times[5:], strict=False))
+    assert times[-1] > 1_100 * DAY_S
+
+
+def test_only_another_ca_ends_the_pause_that_a_ca_has_asked_for():
+    limited, mended = replace(FAILED, retry_after_s=DAY_S), AcmeSettings(contact="ops@shop.example")
+    assert due_in_s(FAILED, settings=mended) == 0
+    assert due_in_s(limited) == due_in_s(limited, settings=mended) == DAY_S
+    assert due_in_s(limited, settings=AcmeSettings(directory="https://ca.example")) == 0
+
+
+@pytest.mark.parametrize(
+    ("header", "seconds"),
+    [("90", 90), ("Mon, 01 Jan 2001 01:00:00 GMT", 3_600), ("9" * 400, RETRY_AFTER_S_MAX), ("soon", 0)],
+    ids=["seconds", "date", "huge", "nonsense"],
+)
+def test_retry_after_is_read_by_the_cas_own_clock(header, seconds):
+    assert retry_after_s(header, "Mon, 01 Jan 2001 00:00:00 GMT") == seconds
+
+
+def test_tests_have_no_ca_by_default():
+    assert directory_of(SETTINGS) == ""
+
+
+@pytest.mark.parametrize(
+    "host", ["*.a.example", "192.0.2.1", "2001:db8::1", "account", "a..b", "a.b\n", "é.fr"]
+)
+def test_only_a_domain_name_gets_a_certificate(host):
+    assert host_refusal(host) and not host_refusal("xn--9ca.a-1.example")
+
+
+def test_a_label_names_hosts_and_ports():
+    assert sites_in("A.example, b.example:8443=80") == [
+        Site("a.example", 443, None),
+        Site("b.example", 8443, 80),
+    ]
+    for label in ("true", "a.example:0", "https://a.example", "*.example"):
+        with pytest.raises(ValueError, match=r"io\.synod\.https"):
+            sites_in(label)
+
+
+@pytest.fixture
+def journal():
+    conditions = (Condition(field="host-header", values=(HOST,)),)
+    rule = Rule(id="r", priority=1, conditions=conditions, actions=(Action(type="fixed-response"),))
+    plain = Listener(id="plain", balancer="synod", rules=(rule,))
+    secure = replace(plain, id="secure", protocol="HTTPS", port=443, certificates=(SECRETS + HOST,))
+    journal = NaiveJournal()
+    for listener in (plain, secure):
+        put(journal, keys.listener(listener.id), listener)
+    put(journal, Kind.CERTIFICATE.key(HOST), ISSUED)
+    return journal
+
+
+def put(journal, key, record):
+    journal.offer(Offer((Put(key, record.pack()),)))
+
+
+def reconciled(journal, now=NOW):
+    for offer in (
+        Certifier(None).reconcile(Context(journal.state(), now, random.Random(0)), ("hosts",)).offers
+    ):
+        journal.offer(offer)
+    return journal.state()
+
+
+def test_nothing_is_redirected_until_every_balancer_has_the_certificate(journal):
+    def plain_action():
+        return with_redirects(wanted_of(reconciled(journal))).listeners[0].rules[0].actions[0].type
+
+    put(journal, keys.balancer_process("quick"), BalancerProcess(secures=(HOST,)))
+    put(journal, keys.balancer_process("slow"), BalancerProcess(secures=()))
+    assert plain_action() == "fixed-response"
+    put(journal, keys.balancer_process("slow"), BalancerProcess(secures=(HOST,)))
+    assert plain_action() == "redirect"
+    journal.offer(Offer((Delete(keys.listener("secure")),)))
+    assert not https.certificate_of(reconciled(journal), HOST).record.redirects
+
+
+def test_an_order_waits_only_for_balancers_that_may_yet_answer(journal):
+    taken = BalancerProcess(answers=(), troubles=("port 80 is not served: Address already in use",))
+    put(journal, keys.balancer_process("old"), BalancerProcess())
+    put(journal, keys.balancer_process("taken"), taken)
+    silent = https.silent_balancers(journal.state(), ISSUED)
+    assert "earlier release" in silent["old"] and "already in use" in silent["taken"]
+    assert not https.awaits_balancers(journal.state(), ISSUED)
+    assert https.is_stuck(journal.state(), replace(ISSUED, cause="port 80 is taken"), NOW)
+    put(journal, keys.balancer_process("slow"), BalancerProcess(answers=()))
+    assert https.awaits_balancers(journal.state(), ISSUED)
+    assert not https.is_stuck(journal.state(), replace(ISSUED, cause="port 80 is taken"), NOW)
+
+
+def test_a_port_opens_with_its_first_certificate_and_does_not_close_for_a_lost_record(journal):
+    journal.offer(Offer((Delete(Kind.CERTIFICATE.key(HOST)),)))
+    wanted = wanted_of(journal.state())
+    assert [listener.port for listener in without_unissued(wanted, lambda _name: False).listeners] == [80]
+    assert without_unissued(wanted, lambda _name: True) == wanted
+
+
+def test_a_certificate_without_a_route_is_erased_when_it_has_expired(journal):
+    assert https.certificate_of(reconciled(journal, ISSUED.expires_at), HOST)
+    journal.offer(Offer((Delete(keys.listener("secure")),)))
+    assert https.certificate_of(reconciled(journal), HOST)
+    assert not https.certificate_of(reconciled(journal, ISSUED.expires_at), HOST)
