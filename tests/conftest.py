@@ -122,9 +122,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 os.environ["SYNOD_DETECT"] = (
     "no"  # `synod up` leaves the machine's Docker and HAProxy alone, unless a test asks
 )
-os.environ["SYNOD_ACME_DIRECTORY"] = (
-    ""  # no CA by default: a test that forgets pebble must not reach a real one
-)
+# No CA by default: a test that forgets pebble must not reach a real one.
+os.environ["SYNOD_ACME_DIRECTORY"] = ""
 
 
 @pytest.fixture(autouse=True)

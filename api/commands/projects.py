@@ -99,8 +99,11 @@ async def apply_compose(
 
 async def roll_back_project(session: Session, *, cluster: str, name: str, dry_run: bool = False) -> Json:
     """Apply a project's earlier release, with its images and files. Returns as ``apply_project``."""
-    await list_projects(session, cluster=cluster, name=name)
     state = (await session.feed()).state
+    record = projects_of(state, cluster).get(name)
+    if not dry_run and not (record and record.record.earlier):
+        await session.permissions.require("ecs:UpdateService", f"service/{cluster}/{name}-*", cluster)
+    await list_projects(session, cluster=cluster, name=name)
     try:
         spec, releases = earlier_spec(state, cluster, _find(session, state, cluster, name))
     except PlanInvalid as error:

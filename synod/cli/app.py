@@ -36,7 +36,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "framework": ("framework", "List and tear down Mesos frameworks."),
         "cron": ("cron", "Run tasks and jobs on a schedule."),
         "service": ("service", "Create, update, scale and roll back services."),
-        "project": ("project", "List Compose projects, and take them down."),
+        "project": ("project", "List, roll back and take down Compose projects."),
         "expose": ("expose", "Put a service behind the load balancers."),
         "lb": ("expose", "List routes and load balancers."),
         "instance": ("instance", "List, drain and remove container instances."),
