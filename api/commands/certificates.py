@@ -67,8 +67,6 @@ def _check_root(pem: str) -> None:
 
 def _changed(state: ClusterState, changes: dict[str, Any]) -> Offer:
     before = https.settings_of(state)
-    if "directory" in changes and directory_of(replace(before, **changes)) == directory_of(before):
-        changes = changes | {"directory": before.directory}  # the same CA: its certificates stay
     is_same_ca = changes.get("directory", before.directory) == before.directory
     settings = replace(before if is_same_ca else replace(before, root=""), **changes)
     if why := settings.problem():

@@ -44,6 +44,7 @@ from cluster.network.https import (
     hosts_of,
     is_served_everywhere,
     is_stuck,
+    secured_routes,
     secured_rules,
     serving_balancers,
     settings_of,
@@ -252,7 +253,9 @@ def _is_stopped_first(state: ClusterState, view: ServiceView) -> bool:
 
 def in_place(before: Service, new: Service) -> Service:
     """The present tasks join the group, and are judged there once they have passed its check."""
-    return replace(new, deployments=before.deployments)
+    added = [entry for entry in new.load_balancers if entry not in before.load_balancers]
+    fallbacks = (replace(it, load_balancers=(*it.load_balancers, *added)) for it in before.deployments[1:])
+    return replace(new, deployments=(*before.deployments[:1], *fallbacks))
 
 
 def _group_for(state: ClusterState, view: ServiceView, container: str, port: int, wish: Exposure) -> str:
@@ -361,6 +364,7 @@ def _without_plain_twin(call: Call, listener: Listener, rule: Rule) -> list[Muta
     if any(one.conditions == rule.conditions for other in secured_at for _, one in secured_rules(other)):
         return []  # it is redirected to another port now
     twins = [one for one in plain.rules if (one.conditions, one.actions) == (rule.conditions, rule.actions)]
+    twins = [one for one in twins if all(tag in one.tags for tag in rule.tags if tag.key == PROJECT_TAG)]
     return [without_rules(plain, twins)] if twins and plain.balancer in SHARED else []
 
 
@@ -500,7 +504,7 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
     if wish.port == settings_of(state).http_port:
         raise invalid(f"port {wish.port} is for the CA's challenges and the redirect: serve HTTPS at another")
     for name, process in serving_balancers(state).items():
-        if process.answers is None:
+        if process.answers is None and wish.domain not in dict(secured_routes(state)):
             raise Failed(f"balancer {name} is of an earlier release, and cannot answer a CA", "Upgrade it.")
     claim = Rule(id="", priority=0, conditions=wish.conditions)
     for listener in (at.record for at in state.listeners.values()):
@@ -529,7 +533,9 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         listener = replace(listener, alpn_policy="HTTP2Preferred")
     forward = (Action(forward=(ForwardTo(group=group),)),)
     rule, tags = _rule(listener, wish), (Tag(key=PROJECT_TAG, value=wish.project),) * bool(wish.project)
-    if rule is not None and rule.actions != forward:
+    if rule is not None and rule.actions == forward:
+        tags = ()  # a project does not take over a route that it finds, so it never removes one
+    elif rule is not None:
         if not (_is_abandoned(call, rule) or (tags and tags[0] in rule.tags)):
             taken = ", ".join(groups_of(rule)) or "another action"
             raise invalid(

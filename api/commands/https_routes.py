@@ -55,6 +55,7 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
     """Make, move and remove a project's routes; return what that changes."""
     call, wishes, steps = await session.context(), _wishes(cluster, spec), []
     before = dict(_routes_of(call.state, f"{cluster}/{spec.name}"))
+    served = dict(_routes_of(call.state))
     for place, (member, wish) in wishes.items():
         name = service_name(spec.name, member.name)
         if dry_run:
@@ -62,7 +63,7 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
         else:
             view = await permitted_service(session, cluster, name, "UpdateService")
             group = await expose.expose(session, call, view, wish)
-        if before.get(place) != group:
+        if served.get(place) != group:
             steps.append(_step(place, UPDATE if place in before else CREATE))
     idle = {service_name(spec.name, name) for name in spec.inactive} | {*spec.inactive}
     idle -= {service_name(spec.name, member.name) for member in spec.members}
@@ -122,14 +123,12 @@ def _group(
     return expose.group_name(cluster, service_name(spec.name, member.name), team, *fitting[0], wish)
 
 
-def _routes_of(state: ClusterState, project: str) -> Iterator[tuple[Place, str]]:
-    """Yield the routes that have a project's tag, with their groups."""
+def _routes_of(state: ClusterState, project: str = "") -> Iterator[tuple[Place, str]]:
+    """Yield the routes that have a project's tag, or else all, with their groups."""
     for listener in (at.record for at in state.listeners.values()):
         for host, rule in secured_rules(listener):
-            if (
-                Tag(key=PROJECT_TAG, value=project) in rule.tags
-                and len(groups := expose.groups_of(rule)) == 1
-            ):
+            is_meant = not project or Tag(key=PROJECT_TAG, value=project) in rule.tags
+            if is_meant and len(groups := expose.groups_of(rule)) == 1:
                 yield (host, listener.port), groups[0]
 
 

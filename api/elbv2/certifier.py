@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
+from math import inf
 from typing import TYPE_CHECKING
 
 import trio
@@ -83,9 +84,11 @@ class Certifier(Calling):
         state, now = context.state, context.now
         wanted, settings = https.wanted_hosts(state), https.settings_of(state)
         offers, seen = built_in.forget_others(state, ALARMS, (ALARMS + host for host in wanted)), {}
+        wakes: list[float] = []
         for host in sorted(wanted):
             if at := https.certificate_of(state, host):
-                cause = at.record.cause and f"{host} gets no new certificate: {at.record.cause}"
+                cause, late_at = https.trouble(at.record, now)
+                wakes.append(late_at)
                 offers += built_in.report(state, ALARMS + host, cause, now)
                 if not at.record.redirects and https.is_served_everywhere(state, host):
                     offers.append(_redirect(at, True))
@@ -105,7 +108,8 @@ class Certifier(Calling):
         unused = _unused(state, settings, now)
         offers += (_erasure(at) for at, until in unused if until <= now)
         offers += (_redirect(at, False) for at, until in unused if until > now and at.record.redirects)
-        return Result(offers, wake_at=min((until for _, until in unused if until > now), default=None))
+        wakes += (until for _, until in unused)
+        return Result(offers, wake_at=min((at for at in wakes if now < at < inf), default=None))
 
     async def shell(self, surroundings: Surroundings) -> None:
         warn = partial(surroundings.log.warning, "certificate.delayed")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from math import inf
 
 from cluster.kinds import Kind, digest
 from cluster.network.targets import balanced_services
@@ -21,6 +22,8 @@ RETRY_S = (120.0, 3_600.0)
 HOURLY_FAILURES_MAX = 48
 DAY_S = 86_400.0
 """The pause after that many: Let's Encrypt suspends a host that keeps failing more than once a day."""
+LATE_S = 3_600.0
+"""After a renewal is due, whatever keeps it from being tried."""
 CLOCK_SLACK_S = 300.0
 """A recorded time that is further in the future was read from a wrong clock, and delays nothing."""
 
@@ -92,6 +95,13 @@ def renewal_at(certificate: Certificate, now: float) -> float:
     if certificate.obtained_at > now + CLOCK_SLACK_S:
         return by_dates
     return min(max(by_dates, certificate.obtained_at + third_s), certificate.obtained_at + 2 * third_s)
+
+
+def trouble(certificate: Certificate, now: float) -> tuple[str, float]:
+    """Return why a host's alarm is raised, or ""; and when to ask again though nothing has changed."""
+    late_at = renewal_at(certificate, now) + LATE_S if certificate.expires_at else inf
+    why = certificate.cause or ("its renewal is overdue: see the API's log" if now >= late_at else "")
+    return why and f"{certificate.host} gets no new certificate: {why}", late_at if now < late_at else inf
 
 
 def retry_at(certificate: Certificate, settings: AcmeSettings, now: float) -> float:

@@ -40,6 +40,7 @@ from synod.local.state import (
     NotReady,
     PortInUse,
     State,
+    inherited_environment,
     require_free,
     require_port,
 )
@@ -483,7 +484,7 @@ class LocalCluster(ClusterPlan):
         # The child runs this very source tree, wherever it is started from.
         source = str(Path(__file__).resolve().parents[2])
         inherited = os.environ.get("PYTHONPATH")
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("SYNOD_")}
+        environment = inherited_environment()
         environment["PYTHONPATH"] = f"{source}{os.pathsep}{inherited}" if inherited else source
         environment[logfile.PATH_VARIABLE] = str(self.log(name))
         environment[logfile.SIZE_VARIABLE] = os.environ.get(logfile.SIZE_VARIABLE, "")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import json
+import os
 import socket
 from collections import deque
 from collections.abc import Iterator
@@ -312,3 +313,12 @@ def free_ports(count: int) -> list[int]:
             _given.append(first)
             return ports
     raise LocalClusterError("no free ports found on this machine; choose some with --base-port")
+
+
+def inherited_environment() -> dict[str, str]:
+    """Return the variables for a cluster's programs: without this command's options, but with its CA."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("SYNOD_") or name == "SYNOD_ACME_DIRECTORY"
+    }

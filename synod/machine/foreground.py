@@ -17,6 +17,7 @@ from contextlib import suppress
 from math import inf
 
 from synod.local.processes import Children, ProcessRef, last_lines, stop_all
+from synod.local.state import inherited_environment
 from synod.machine.folder import MachineFolder, replace_file
 from synod.machine.managers import RESTARTS_MAX, TEND, TEND_S
 from synod.machine.plan import PROBE_PORTS
@@ -124,7 +125,7 @@ class Foreground:
 
     def _spawn(self, program: str) -> None:
         command = json.loads((self._run / f"{program}.command").read_text())
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
+        environment = inherited_environment()
         environment["SYNOD_ENDPOINTS"] = ",".join(self._folder.endpoints())
         environment["SYNOD_MACHINE_DIR"] = str(self._folder.path)
         self._started_at[program] = time.monotonic()

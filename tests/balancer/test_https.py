@@ -235,6 +235,7 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
     running = tasks()
     assert first not in str(apply(first))
     site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--https")
+    assert "hand.example" not in str(apply(f"{first} hand.example:{site.https}"))
     apply(second)
     assert [len(site.routes(f"{name}.example")) for name in ("one", "two", "hand")] == [0, 2, 2]
     site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--remove")

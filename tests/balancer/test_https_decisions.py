@@ -156,3 +156,9 @@ def test_a_certificate_without_a_route_is_erased_when_it_has_expired(journal):
     journal.offer(Offer((Delete(keys.listener("secure")),)))
     assert https.certificate_of(reconciled(journal), HOST)
     assert not https.certificate_of(reconciled(journal, ISSUED.expires_at), HOST)
+
+
+def test_a_renewal_that_is_not_even_tried_raises_the_alarm():
+    certificate = Certificate(host="shop.example", valid_from=0, obtained_at=0, expires_at=90_000)
+    why, late_at = https.trouble(certificate, 60_000)
+    assert not why and "overdue" in https.trouble(certificate, late_at)[0] and late_at < 90_000
