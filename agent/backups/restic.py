@@ -18,6 +18,7 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO, Any
 from urllib.parse import quote
 
@@ -31,6 +32,8 @@ INSTALL = "sudo apt-get install restic"
 STALL_S = 120.0
 """How long restic may neither take nor give a byte."""
 LOCKED_PAUSE_S = 5.0
+IN_MEMORY = "/dev/shm"
+"""For files without a name. Portable builds of Python cannot make them without a file system."""
 OUTPUT_BYTES_MAX = 64 * 1024 * 1024
 ERROR_CHARACTERS_MAX = 400
 ARCHIVE, DUMP = "volume.tar", "dump"
@@ -197,9 +200,8 @@ class Restic:
         if (program := shutil.which("restic")) is None:
             raise VolumeError(f"restic is not installed on {os.uname().nodename}: {INSTALL}")
         with ExitStack() as files:
-            errors, key = (
-                files.enter_context(os.fdopen(os.memfd_create("restic"), "r+b", 0)) for _ in range(2)
-            )
+            memory = IN_MEMORY if os.access(IN_MEMORY, os.W_OK) else None
+            errors, key = (files.enter_context(TemporaryFile("r+b", 0, dir=memory)) for _ in range(2))
             key.write(self.variables.get(GOOGLE_KEY, "").encode())
             reading, writing = os.pipe()
             source, sink = files.enter_context(os.fdopen(reading, "rb")), trio.lowlevel.FdStream(writing)

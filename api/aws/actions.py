@@ -33,7 +33,7 @@ WITHOUT_OPERATION = {
     "ssm": "GetManifest ListInstanceAssociations UpdateInstanceAssociationStatus UpdateInstanceInformation",
     "sts": "GetServiceBearerToken SetContext SetSourceIdentity TagSession",
     "synod": """ChargeTeam CreatePool DeletePool DeleteQuota DescribeJournal DescribePool ListPools PutQuota
-        RegisterAddress ReleaseFromPool Reset ScalePool""",
+        ListBackups ManageBackups RegisterAddress ReleaseFromPool Reset ScalePool""",
 }
 """The services that are served, with the actions that botocore lacks: Synod's own, and AWS's usual ones."""
 _MODELS = {"elasticloadbalancing": ("elb", "elbv2"), "synod": ()}

@@ -182,6 +182,9 @@ def test_every_message_of_the_scheduler_has_its_name_or_is_known_to_have_none():
         (said.alarms_ignored, ["d", "a"], None),
         (said.no_alarm, ["a"], None),
         (said.baking, ["d", 1], None),
+        (said.newer_images, [{"app": "sha256:0"}], None),
+        (said.taken_over, ["i"], None),
+        (said.of_deployment, ["d", "runs job j first"], None),
     ]
     functions = filter(inspect.isfunction, vars(said).values())
     messages = {say for say in functions if "service" in inspect.signature(say).parameters}
