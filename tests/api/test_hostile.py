@@ -120,6 +120,7 @@ GOOD: dict[str, dict[str, Any]] = {
         "value": "enabled",
         "key": "web",
         "settings": [{"name": "containerInsights", "value": "disabled"}],
+        "serviceDeploymentArn": arn("ecs", f"service-deployment/{CLUSTER}/web/1"),
         "serviceDeploymentArns": arn("ecs", f"service-deployment/{CLUSTER}/web/1"),
         "serviceRevisionArns": arn("ecs", f"service-revision/{CLUSTER}/web/1"),
         "force": True,
@@ -168,7 +169,10 @@ ATTRIBUTES = {
     "ModifyTargetGroupAttributes": "stickiness.enabled",
 }
 REFUSED = {
-    "ecs": {"SubmitContainerStateChange", "SubmitTaskStateChange", "UpdateContainerAgent", "DeleteCluster"},
+    "ecs": {
+        *("SubmitContainerStateChange", "SubmitTaskStateChange", "UpdateContainerAgent", "DeleteCluster"),
+        "ContinueServiceDeployment",
+    },
     "elbv2": {"AddListenerCertificates", "RemoveListenerCertificates"},
     "logs": {"PutLogEvents"},
     "secretsmanager": {"RotateSecret"},

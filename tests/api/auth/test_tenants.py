@@ -34,7 +34,8 @@ ECS_FOR_TENANTS = r"""
     | ListAttributes | ListAccountSettings | DescribeCapacityProviders | .*TaskDefinition.*
     | ContinueServiceDeployment
 """
-ROUTES_NOT_FOR_TENANTS = r".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?)"
+OF_BACKUPS = "BackUpVolume|(List|Stop)Backups|WaitBackup|FindSnapshots|RestoreVolume"
+ROUTES_NOT_FOR_TENANTS = rf".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?|{OF_BACKUPS})"
 
 
 @dataclass

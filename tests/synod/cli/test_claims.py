@@ -274,7 +274,8 @@ def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pyte
 
     def run(line: str, options: str = "") -> Done:
         words, depth = shlex.split(line.format(**places)), len(command_of(line)[0])
-        return synod(*words[:depth], *options.format(**places).split(), *words[depth:])
+        typed = "a password" if words[:2] == ["secret", "login"] else ""
+        return synod(*words[:depth], *options.format(**places).split(), *words[depth:], stdin=typed)
 
     return run
 
