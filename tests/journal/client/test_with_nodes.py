@@ -88,7 +88,9 @@ async def test_the_leader_is_killed_again_and_again(autojump_clock: object) -> N
         finished = trio.Event()
 
         async def writer(journal: Journal, number: int) -> None:
-            for i in range(200):
+            for i in range(2_000):
+                if i >= 200 and unknown:  # whether a kill leaves an offer in doubt is chance
+                    break
                 key = b"%d/%d" % (number, i)
                 try:
                     accepted[key] = await journal.put(key, b"v", timeout_s=[0.5, 20.0][number % 2])
