@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Set
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -55,9 +56,12 @@ class Volumes(Feature):
 
         async def report() -> None:
             nonlocal changed
+            again_s = inf
             while True:
-                await changed.wait()
-                changed = trio.Event()
+                with trio.move_on_after(again_s):
+                    await changed.wait()
+                # The engine announces an end before its list shows it: look again, ever more rarely.
+                again_s, changed = RETRY_S if changed.is_set() else 2 * again_s, trio.Event()
                 try:
                     if (containers := await compose_containers(engine)) != self._keeper.of_compose:
                         self._keeper.of_compose = containers
