@@ -139,7 +139,7 @@ class Kind(StrEnum):
     PREPARATION = "preparation", Declaration(
         "cluster/<cluster>/prepare/<instance>/<service>", "records.preparations.Preparation",
         "a machine is to get what the service's next task needs", scheduler="put delete",
-        agent_reads="cluster/*/prepare/{self}/**")
+        agent_reads="cluster/*/prepare/**")
     PREPARED = "prepared", Declaration(
         "cluster/<cluster>/prepared/<instance>/<service>", "records.preparations.Prepared",
         "how far it is with that", scheduler="delete", agent="put")
