@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import errno
+import os
 import random
 import socket
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from agent.decide.admission import Port
 from cluster.records import Protocol
 
 PICK_TRIES = 20
+CLAIMS_MAX = 128
 EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
+RESERVED = EPHEMERAL.with_name("ip_local_reserved_ports")
 EPHEMERAL_DEFAULT = 32_768, 60_999
 
 _picked: deque[int] = deque(maxlen=512)
 """The latest ports that were given away: their tasks may not have bound them yet."""
+_claims: deque[int] = deque()
+"""For the latest of those, the open sockets that keep other agents of this machine from picking them."""
 
 
 def busy_ports(ports: Iterable[Port]) -> frozenset[Port]:
@@ -41,14 +46,43 @@ def is_free(port: Port) -> bool:
 def pick_port(protocol: Protocol, taken: Iterable[int] = ()) -> int:
     """Return a port that nobody holds at present, other than ``taken``. Raises ``OSError``."""
     avoided = {*taken, *_picked}
+    for number in _candidates(protocol):
+        if number not in avoided and is_free((protocol, number)) and _claim(protocol, number):
+            _picked.append(number)
+            return number
+    raise OSError(errno.EADDRINUSE, f"no free {protocol} port was found in {2 * PICK_TRIES} tries")
+
+
+def _candidates(protocol: Protocol) -> Iterator[int]:
+    """Yield first the ports that the kernel gives out last: a task may take seconds to bind its own.
+
+    Linux gives outgoing TCP connections those with the parity of the range's first, and servers that ask for
+    any port (with SO_REUSEADDR) the others, from the lower half.
+    """
+    low, high = _ephemeral()
+    of_servers, reserved = range(low + 1, high + 1, 2), _reserved()
+    quiet = of_servers[len(of_servers) // 2 :]
+    for number in random.sample(quiet, min(len(quiet), PICK_TRIES)):
+        if not any(number in span for span in reserved):
+            yield number
     for _ in range(PICK_TRIES):
         with _socket(socket.AF_INET, protocol) as probe:
             probe.bind(("0.0.0.0", 0))
             number = int(probe.getsockname()[1])
-        if number not in avoided and is_free((protocol, number)):
-            _picked.append(number)
-            return number
-    raise OSError(errno.EADDRINUSE, f"no free {protocol} port was found in {PICK_TRIES} tries")
+        yield number
+
+
+def _claim(protocol: Protocol, number: int) -> bool:
+    """Say whether no other agent has just picked a port. Abstract names belong to a network, as ports do."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as claim:
+        try:
+            claim.bind(f"\0synod-port-{protocol}-{number}")
+        except OSError as error:
+            return error.errno != errno.EADDRINUSE
+        _claims.append(claim.detach())
+    if len(_claims) > CLAIMS_MAX:
+        os.close(_claims.popleft())
+    return True
 
 
 def pick_range(protocol: Protocol, count: int, taken: Iterable[int] = ()) -> tuple[int, int]:
@@ -76,6 +110,15 @@ def _ephemeral() -> tuple[int, int]:
         return int(low), int(high)
     except (OSError, ValueError):
         return EPHEMERAL_DEFAULT
+
+
+def _reserved() -> list[range]:
+    """Return the ports that the machine's administrator has taken out of that range."""
+    try:
+        spans = (text.split("-") for text in RESERVED.read_text().strip().split(",") if text)
+        return [range(int(span[0]), int(span[-1]) + 1) for span in spans]
+    except (OSError, ValueError):
+        return []
 
 
 def _socket(family: socket.AddressFamily, protocol: Protocol) -> socket.socket:

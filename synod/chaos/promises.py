@@ -74,7 +74,7 @@ def check_history(commits: Sequence[Commit], outages: Sequence[Outage] = ()) -> 
         if not reason:
             raise Broken(f"task {view.id} stopped without a reason")
         if not reason.startswith(REASONS) and view.id not in moves.moved and not is_casualty(view, outages):
-            raise Broken(f"task {view.id} was stopped by a fault: {reason}")
+            raise Broken(f"task {view.id} was stopped by a fault: {reason} ({view.task.group}, {status})")
     return len(moves.moved)
 
 

@@ -379,6 +379,24 @@ def test_a_port_that_somebody_holds_is_seen() -> None:
     assert ports.pick_port(Protocol.TCP) != ports.pick_port(Protocol.TCP, [])
 
 
+def test_a_port_that_its_task_has_not_bound_yet_goes_to_nobody_else() -> None:
+    picked = {ports.pick_port(Protocol.TCP) for _ in range(100)}
+    script = "from agent.net.ports import *; print(*(pick_port(Protocol.TCP) for _ in range(1000)))"
+    of_other_agent = subprocess.check_output([sys.executable, "-c", script]).split()
+    assert not picked & set(map(int, of_other_agent))
+    for _ in range(1000):
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            assert server.getsockname()[1] not in picked
+
+
+def test_no_port_is_picked_that_the_machine_reserves(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(ports, "_ephemeral", lambda: (100, 119))
+    monkeypatch.setattr(ports, "is_free", lambda _port: True)
+    monkeypatch.setattr(ports, "RESERVED", tmp_path / "reserved")
+    ports.RESERVED.write_text("111,115-119\n")
+    assert ports.pick_port(Protocol.TCP) == 113 and ports.pick_port(Protocol.TCP) > 119
+
+
 # -- logs ---------------------------------------------------------------------------------------
 
 
