@@ -171,7 +171,7 @@ def dockerd(inside: Sequence[str] = (), bridge: str = "", options: Sequence[str]
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def image_tar() -> bytes:
+def image_tar(**files: bytes) -> bytes:
     """Return the files of the image: busybox under all its names, and a place to write."""
     names = subprocess.run([BUSYBOX, "--list"], capture_output=True, text=True, check=True).stdout.split()
     packed = io.BytesIO()
@@ -183,6 +183,8 @@ def image_tar() -> bytes:
         _add(tar, "bin/busybox", BUSYBOX.read_bytes(), 0o755)
         _add(tar, "etc/passwd", b"root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n", 0o644)
         _add(tar, "etc/group", b"root:x:0:\nnogroup:x:65534:\n", 0o644)
+        for name, content in files.items():
+            _add(tar, name, content, 0o644)
         for name in names:
             if name != "busybox":
                 link = tarfile.TarInfo(f"bin/{name}")

@@ -35,10 +35,10 @@ class Registry:
         """A manifest was asked for."""
         self.port = 0
 
-    def push(self, version: str = "", volumes: tuple[str, ...] = ()) -> str:
+    def push(self, version: str = "", volumes: tuple[str, ...] = (), tar: bytes = b"") -> str:
         """Move every tag to another image; return its digest."""
-        tar = image_tar()
-        layer = gzip.compress(tar, mtime=0)
+        tar = tar or image_tar()
+        layer = gzip.compress(tar, compresslevel=1, mtime=0)
         config = json.dumps(
             {
                 "architecture": "amd64",

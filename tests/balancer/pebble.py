@@ -16,18 +16,18 @@ from tests.support.waiting import until
 
 
 class Pebble:
-    """``http_port``: where it sends its challenges."""
+    """``http_port``: where it sends its challenges. ``host``: its own address."""
 
-    def __init__(self, stack: ExitStack, folder, http_port, lifetime_s=90 * 86_400):
+    def __init__(self, stack: ExitStack, folder, http_port, lifetime_s=90 * 86_400, host="127.0.0.1"):
         self._stack, self._log = stack, folder / "pebble.out"
         self.root, self.key = folder / "root.pem", folder / "key.pem"
         port, self._management, dns, self._dns_management = free_ports(4)
-        self.directory = f"https://127.0.0.1:{port}/dir"
+        self.directory = f"https://{host}:{port}/dir"
         words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble"
-        files = ("-addext", "subjectAltName=IP:127.0.0.1", "-keyout", self.key, "-out", self.root)
+        files = ("-addext", f"subjectAltName=IP:127.0.0.1,IP:{host}", "-keyout", self.key, "-out", self.root)
         subprocess.run(["openssl", *words.split(), *files], capture_output=True, check=True)
         config = {
-            "listenAddress": f"127.0.0.1:{port}",
+            "listenAddress": f"{host}:{port}",
             "managementListenAddress": f"127.0.0.1:{self._management}",
             "certificate": str(self.root),
             "privateKey": str(self.key),
@@ -41,7 +41,7 @@ class Pebble:
         )
         self._start("pebble", "-config", folder / "pebble.json", "-dnsserver", f"127.0.0.1:{dns}")
         for opened in (port, self._management, dns, self._dns_management):
-            address = ("127.0.0.1", opened)
+            address = (host if opened == port else "127.0.0.1", opened)
             until(lambda at=address: socket.create_connection(at).close() is None, ignoring=(OSError,))
 
     def _start(self, *words):

@@ -1,4 +1,4 @@
-"""Five projects, each under Docker Compose and under Synod, on one private engine: both must do the same.
+"""Projects, each under Docker Compose and under Synod, on one private engine: both must do the same.
 
 Containers report to files in ``out``, beside their Compose file.
 """
@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import httpx
@@ -20,7 +20,8 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.conformance.clients import program
-from tests.dockerd import Dockerd, dockerd
+from tests.dockerd import Dockerd, dockerd, image_tar
+from tests.registry import registry
 from tests.support.agent.images import derived_image
 from tests.support.waiting import until
 from tests.volumes.world import local_cluster
@@ -36,9 +37,9 @@ class Project:
     is_synod: bool
     environment: dict[str, str]
 
-    def up(self, release: int = 1, **variables: object) -> None:
+    def up(self, release: int = 1, *options: str, **variables: object) -> None:
         self.environment |= {name: str(it) for name, it in {"RELEASE": release, **variables}.items()}
-        self._run(*(["apply"] if self.is_synod else ["up", "--detach", "--pull", "never"]))
+        self._run(*(["apply", *options] if self.is_synod else ["up", "--detach"]))
 
     def down(self) -> None:
         self._run(*(["project", "down", self.folder.name] if self.is_synod else ["down", "--volumes"]))
@@ -148,6 +149,29 @@ def test_options(project: Project):
         socket.create_connection(("127.0.0.2", private)).close()
     project.down()
     project.expect({**reports, "stopped": "USR1"})
+
+
+def test_releases(project: Project):
+    """A mistyped tag restarts nothing, and a moved one is followed only where the file asks for that."""
+    (project.folder / "key").touch(0o600)
+    with registry() as images:
+        plain = images.image("plain")
+        project.up(1, "--wait", PLAIN=plain, ALWAYS=images.image("always"))
+        with pytest.raises(subprocess.CalledProcessError):
+            project.up(1, "--wait", PLAIN=images.image("absent"))
+        project.up(1, "--wait", PLAIN=plain)
+        images.push(tar=image_tar(version=b"new"))
+        project.up(2)
+        project.expect({"plain": "1-old-600 2-old-600", "always": "1-old-600 2-new-600"})
+
+
+def test_takeover(project: Project):
+    """Compose starts it. Whichever makes the next release, that has all the data."""
+    compose = replace(project, is_synod=False)
+    compose.up()
+    project.expect({"named": "1", "anonymous": "1"})
+    until(lambda: project.up(2, "--take-over") is None, ignoring=(subprocess.CalledProcessError,))
+    project.expect({"named": "1 2", "anonymous": "1 2"})
 
 
 def answers(address: str, port: int) -> bool:

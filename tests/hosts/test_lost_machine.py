@@ -34,10 +34,7 @@ def test_the_right_result_is_fetched(site):
     m2.said(m2.start(join := manual("synod join", it=site.token)))
     m3.ok(join)
     m2.ok("synod status --wait && synod quota set lab")
-    key = m2.ok(f"synod user create ann --team lab --endpoint-url https://{m2.address}:8400").out
-    authority = re.search(r"AWS_CA_BUNDLE=(\S+)", key)[1]
-    laptop.ok("cat > /run/ca.pem", m2.ok(f"cat {authority}").out)
-    laptop.ok("cat > /run/key", key.replace(authority, "/run/ca.pem"))
+    laptop.sign_in(m2, "ann --team lab")
     laptop.ok("mkdir -p /var/lib/project/data")
     for name, text in FILES.items():
         laptop.ok(f"cat > /var/lib/project/{name} && chmod +x /var/lib/project/{name}", text)

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
+from agent.supervision.isolation import CLONE_NEWNET, call_libc
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Done
 
@@ -58,7 +62,7 @@ class Host:
         self._started: list[subprocess.Popen[bytes]] = []
         spaces = ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
         self._init = _booted(["unshare", *spaces, "sh", "-c", BOOT, "boot", self.name], self.folder)
-        pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
+        self._pid = pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
         self._enter = ["nsenter", "-n", "-m", "-u", "-p", "-t", str(pid), "sh", "-c"]
         switch.plug(number, pid)
         self.ok(f"ip address add {self.address}/24 dev eth0 && ip link set eth0 up")
@@ -71,6 +75,19 @@ class Host:
     @property
     def machine_name(self) -> str:
         return str(json.loads((self.data / "machine.json").read_text())["name"])
+
+    @contextmanager
+    def network(self) -> Iterator[None]:
+        """Move this thread, and the threads and programs that it starts, into the machine's network."""
+        with (
+            Path("/proc/thread-self/ns/net").open() as own,
+            Path(f"/proc/{self._pid}/ns/net").open() as other,
+        ):
+            call_libc("setns", other.fileno(), CLONE_NEWNET)
+            try:
+                yield
+            finally:
+                call_libc("setns", own.fileno(), CLONE_NEWNET)
 
     def run(self, line: str, stdin: str = "") -> Done:
         command = [*self._enter, line]
@@ -87,6 +104,13 @@ class Host:
         done = self.run(line, stdin)
         assert done.code == 0, (line, done)
         return done
+
+    def sign_in(self, server: Host, user: str) -> None:
+        """Create a user at a server, and keep the variables of its access key in /run/key."""
+        key = server.ok(f"synod user create {user} --endpoint-url https://{server.address}:8400").out
+        [authority] = re.findall(r"AWS_CA_BUNDLE=(\S+)", key)
+        self.ok("cat > /run/ca.pem", server.ok(f"cat {authority}").out)
+        self.ok("cat > /run/key", key.replace(authority, "/run/ca.pem"))
 
     def converse(self, line: str) -> subprocess.Popen[str]:
         """Start a command with pipes for its input and output."""

@@ -16,7 +16,7 @@ import sys
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -86,9 +86,9 @@ def is_steady(host: Host) -> bool:
     return len(tasks(host)) == 2 and "steady" in host.ok("synod service list").out
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    folder = tmp_path_factory.mktemp("machines")
+@contextmanager
+def installed(folder: Path) -> Iterator[tuple[list[Host], Path]]:
+    """Give four machines on which Synod is installed, and its installer."""
     command, quick = [sys.executable, ROOT / "scripts/dist.py", folder], {**os.environ, "CFLAGS": "-O0"}
     built = subprocess.run(command, env=quick, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr
@@ -98,13 +98,18 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in (1, 2, 3, 4)]
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda host: host.ok(manual("sh ", it=installer)), hosts))
-        m1, m2, m3, m4 = hosts
+        yield hosts, installer
+    installer.unlink()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with installed(tmp_path_factory.mktemp("machines")) as ((m1, m2, m3, m4), installer):
         m2.ok(f"mkdir -p {DATA}/node {DISK}/lost+found && mount --bind {DISK} {DATA}/node")
         m3.ok(f"mkdir -p {DATA} {DISK} && ln -s {DISK} {DATA}/node")
         created = m1.said(m1.start(manual("synod machine create")))
         [token] = re.findall(r"sudo synod join (\S+)", created)
         yield Site(m1, m2, m3, m4, installer, token)
-    installer.unlink()
 
 
 def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
