@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from balancer.wanted import AliasPort, Wanted
 from cluster.keys import uuid_of
 from cluster.network.aliases import Alias, addresses_of, aliases_of, ports_of
+from cluster.network.names import awaits_traffic
 from cluster.network.targets import Target, targets_of_task
 from cluster.records import HealthStatus, LoadBalancer, TargetGroup
 from cluster.records.balancing import DELAY_ATTRIBUTE
@@ -45,7 +46,8 @@ def _group_of(alias: Alias) -> TargetGroup:
 
 def _targets(state: ClusterState, alias: Alias, group: TargetGroup) -> Iterator[Target]:
     for task in state.service_tasks(alias.cluster, alias.service):
-        if task.status is not None and task.status.health_status in (None, HealthStatus.HEALTHY):
+        is_well = task.status is not None and task.status.health_status in (None, HealthStatus.HEALTHY)
+        if is_well and not awaits_traffic(state, task):
             for container, port in ports_of(state, task, alias):
                 entry = LoadBalancer(container_name=container, container_port=port)
                 yield from targets_of_task(state, group, task, entry)

@@ -140,7 +140,9 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
         is_admitted = f"{{ src -n -f {listener_file(listener)} }}"
         yield f"tcp-request connection reject if {{ src 0.0.0.0/0 ::/0 }} !{is_admitted}"
     allowed = {
-        it for it in listener.groups if it in wanted.groups and (listener.balancer, it) not in wanted.barred
+        name: wanted.groups[name]
+        for name in listener.groups
+        if name in wanted.groups and (listener.balancer, name) not in wanted.barred
     }
     rules, backends = routes(
         listener, allowed, {it.alternate: it.group for it in wanted.splits if it.deployment}
@@ -197,8 +199,7 @@ def _successor(listener: Listener, wanted: Wanted, options: str) -> Iterator[str
 
 
 def _backend(group: TargetGroup, slots: Sequence[Slot], idle_s: int, is_http2: bool) -> Iterator[str]:
-    attributes = group.attributes
-    is_sticky = attributes.get("stickiness.enabled") == "true"
+    attributes, is_sticky = group.attributes, group.is_sticky
     yield "load-server-state-from-file global"
     yield f"timeout server {idle_s}s"
     if group.protocol in TCP_PROTOCOLS:

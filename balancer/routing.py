@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 
 from balancer.matching import acl_of, canonical_forms, quoted
 from balancer.wanted import is_tcp
-from cluster.records import Action, Listener
+from cluster.records import Action, Listener, TargetGroup
 from cluster.records.balancing import REDIRECT_DEFAULTS
 
 BACKEND = "g-"
@@ -16,7 +16,7 @@ _NONE: Mapping[str, str] = MappingProxyType({})
 
 
 def routes(
-    listener: Listener, groups: Container[str], stand_ins: Mapping[str, str] = _NONE
+    listener: Listener, groups: Mapping[str, TargetGroup], stand_ins: Mapping[str, str] = _NONE
 ) -> tuple[list[str], list[str]]:
     """Return the lines that look at a request or answer it, and those that choose a backend.
 
@@ -59,13 +59,16 @@ def _answers(actions: Sequence[Action], listener: Listener) -> Iterator[str]:
 
 
 def _forward(
-    actions: Sequence[Action], test: str, groups: Container[str], stand_ins: Mapping[str, str]
+    actions: Sequence[Action], test: str, groups: Mapping[str, TargetGroup], stand_ins: Mapping[str, str]
 ) -> Iterator[str]:
     """Share requests by weight. Each line draws anew, among the groups that are left."""
     shares = [to for action in actions for to in action.forward if to.weight > 0 and to.group in groups]
     left = sum(share.weight for share in shares)
     for share in shares:
-        draw = f" {{ rand({left}) lt {share.weight} }}" if share.weight < left else ""
+        # A session that went back and forth between two releases would lose its cookie, and so its task.
+        is_sticky = (own := groups.get(stand_ins.get(share.group, ""))) is not None and own.is_sticky
+        number = f"src,crc32(1),mod({left})" if is_sticky else f"rand({left})"
+        draw = f" {{ {number} lt {share.weight} }}" if share.weight < left else ""
         has_targets = f" {{ nbsrv({BACKEND}{share.group}) gt 0 }}" * (share.group in stand_ins)
         yield f"use_backend {BACKEND}{share.group} if {test}{draw}{has_targets}"
         left -= share.weight

@@ -628,7 +628,7 @@ def _refusal(view: View, local: LocalTask) -> str | None:
         return "has no Docker, and the task must run in a container"
     if not local.task.confined:
         rules = view.confinement and view.confinement.under(local.runtime)
-        return rules.refusal(hazards_of(local.definition)) if rules else None
+        return rules.refusal(hazards_of(local.definition, files=local.task.project_files)) if rules else None
     if not view.confines or local.runtime not in ("", *view.confines.split(",")):
         return "cannot confine a team's task: its agent runs processes without being root"
     hazards = hazards_of(local.definition, local.task.team)

@@ -160,7 +160,10 @@ class Pulls:
             return container.image
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
         image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
-        queue, never_pulls = self._queues.setdefault(str(image), _Queue()), container.options.never_pulls
+        queue = self._queues.setdefault(str(image), _Queue())
+        # With `--pull always`, a tenant gets no image without the registry's consent.
+        must_ask = local.task.confined and self.behaviour is Pull.ALWAYS
+        never_pulls = container.options.never_pulls and not must_ask
         await held.enter_async_context(self.images.needed(str(image), str(tagged)))
         if (
             digest
@@ -177,6 +180,7 @@ class Pulls:
                 raise Failed(
                     f"CannotPullContainerError: {image} is not on this machine, and pull_policy is never"
                 )
+            note(isLocalImage=not digest)  # each machine may have a build of its own
             return str(image)
         queue.watchers.append(show)
         try:

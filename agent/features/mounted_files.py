@@ -1,6 +1,7 @@
 """Gives a project's task the files that it mounts from the directory of its Compose file.
 
 On the machine where the file was applied it mounts the real ones, as under Compose. Elsewhere it gets a copy.
+Under confinement it always does: whoever applies a project can claim any directory to be the real one.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ import os
 import socket
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import trio
@@ -17,7 +17,8 @@ import trio
 from agent.decide.model import LocalTask
 from agent.features import Feature
 from agent.features.store import Store
-from agent.store.manifest import Manifest, StoreError
+from agent.host.trees import remove
+from agent.store.manifest import Manifest, StoreError, Type
 from agent.store.request import Name
 from agent.store.transfer import Changed
 from cluster.codec import RecordInvalid
@@ -40,7 +41,7 @@ class MountedFiles(Feature):
         if files is None or copy.exists():
             return ""
         async with AsyncExitStack() as held:
-            if (problem := await self.fetch(local, held)) or not await _needs_copy(files):
+            if (problem := await self.fetch(local, held)) or not await self._needs_copy(files):
                 return problem
             try:
                 with suppress(Changed):
@@ -58,7 +59,7 @@ class MountedFiles(Feature):
                 f"CannotCreateContainerError: {absent} is not on this machine, and was not sent: mount it"
                 " read-only (:ro) if it is small, or create it here"
             )
-        if await _needs_copy(files):
+        if await self._needs_copy(files):
             held.enter_context(self.context.feature(Store).keeper.bundles.using(self._name(files)))
             try:
                 await self._manifest(local, files)
@@ -67,7 +68,9 @@ class MountedFiles(Feature):
         return ""
 
     def before_start(self, local: LocalTask) -> LocalTask:
-        if (files := local.task.project_files) is None or not (copy := self._copy_of(local)).exists():
+        if (files := local.task.project_files) is None:
+            return local
+        if not ((copy := self._copy_of(local)).exists() or self.context.options.confine):
             return local
         paths = {path: str(copy / os.path.relpath(path, files.directory)) for path in files.sent}
         volumes = tuple(
@@ -77,6 +80,11 @@ class MountedFiles(Feature):
             for volume in local.definition.volumes
         )
         return replace(local, definition=replace(local.definition, volumes=volumes))
+
+    async def _needs_copy(self, files: ProjectFiles) -> bool:
+        if self.context.options.confine or not files.digest:
+            return bool(files.digest)
+        return not await trio.to_thread.run_sync(_is_real, files, abandon_on_cancel=True)
 
     def _copy_of(self, local: LocalTask) -> Path:
         return self.context.folder.task_folder(local.id).absolute() / COPY
@@ -94,20 +102,33 @@ class MountedFiles(Feature):
         manifest, bundles = await self._manifest(local, files), self.context.feature(Store).keeper.bundles
         # The digest leaves the files' times out, but a web server's caching needs them to change.
         dated = manifest._replace(entries=[it._replace(modified_at=files.sent_at) for it in manifest.entries])
-        await trio.to_thread.run_sync(partial(bundles.unpack, "", dated, self._copy_of(local), None, UMASK))
+        copy = self._copy_of(local)
+
+        def unpack() -> None:
+            remove(unfinished := copy.with_suffix(".open"))
+            bundles.unpack("", dated, unfinished, None, UMASK)
+            _make_private(unfinished, manifest, files)
+            unfinished.rename(copy)
+
+        await trio.to_thread.run_sync(unpack)
         return ""
 
 
-async def _needs_copy(files: ProjectFiles) -> bool:
-    def is_real() -> bool:
-        with suppress(OSError):
-            return (socket.gethostname(), Path(files.directory).stat().st_ino % (1 << 63)) == (
-                files.host,
-                files.inode,
-            )
-        return False
+def _make_private(copy: Path, manifest: Manifest, files: ProjectFiles) -> None:
+    """An agent that is not root cannot give a file to another user: it stays readable for that one."""
+    for entry in reversed(manifest.entries):
+        name = os.fsdecode(entry.path)
+        if entry.type is not Type.LINK and (ownership := files.private.get(name)):
+            with suppress(PermissionError):
+                os.chown(copy / name, ownership.uid, ownership.gid)
+                (copy / name).chmod(ownership.mode)
 
-    return bool(files.digest) and not await trio.to_thread.run_sync(is_real, abandon_on_cancel=True)
+
+def _is_real(files: ProjectFiles) -> bool:
+    with suppress(OSError):
+        inode = Path(files.directory).stat().st_ino % (1 << 63)
+        return (socket.gethostname(), inode) == (files.host, files.inode)
+    return False
 
 
 def _absent(files: ProjectFiles) -> str:

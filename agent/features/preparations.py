@@ -27,6 +27,7 @@ from cluster.records.preparations import PREPARES, Preparation, Prepared
 from journal.client import OfferRejected, SnapshotPage
 from journal.errors import JournalError
 from journal.offers import Offer, Put
+from journal.types import Revision
 
 RETRY_S, FOLLOW_AGAIN_S = 1.0, 5.0
 FAILURE_CHARACTERS_MAX = 800
@@ -128,13 +129,14 @@ class Preparations(Feature):
     ) -> dict[str, str]:
         """Return the digests of its images."""
         agent, docker, task = self.context.agent, self.context.runtimes.docker, request.task
-        record = await self.context.journal.get(keys.task_definition(task.task_definition))
-        if record is None:
-            raise Unfit(f"task definition {task.task_definition} does not exist")
-        definition = TaskDefinition.unpack(record.value)
+        if (definition := request.definition) is None:
+            record = await self.context.journal.get(keys.task_definition(task.task_definition))
+            if record is None:
+                raise Unfit(f"task definition {task.task_definition} does not exist")
+            definition = TaskDefinition.unpack(record.value)
         runtime = runtime_for(definition, agent.runtimes)
         local = LocalTask(
-            id=PREPARATION + service, task=task, revision=record.mod, definition=definition, runtime=runtime
+            id=PREPARATION + service, task=task, revision=Revision(0), definition=definition, runtime=runtime
         )
         given = await agent.giver.texts(local)
         if problem := given.problem or await self.context.feature(MountedFiles).fetch(local, held):

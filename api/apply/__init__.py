@@ -3,4 +3,5 @@
 * ``steps``: for one task definition or service; ``difference`` finds it.
 * ``project``: for a Compose project, as one offer; ``adoption`` recognizes those of earlier releases.
 * ``rehearsal``: ECS's operations, run on a copy of the state.
+* ``trials``: what machines prepare before an offer that stops tasks.
 """

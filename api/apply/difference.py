@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from cluster.records.container_options import OPTIONS_LABEL, options_in
@@ -14,7 +15,12 @@ from journal.text import printable
 SHOWN_MAX = 200
 HIDDEN = "(hidden)"
 _SECRET_VARIABLE = re.compile(r"\[[^\]]*(PASS|SECRET|TOKEN|KEY)[^\]]*(?<!_FILE)\]\.value$", re.IGNORECASE)
-_PASSWORD_IN_URL = re.compile(r"(?<=:)[^\s:/@]{1,200}(?=@)")
+_PASSWORD_IN_URL = re.compile(r"(?<=:)[^\s:/@]{1,200}(?=@(?!sha256:))")
+_SECRET_WORD = r"(?:pass|password|passwd|secret|token|api.?key)"
+_SECRET_OPTION = re.compile(rf"--[\w.-]{{0,60}}{_SECRET_WORD}", re.IGNORECASE)
+_SECRET_ARGUMENT = re.compile(
+    rf"""({_SECRET_OPTION.pattern} +(?!-)|{_SECRET_WORD}=)('[^']*'|"[^"]*"|\S+)""", re.IGNORECASE
+)
 
 
 class Change(NamedTuple):
@@ -58,13 +64,18 @@ def _hidden(place: str, value: Any) -> Any:
         return {name: _hidden(f"{place}.{name}", inner) for name, inner in value.items()}
     if isinstance(value, list) and (named := _by_name(value)):
         return [_hidden(f"{place}[{name}]", item) for name, item in named.items()]
+    if isinstance(value, list):
+        return [
+            HIDDEN if _SECRET_OPTION.fullmatch(str(option)) else _hidden(place, word)
+            for option, word in pairwise(["", *value])
+        ]
     if not isinstance(value, str) or not value:
         return value
     if place.endswith(OPTIONS_LABEL) and (options := options_in(value)).files:
         return replace(options, files=tuple(replace(it, content=HIDDEN) for it in options.files)).label()
-    if ".environment[" in place:
-        return HIDDEN if _SECRET_VARIABLE.search(place) else _PASSWORD_IN_URL.sub(HIDDEN, value)
-    return value
+    if ".environment[" in place and _SECRET_VARIABLE.search(place):
+        return HIDDEN
+    return _SECRET_ARGUMENT.sub(rf"\1{HIDDEN}", _PASSWORD_IN_URL.sub(HIDDEN, value))
 
 
 def _says_nothing(value: Any) -> bool:

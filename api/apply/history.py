@@ -8,11 +8,11 @@ from dataclasses import replace
 from api.apply.steps import PlanInvalid
 from api.aws import model
 from api.compose.project import Member, ProjectSpec
-from cluster.deployments.fallback import Trust, trust_in
-from cluster.records import Deployment
+from cluster.deployments.fallback import Trust, best_fallback, trust_in
+from cluster.records import Deployment, RolloutState
 from cluster.records.projects import Project, ProjectMember
-from cluster.state import ClusterState
-from cluster.status.lifecycle import progress_of
+from cluster.state import ClusterState, ServiceView
+from cluster.status.lifecycle import progress_of, rolled_back_from
 
 
 def settings_of(member: Member) -> str:
@@ -42,11 +42,14 @@ def earlier_after_change(state: ClusterState, cluster: str, project: Project) ->
         view = state.service(cluster, member.service)
         if view is None or (primary := view.service.primary) is None or not member.settings:
             return project.earlier
-        has_failed = bool(primary.rolls_back) and primary.updated_at >= project.updated_at
-        if project.earlier and (
-            has_failed or trust_in(progress_of(view), view.service.desired_count) < Trust.GOOD
-        ):
+        if project.earlier and _is_unproven(view, project):
             return project.earlier
+        if primary.created_at > project.updated_at:  # deployed by hand since, and perhaps still on trial
+            known = (
+                (deployment, view.rollout.deployment(deployment.id))
+                for deployment in view.service.deployments
+            )
+            primary = best_fallback(known, view.service.desired_count, Trust.GOOD) or primary
         release = Deployment(
             id=primary.id,
             task_definition=primary.task_definition,
@@ -55,6 +58,21 @@ def earlier_after_change(state: ClusterState, cluster: str, project: Project) ->
         )
         members.append(replace(member, release=release))
     return tuple(members)
+
+
+def _is_unproven(view: ServiceView, project: Project) -> bool:
+    """Say whether the last apply has changed a service, and that never worked. No other failure counts."""
+    primary, progress = view.service.deployments[0], progress_of(view)
+    if primary.rolls_back and primary.updated_at >= project.updated_at:
+        failed = rolled_back_from(view)
+        return failed is None or failed.created_at <= project.updated_at
+    earlier = (member.release for member in project.earlier if member.service == view.name)
+    if primary.created_at > project.updated_at or any(
+        release and release.release == primary.release for release in earlier
+    ):
+        return False
+    is_complete = progress.rollout_state is RolloutState.COMPLETED
+    return not is_complete and trust_in(progress, view.service.desired_count) < Trust.GOOD
 
 
 def earlier_spec(

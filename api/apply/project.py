@@ -18,6 +18,7 @@ from api.apply.before import definition_before
 from api.apply.difference import Change, changes
 from api.apply.rehearsal import Rehearsal
 from api.apply.steps import CREATE, KEEP, REMOVE, UPDATE, PlanInvalid, Step
+from api.apply.trials import Trial, trials_of
 from api.auth.policy.charging import check_service_change, denied, shown_families
 from api.aws.errors import ApiError
 from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
@@ -27,10 +28,10 @@ from api.ecs.definitions import checked_definition
 from api.ecs.find import require_cluster
 from cluster import keys, offers
 from cluster.autoscaling.scaling import scaled
-from cluster.containers.confinement import owner_of
-from cluster.containers.runtimes import needs_container
+from cluster.containers.confinement import Confinement, hazards_of, owner_of
+from cluster.containers.runtimes import DOCKER, PROCESS, needs_container
 from cluster.deployments.projects import is_active, projects_of, service_name, services_of
-from cluster.deployments.revisions import kept_digests, resumed, with_primary
+from cluster.deployments.revisions import digests_by_image, kept_digests, resumed, with_primary
 from cluster.keys import Kind, check_name
 from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
@@ -82,6 +83,8 @@ class Plan:
     runs_jobs: bool = False
     hands_over: bool = False
     """Whether a member must wait for another writer of its data to stop."""
+    trials: list[Trial] = field(default_factory=list)
+    """What must succeed before the offer is made."""
 
 
 def check_spec(spec: ProjectSpec) -> None:
@@ -136,7 +139,7 @@ class _Planning:
         """The services that the file replaces, also deleted ones."""
         self._idle: list[ServiceView] = []
         """Those of profiles that are not active."""
-        self._deployed: set[str] = set()
+        self._deployed: dict[str, Service] = {}
 
     async def result(self) -> Plan:
         described = {name: await self._do.describe_service(name) for name in self._members}
@@ -166,8 +169,38 @@ class _Planning:
             if view.name not in self._members and is_active(view):
                 await self._do.delete(_of_project(view, self._spec.name))
                 self._plan.steps.append(Step("service", view.name, REMOVE, ""))
+        for why in filter(None, map(self._why_confined, self._deployed.values())):
+            if self._wishes.take_over:
+                raise PlanInvalid(why)
+            self._plan.notes.append(why)
+        self._plan.trials += self._trials(moves)
         self._plan.offer = await self._offer()
         return self._plan
+
+    def _why_confined(self, service: Service) -> str:
+        """Return why confinement keeps a service off every machine; "" if it does not."""
+        definition, files = self._wanted[service.service_name], service.deployments[0].project_files
+        if not (hazards := hazards_of(definition, files=files)):
+            return ""
+        machines = self._state.instances(self._cluster)
+        rules = [Confinement.of(view.attributes) for view in machines if view.status is InstanceStatus.ACTIVE]
+        runtime = DOCKER if needs_container(definition) else PROCESS
+        refusals = [rule and rule.under(runtime).refusal(hazards) for rule in rules]
+        if not (refusals and all(refusals)):
+            return ""
+        return (
+            f"{service.service_name} cannot start: every machine {refusals[0]}. Use named volumes, and `:ro`"
+            " for the project's files, or repeat a machine's `synod join` or `machine create` with"
+            " --no-confine"
+        )
+
+    def _trials(self, moves: Handover) -> Iterator[Trial]:
+        existing = {view.name for view in self._views if is_active(view)}
+        givers = (existing - self._members.keys()) | moves.given_up.keys()
+        vacated = {task.instance for name in givers for task in unstopped(self._state, self._cluster, name)}
+        unconcerned = (existing - givers - moves.awaited.keys()) | self._taken.keys()
+        successors = [service for name, service in self._deployed.items() if name not in unconcerned]
+        return trials_of(self._state, self._cluster, successors if vacated else (), vacated)
 
     def _check_name(self) -> None:
         """Its services' names do not tell: those of project ``a`` may all begin with ``a-b-``."""
@@ -236,8 +269,7 @@ class _Planning:
         if not wishes.take_over and any(part.running for part in parts.values()):
             raise takeover.refusal(name, former)
         # Stopped containers are the past of a service that has run here.
-        known = {view.name for view in self._views}
-        is_past = self._record is not None or bool(known)
+        is_past = self._record is not None or bool(existing if wishes.take_over else self._views)
         parts = {it: part for it, part in parts.items() if part.running or (part.containers and not is_past)}
         if parts and not wishes.is_administrator:
             self._plan.notes.append(
@@ -245,9 +277,8 @@ class _Planning:
             )
         elif parts:
             self._taken = {it: former.of(wanted[it]) for it in wanted if it in parts or it not in existing}
-            pins, notes = takeover.pins(
-                state, self._cluster, name, former, {it: wanted[it] for it in self._taken}
-            )
+            taken = {service: wanted[service] for service in self._taken}
+            pins, notes = takeover.pins(state, self._cluster, name, former, taken, is_asked=wishes.take_over)
             self._do.offers += pins
             self._plan.notes += notes
             stopped = {running for part in self._taken.values() for running in part.running}
@@ -308,14 +339,19 @@ class _Planning:
             self._plan.steps.append(await self._update(member, view, step, moves))
             return
         new = self._as_member(await self._do.create(calls["CreateService"]), member, moves)
-        new = await self._deploying(new, member, {})
+        new = await self._deploying(new, member, self._inherited_digests(member, definition))
         known = view.desired if view else None
         replaced: dict[str, Any] = {"before": known.record, "revision": known.revision} if known else {}
         self._do.offers.append(offers.create_service(self._cluster, new, at=self._state.revision, **replaced))
-        self._deployed.add(name)
+        self._deployed[name] = new
         self._team = new.team
         found = (*step.changes, *changes({}, _rules(new)), *changes({}, self._sources(new)))
         self._plan.steps.append(replace(step, changes=found))
+
+    def _inherited_digests(self, member: Member, definition: TaskDefinition) -> dict[str, str]:
+        """A new name is no upgrade: an image that the project runs already keeps its digest."""
+        services = [] if self._wishes.pull or member.pulls else [view.service for view in self._views]
+        return digests_by_image(self._state, services, definition)
 
     async def _update(self, member: Member, view: ServiceView, step: Step, moves: Handover) -> Step:
         before, params = view.service, dict(dict(step.calls).get("UpdateService", {}))
@@ -349,7 +385,7 @@ class _Planning:
         assert view.desired is not None
         self._do.offers.append(offers.change_service(self._cluster, before, new, view.desired.revision))
         if new.deployments[0].id not in {it.id for it in before.deployments} and not is_refresh:
-            self._deployed.add(view.name)
+            self._deployed[view.name] = new
         return replace(step, action=UPDATE, changes=tuple(found))
 
     @property
@@ -426,7 +462,8 @@ class _Planning:
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
             return "the command before it failed"
         had, has = primary.project_files, self._files(member)
-        if has and has.digest != (had.digest if had else "") and not self._is_of_earlier_release:
+        is_same = not has or (has.digest, has.private) == ((had.digest, had.private) if had else ("", {}))
+        if not (is_same or self._is_of_earlier_release):
             return "its files have changed"
         if progress_of(view).last_failure.startswith(NOT_PREPARED) and progress_of(view).failed_tasks:
             return "it could not start"

@@ -78,9 +78,18 @@ def refusal(project: str, former: Predecessor) -> PlanInvalid:
 
 
 def pins(
-    state: ClusterState, cluster: str, project: str, former: Predecessor, wanted: Mapping[str, TaskDefinition]
+    state: ClusterState,
+    cluster: str,
+    project: str,
+    former: Predecessor,
+    wanted: Mapping[str, TaskDefinition],
+    *,
+    is_asked: bool,
 ) -> tuple[list[Offer], list[str]]:
-    """Return the offers that give these services' volumes their home where the data is, and notes."""
+    """Return the offers that give these services' volumes their home where the data is, and notes.
+
+    ``is_asked``: for a takeover, which must not start a service on other data than Compose has.
+    """
     homes: dict[str, VolumeHome] = {}
     notes = []
     for definition in wanted.values():
@@ -89,12 +98,18 @@ def pins(
             if is_there or volume.name == host_paths_name(project):
                 homes[volume.name] = home_of(volume, former.instance)
         for home, source in _anonymous(project, former.of(definition), definition):
-            if isinstance(home, str) or state.volume(cluster, home.name) or copies(state, cluster, home.name):
-                why = home if isinstance(home, str) else f"volume {home.name} exists"
-                notes.append(f"{source} is not taken over: {why}")
-            else:
+            if isinstance(home, str):
+                notes.append(f"{source} is not taken over: {home}")
+            elif not _has_other_data(state, cluster, home):
                 homes[home.name] = home
                 notes.append(f"{source} is copied to volume {home.name}")
+            elif is_asked:
+                raise PlanInvalid(
+                    f"{source} cannot be taken over: volume {home.name} has what Synod ran on before. To run"
+                    f" on Compose's data, `synod volume rm {home.name}`; on Synod's, `docker compose down`"
+                )
+            else:
+                notes.append(f"{source} is not taken over: volume {home.name} exists")
     for name in homes:
         if (at := state.volume(cluster, name)) and at.record.instance != former.instance:
             there = former.instance[:SHOWN]
@@ -104,6 +119,12 @@ def pins(
             )
     new = (home for name, home in homes.items() if not state.volume(cluster, name))
     return [offers.put_volume(cluster, home, Revision(0)) for home in new], notes
+
+
+def _has_other_data(state: ClusterState, cluster: str, home: VolumeHome) -> bool:
+    """A takeover that did not get to start a task has left only the record."""
+    at = state.volume(cluster, home.name)
+    return bool(copies(state, cluster, home.name) or (at and at.record.starts_from != home.starts_from))
 
 
 def _anonymous(

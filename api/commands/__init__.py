@@ -68,6 +68,7 @@ OPERATIONS = {
             *("ListBackups", "BackUpVolume", "StopBackups", "FindSnapshots", "RestoreVolume"),
             "WaitBackup",
         ),
+        "volumes": ("ListVolumes",),
         "alarms": ("ListAlarms",),
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),

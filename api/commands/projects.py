@@ -19,6 +19,7 @@ from api.commands.deploy import require_secret
 from api.commands.removal import close_routes, exposed_groups
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
+from api.commands.trials import run_trials
 from api.commands.waiting import wait_showing
 from api.compose.project import ProjectSpec
 from cluster import offers
@@ -134,7 +135,7 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         wishes._replace(is_administrator=session.permissions.allows(Need("*"))),
     )
 
-    async def decide(_state: ClusterState) -> tuple[Offer | None, Plan]:
+    async def decide(_state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
         with validating(hint=UNCHANGED):
@@ -158,10 +159,14 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
             await session.require_new_schedulers(["--take-over"])
         if plan.hands_over and plan.offer is not None:
             await _require_new_schedulers(session)
-        return None if dry_run else plan.offer, plan
+        return None if dry_run or (plan.trials and not is_tried) else plan.offer, plan
 
     await https_routes.check(session, cluster, spec, wishes.team)
     plan = await call.change(decide)
+    if plan.trials and not dry_run:
+        if failure := await run_trials(session, plan.trials):
+            raise Rejected(failure, UNCHANGED)
+        plan = await call.change(partial(decide, is_tried=True))
     plan.steps += await https_routes.apply(session, cluster, spec, dry_run=dry_run)
     if plan.offer is not None and not dry_run:
         await session.warn_no_scheduler()
@@ -254,10 +259,13 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
         await session.permissions.require("ecs:DeleteService", f"service/{cluster}/{name}-*", cluster)
     await list_projects(session, cluster=cluster, name=name)
     members = list(filter(is_active, services_of((await session.feed()).state, cluster, name)))
-    if any(view.service.load_balancers for view in members):
-        for view in [await permitted_service(session, cluster, it.name, "DeleteService") for it in members]:
-            await close_routes(session, view)
     call = await session.context()
+    if any(view.service.load_balancers for view in members):
+        # On the way back, Docker Compose needs the ports that a route for a host would keep.
+        inventories = call.state.inventories(cluster).values()
+        goes_back = any(container.project == name for at in inventories for container in at.record.of_compose)
+        for view in [await permitted_service(session, cluster, it.name, "DeleteService") for it in members]:
+            await close_routes(session, view, hosts_too=goes_back and not call.api.teams.names())
 
     async def decide(_state: ClusterState) -> tuple[Offer, list[str]]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all)

@@ -11,9 +11,11 @@ from cluster.deployments.fallback import trust_in
 from cluster.network.shifts import advanced, group_of_arn
 from cluster.network.targets import has_group
 from cluster.records import Service
+from cluster.records.pins import holds_data
 from cluster.records.staging import WHOLE, Pause, Stage, Staging
 from cluster.state import ClusterState, ServiceView
 from cluster.status.processes import older_schedulers
+from cluster.storage.handover import uses_of
 from cluster.storage.volumes import as_service_runs, volumes_of
 from journal.status import NodeStatus
 
@@ -94,6 +96,12 @@ def check_stageable(state: ClusterState, cluster: str, service: Service) -> None
     for volume in volumes_of(as_service_runs(state, cluster, service, at.record)) if at else ():
         if volume.writes:
             raise invalid(f"Two releases cannot run side by side: the tasks write to volume {volume.name}.")
+    if at and service.maximum_percent <= 100:  # its rolling updates never have two writers either
+        for path in sorted(use.data for use in uses_of(at.record) if holds_data(use.data)):
+            raise invalid(
+                f"Two releases cannot run side by side: the tasks write to {path}. Mount it read-only, or if"
+                " they can share it, raise maximumPercent (in a Compose file, `order: start-first`)."
+            )
     groups = {entry.target_group_arn for entry in service.load_balancers}
     for entry in service.load_balancers if state.balancers else ():
         alternate, group = advanced(entry, "alternateTargetGroupArn"), group_of_arn(entry.target_group_arn)

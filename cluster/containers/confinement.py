@@ -14,9 +14,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from cluster.containers.images import BUILT, plain_name, repository_of
-from cluster.containers.runtimes import DOCKER, PROCESS
+from cluster.containers.runtimes import DOCKER, PROCESS, needs_container
 from cluster.containers.sandbox import MARK
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
+from cluster.records.bundles import ProjectFiles
 from cluster.records.logs import group_of, without_prefix
 
 CONFINED = "synod.confined"
@@ -45,6 +46,7 @@ OPTIONS = frozenset(
     {
         *("cpuLimit", "cpuset", "noEntrypoint", "stopSignal", "groupAdd", "domainname", "dnsOptions"),
         *("hostAddresses", "networkOf", "health", "files", "secretFiles", "mountOptions", "logDriver"),
+        "neverPulls",
     }
 )
 """Of ``ContainerOptions``, those that are safe with any value."""
@@ -115,22 +117,43 @@ class Hazards:
         return bool(self.everywhere or self.in_docker or self.users)
 
 
-def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[str] = ()) -> Hazards:
+def hazards_of(
+    definition: TaskDefinition,
+    tenant: str = "",
+    tenants: Iterable[str] = (),
+    files: ProjectFiles | None = None,
+) -> Hazards:
     """``tenant``: the team of a confined task, which gets only its own volumes, networks, logs and builds.
 
     ``tenants``: the other teams, whose names may begin with that one's.
+    ``files``: those that travel with the task. A confined agent mounts its own copy in place of their paths.
     """
     containers = definition.container_definitions
+    volumes = _as_copied(definition, files) if files and not tenant else definition.volumes
     return Hazards(
         everywhere=(
             *(f"{what} (container {c.name})" for c in containers for what in _privileges(c, definition)),
-            *(f"{what} (volume {_quoted(v.name)})" for v in definition.volumes for what in _host_paths(v)),
+            *(f"{what} (volume {_quoted(v.name)})" for v in volumes for what in _host_paths(v)),
             *_namespaces(definition),
             *(_foreign(definition, tenant, (tenant, *tenants)) if tenant else ()),
         ),
         in_docker=tuple(_in_docker(definition)),
         users=tuple((container.name, container.user) for container in containers if container.user),
     )
+
+
+def _as_copied(definition: TaskDefinition, files: ProjectFiles) -> Iterator[Volume]:
+    """Whoever could write to one copy could put a link there, which the engine would follow for the next."""
+    copied = {
+        volume.name for volume in definition.volumes if volume.host and volume.host.source_path in files.sent
+    }
+    mounts = (mount for container in definition.container_definitions for mount in container.mount_points)
+    is_safe = needs_container(definition) and all(
+        mount.read_only for mount in mounts if mount.source_volume in copied
+    )
+    for volume in definition.volumes:
+        is_copy = is_safe and volume.host and volume.host.source_path in files.sent
+        yield replace(volume, host=None) if is_copy else volume
 
 
 def tenant_refusal(definition: TaskDefinition, team: str, tenants: Iterable[str] = ()) -> str | None:

@@ -57,6 +57,20 @@ def kept_digests(state: ClusterState, before: Service, definition: TaskDefinitio
     return digests
 
 
+def digests_by_image(
+    state: ClusterState, others: list[Service], definition: TaskDefinition
+) -> dict[str, str]:
+    """The same for a new service, from the containers of other services, whatever their names."""
+    known: dict[str, str] = {}
+    for primary in (service.primary for service in others if service.primary):
+        at, digests = state.definition(primary.task_definition), primary.image_digests
+        if at is not None and at.record.runtime_platform == definition.runtime_platform:
+            pinned = (container for container in at.record.container_definitions if container.name in digests)
+            known |= {container.image: digests[container.name] for container in pinned}
+    containers = definition.container_definitions
+    return {container.name: known[container.image] for container in containers if container.image in known}
+
+
 def resumed(state: ClusterState, view: ServiceView, new: Service) -> Service:
     """Return a newly deployed service. If that only takes back a release which never got to stop a task, as
     after a mistyped tag, the deployment that still runs is PRIMARY again."""

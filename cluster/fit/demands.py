@@ -24,6 +24,7 @@ from cluster.containers.runtimes import (
 )
 from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.records import NetworkMode, TaskDefinition, TaskOverride
+from cluster.records.bundles import ProjectFiles
 from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.preparations import PREPARES
@@ -219,10 +220,13 @@ def escape_from_groups(definition: TaskDefinition) -> str:
 
 
 def demands_of(
-    definition: TaskDefinition, tenant: str = "", overrides: TaskOverride | None = None
+    definition: TaskDefinition,
+    tenant: str = "",
+    overrides: TaskOverride | None = None,
+    files: ProjectFiles | None = None,
 ) -> tuple[Demand, ...]:
     """Return what a definition demands of each instance. ``tenant``: the team, if the task is confined."""
-    hazards = hazards_of(definition, tenant)
+    hazards = hazards_of(definition, tenant, files=files)
     gets = runtime_for(definition, (PROCESS, DOCKER), overrides), runtime_for(definition, (DOCKER, PROCESS))
     privileges: tuple[Demand, ...] = (
         (_NotRefused(CONFINED, None, gets=gets, hazards=hazards),) if hazards else ()
@@ -236,6 +240,7 @@ def demands_of(
         *privileges,
         *_sandbox(definition, gets),
         *_newer(definition),
+        *((PROJECT_FILES,) if files and files.digest else ()),
     )
 
 

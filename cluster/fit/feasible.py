@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from cluster.containers.runtimes import processes_under, runtimes_of
-from cluster.fit.demands import PROJECT_FILES, SECURITY_GROUPS, Demand, demands_of
+from cluster.fit.demands import SECURITY_GROUPS, Demand, demands_of
 from cluster.fit.strategies import allowed_pools
 from cluster.kinds import Kind
 from cluster.network.reach import Reach
@@ -33,6 +33,7 @@ from cluster.records import (
     TaskDefinition,
     TaskOverride,
 )
+from cluster.records.bundles import ProjectFiles
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from cluster.records.instances import workload_name
 from cluster.records.memberships import Membership
@@ -105,12 +106,13 @@ def need_of(
     pools: Iterable[CapacityProviderStrategyItem] = (),
     launch_type: str = "",
     membership: Membership | None = None,
+    files: ProjectFiles | None = None,
 ) -> Need:
     """Return what a task of a definition needs: what is asked for, and what its definition asks for.
 
     ``daemon``: it is a task of a DAEMON service. ``confined``: a member of ``team`` submitted it.
     """
-    demands = demands_of(definition, tenant=team if confined else "", overrides=overrides)
+    demands = demands_of(definition, tenant=team if confined else "", overrides=overrides, files=files)
     group = group or f"family:{definition.family}"
     return Need(
         claim=definition.claim(overrides),
@@ -130,7 +132,7 @@ def need_of(
 
 
 def need_of_service(service: Service, definition: TaskDefinition) -> Need:
-    need = need_of(
+    return need_of(
         definition,
         group=service.group,
         constraints=service.placement_constraints,
@@ -140,9 +142,8 @@ def need_of_service(service: Service, definition: TaskDefinition) -> Need:
         pools=service.capacity_provider_strategy,
         launch_type=service.launch_type,
         membership=service.primary.membership if service.primary else None,
+        files=service.primary.project_files if service.primary else None,
     )
-    files = service.primary.project_files if service.primary else None
-    return replace(need, demands=(*need.demands, PROJECT_FILES)) if files and files.digest else need
 
 
 def allowance(state: ClusterState, cluster: str, need: Need) -> int:

@@ -18,6 +18,7 @@ from cluster.records import (
 )
 from cluster.records.names import Endpoint, ServiceRegistry
 from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.state.stages import is_on_trial
 from cluster.state.views import Phase
 from cluster.syntax.networks import NAMES_MAX, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 
@@ -83,7 +84,8 @@ def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint
     if at is None or host.attributes.get(REACH) != ROUTED or host.status is InstanceStatus.INACTIVE:
         return {}
     is_leaving = task.phase is Phase.STOPPING
-    health = HealthStatus.UNKNOWN if is_leaving or not host.connected else HealthStatus.HEALTHY
+    is_last_resort = is_leaving or not host.connected or awaits_traffic(state, task)
+    health = HealthStatus.UNKNOWN if is_last_resort else HealthStatus.HEALTHY
     if is_leaving and not host.connected:
         health = HealthStatus.UNHEALTHY
     addresses = {each.name: each.address for each in task.status.containers} if task.status else {}
@@ -99,6 +101,11 @@ def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint
         if (names := names_in(named_after_task(each, task.id, task.task, at.record).docker_labels))
     }
     return {key: endpoint for key, endpoint in found.items() if not endpoint.problem()}
+
+
+def awaits_traffic(state: ClusterState, task: TaskView) -> bool:
+    """Say whether a task is of a staged release that has yet to get all requests."""
+    return is_on_trial(state.service(task.cluster, task.task.service), task.task.started_by)
 
 
 def place_of(state: ClusterState, task: TaskView, container: str, port: int) -> tuple[str, int]:
@@ -130,6 +137,6 @@ def _health(state: ClusterState, service: Service, task: TaskView, host: Instanc
     has_passed = TargetState.HEALTHY in seen
     if checked not in (None, HealthStatus.HEALTHY) or (TargetState.UNHEALTHY in seen and not has_passed):
         return HealthStatus.UNHEALTHY
-    if not host.connected or (service.load_balancers and not has_passed):
+    if not host.connected or (service.load_balancers and not has_passed) or awaits_traffic(state, task):
         return HealthStatus.UNKNOWN
     return HealthStatus.HEALTHY

@@ -128,6 +128,10 @@ class TargetGroup(Record):
         return self.protocol in TCP_PROTOCOLS and self.attributes.get(TERMINATION_ATTRIBUTE) != "false"
 
     @property
+    def is_sticky(self) -> bool:
+        return self.attributes.get("stickiness.enabled") == "true"
+
+    @property
     def is_grpc(self) -> bool:
         return self.protocol_version == "GRPC"
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from cluster.codec import Record
+from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
@@ -43,6 +44,19 @@ class JobFiles(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Ownership(Record):
+    mode: int
+    uid: int
+    gid: int
+
+    def problem(self) -> str | None:
+        is_valid = (
+            0 <= self.mode <= 0o777 and 0 <= min(self.uid, self.gid) <= max(self.uid, self.gid) < 1 << 32
+        )
+        return None if is_valid else "mode, uid or gid is out of range"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectFiles(Record):
     """What a service mounts from the directory of its Compose file. Paths are as its definition has them."""
 
@@ -54,12 +68,14 @@ class ProjectFiles(Record):
     digest: str = ""
     """Of the operator's bundle with the ``sent`` paths."""
     sent_at: int = 0
+    private: Mapping[str, Ownership] = empty_map()
+    """By path below the directory, those that not everyone may read. Programs refuse keys that are open."""
     expected: tuple[str, ...] = ()
     """Those that have content and were not sent. A task does not start on a machine without them."""
 
     def outdated(self) -> ProjectFiles:
         """Return them as they are once the real directory has changed: every machine gets a copy."""
-        return replace(self, host="", inode=0)
+        return replace(self, inode=0)
 
     def problem(self) -> str | None:
         top = self.directory.rstrip("/") + "/"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
+from cluster.records.definitions import TaskDefinition
 from cluster.records.tasks import Task
 
 PREPARES = "synod.prepares"
@@ -16,10 +17,12 @@ NOT_PREPARED = "No task was stopped, because a new one could not start"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preparation(Record):
-    """The service scheduler writes it, and deletes it together with the agent's answer."""
+    """The service scheduler or an apply writes it, and deletes it together with the agent's answer."""
 
     task: Task
     """As it would be placed. It claims nothing, and is never started."""
+    definition: TaskDefinition | None = None
+    """The task's, if that is not registered yet."""
     pulls: bool = False
     """Whether the registry must be asked, whatever the agent's ``--pull``."""
     stops: tuple[str, ...] = ()

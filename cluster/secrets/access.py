@@ -36,7 +36,10 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     if record is None:
         return f"there is no task {at.task} on its instance"
     try:
-        task = Task.unpack(record) if at.kind is Kind.TASK else Preparation.unpack(record).task
+        request = Preparation.unpack(record) if at.kind is Kind.PREPARATION else None
+        task = request.task if request else Task.unpack(record)
+        if request and request.definition:  # a scheduler could have written anything into it
+            return _why_not_for(at, task, request.definition, set(), name, read)
         definition = read(keys.task_definition(task.task_definition))
         if task.started_by == TAKEN_IN or definition is None:
             return f"task {at.task} was not placed by a scheduler"
@@ -48,7 +51,13 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     role = task_role(task, defined)
     if role and name == role_secret_key(role):
         return ""
-    wanted = {need.value_from for need in needs(defined)}
+    return _why_not_for(at, task, defined, {need.value_from for need in needs(defined)}, name, read)
+
+
+def _why_not_for(
+    at: keys.Parsed, task: Task, defined: TaskDefinition, wanted: set[str], name: bytes, read: Read
+) -> str:
+    """A task gets the ``wanted`` secrets, and the logins of its images' registries."""
     if not task.confined:
         wanted |= {
             registry_secret(at.cluster, container.image) for container in defined.container_definitions

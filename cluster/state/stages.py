@@ -73,6 +73,15 @@ def is_apart(deployment: Deployment, known: DeploymentRollout | None) -> bool:
     return deployment.staging is not None and not (is_complete or position_of(known).is_cleaning_up)
 
 
+def is_on_trial(view: ServiceView | None, deployment: str) -> bool:
+    """Say whether names must not lead to a deployment yet: they cannot give it just a share of callers."""
+    primary = view.service.primary if view else None
+    if view is None or primary is None or primary.id != deployment:
+        return False
+    step = present_step(view)
+    return is_apart(primary, view.rollout.deployment(deployment)) and (step is None or step.share < WHOLE)
+
+
 def awaits_person(view: ServiceView) -> str:
     """Return what a staged release waits to be told; "" if nothing."""
     step, primary = present_step(view), view.service.primary

@@ -161,7 +161,7 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
         return Health(State.EXITED, reason)
     if rollout.rollout_state is RolloutState.FAILED:
         return Health(State.FAILED, rollout.rollout_state_reason)
-    if wait := awaited(state, view) if desired else None:
+    if wait := awaited(state, view) if desired and not service.takes_over else None:
         return Health(State.WAITING, wait.reason)
     desired = left_to_run(desired, rollout)
 

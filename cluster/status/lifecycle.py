@@ -31,6 +31,13 @@ def progress_of(view: ServiceView) -> DeploymentRollout:
     return view.rollout.deployment(name) or DeploymentRollout(id=name)
 
 
+def rolled_back_from(view: ServiceView) -> Deployment | None:
+    """Return the deployment whose failure has made the primary that again."""
+    failed = view.service.primary.rolls_back if view.service.primary else ""
+    known = (*view.service.deployments, *(outcome.deployment for outcome in view.rollout.outcomes))
+    return next((deployment for deployment in known if deployment.id == failed), None)
+
+
 def job_before(service: str, deployment: Deployment) -> str:
     """Return the id of the job that runs a deployment's ``before``."""
     return f"{service[:100]}-before-{digest(deployment.id)[:8]}"
@@ -67,15 +74,15 @@ def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
     """Return what keeps a service's primary deployment from starting tasks: first what is hopeless."""
     if not view.service.starts_after or progress_of(view).is_released:
         return None
-    waits = []
+    waits, since = [], view.service.primary.created_at if view.service.primary else 0.0
     for dependency in view.service.starts_after:
-        wait = _wait_for(state, view.cluster, dependency)
+        wait = _wait_for(state, view.cluster, dependency, since)
         if wait is not None and (dependency.required or not wait.is_hopeless):
             waits.append(wait)
     return max(waits, key=lambda wait: wait.is_hopeless, default=None)
 
 
-def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait | None:
+def _wait_for(state: ClusterState, cluster: str, dependency: Dependency, since: float) -> Wait | None:
     name, condition = dependency.service, dependency.condition
     if condition is Condition.HANDED_OVER:
         return _wait_for_handover(state, cluster, name)
@@ -90,6 +97,12 @@ def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait
     progress = progress_of(view)
     if not view.service.is_replica and view.rollout.deployment(progress.id) is None:
         return wait()  # a daemon's count is 0 until the scheduler has seen it
+    if (
+        (failed := rolled_back_from(view))
+        and failed.before
+        and view.service.deployments[0].updated_at > since
+    ):
+        return wait("the command before its release failed")  # its old tasks prove nothing
     if _count(state, view, condition) >= view.service.desired_count:
         return None
     if progress.given_up:

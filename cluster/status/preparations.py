@@ -11,6 +11,7 @@ from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import job_before
 
 PREPARING = "getting the image, secrets and files"
+NO_ROOM = "would have no room, so Docker Compose runs on"
 
 
 class Asked(NamedTuple):
@@ -45,6 +46,9 @@ def preparing(state: ClusterState, view: ServiceView) -> str:
         if not answer.is_ready:
             return f"instance {instance[:8]}: {answer.progress or PREPARING}"
     if takeover := view.service.takes_over:
+        for event in view.rollout.events[:1]:
+            if NO_ROOM in event.message:
+                return event.message
         return f"Docker Compose runs on until instance {takeover.instance[:8]} is ready for all services"
     primary = view.service.primary
     if not (primary and primary.before):

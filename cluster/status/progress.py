@@ -70,7 +70,7 @@ def tasks_progress(state: ClusterState, views: Sequence[TaskView]) -> str:
 
 def service_progress(state: ClusterState, view: ServiceView, desired: int) -> str:
     """Return a line such as ``web: 1 starting, 2 healthy of 3; 1 old``, with whatever holds it up."""
-    if wait := awaited(state, view):
+    if not view.service.takes_over and (wait := awaited(state, view)):
         return f"{view.name}: {wait.reason}"
     tasks, primary = state.service_tasks(view.cluster, view.name), progress_of(view).id
     new = [task for task in tasks if task.task.started_by == primary]

@@ -203,6 +203,7 @@ def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
         pools=run.capacity_provider_strategy,
         launch_type=run.launch_type,
         membership=run.membership,
+        files=run.project_files,
     )
 
 

@@ -25,7 +25,7 @@ class NameController(Controller):
     """Publishes the endpoints of tasks. Its keys are (cluster,), so that many tasks share a commit."""
 
     name = "names"
-    kinds = (*_OF_TASK, Kind.SERVICE, Kind.INSTANCE, Kind.ALIVE, Kind.REGISTRY)
+    kinds = (*_OF_TASK, Kind.SERVICE, Kind.ROLLOUT, Kind.INSTANCE, Kind.ALIVE, Kind.REGISTRY)
 
     def __init__(self) -> None:
         self._stale: dict[str, set[str]] = {}
@@ -42,10 +42,14 @@ class NameController(Controller):
             return []
         if changed.kind is Kind.REGISTRY:
             return [ALL]
+        if changed.kind is Kind.ROLLOUT:
+            view = state.service(cluster, changed.service)
+            if not (view and view.service.primary and view.service.primary.staging):
+                return []
         stale = self._stale.setdefault(cluster, set())
         if changed.kind in _OF_TASK:
             stale.add(changed.task)
-        elif changed.kind is Kind.SERVICE:
+        elif changed.kind in (Kind.SERVICE, Kind.ROLLOUT):
             stale.update(state.service_index(cluster, changed.service))
         else:
             stale.update(task.id for task in state.tasks(cluster, instance=changed.instance))

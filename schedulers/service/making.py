@@ -92,8 +92,14 @@ class Making:
     def goal_for(self, desired: int) -> Goal:
         fallback = self.progress.fallback
         is_there = fallback is not None and definition_of(self, fallback) is not None
+        serves_meanwhile = self.awaits and fallback is not None and self._was_serving(fallback)
+        is_pending = serves_meanwhile and bool(
+            self.progress.primary.before or self.progress.primary.refreshes
+        )
         may_run = fallback is not None and self.progress.may_run_again(
-            fallback.id, self.tasks.members, is_unstartable=is_unstartable(self.state, self.before)
+            fallback.id,
+            self.tasks.members,
+            is_unstartable=is_pending or is_unstartable(self.state, self.before),
         )
         goal = goal_of(self.service, desired, fallback.id if fallback and is_there and may_run else "")
         goal = with_room_to_scale(self.state, self.before, goal, self.tasks.members)
@@ -105,7 +111,16 @@ class Making:
         progress = self.progress
         is_waiting = progress.keeps_failing and self.now < progress.current.next_attempt_at
         strategy = placing.pools_of(self.state, self.cluster, self.service)
-        return replace(goal, is_failing=progress.stalled or is_waiting, strategy=strategy)
+        return replace(goal, is_failing=progress.stalled or is_waiting or serves_meanwhile, strategy=strategy)
+
+    def _was_serving(self, fallback: Deployment) -> bool:
+        """Say whether it had tasks when the primary was made. Otherwise another may have its data now."""
+        tasks, since = (
+            self.state.tasks(self.cluster, started_by=fallback.id),
+            self.progress.primary.created_at,
+        )
+        ends = (task.stopping_at or (task.status.stopped_at if task.status else None) for task in tasks)
+        return any(ended_at is None or ended_at > since for ended_at in ends)
 
     def report_unable(self, why: str) -> None:
         self.why = why

@@ -63,6 +63,7 @@ def choose(
         placed=placed or {},
         waiting=waiting,
     )
+    prepared = with_unsent_files(state, cluster, service) or prepared
     try:
         plan = None
         if prepared:
@@ -74,6 +75,18 @@ def choose(
     except (QueryInvalid, StrategyInvalid) as error:
         return Chosen((), str(error))
     return Chosen(plan.placements, plan.why if plan.unplaced else "", plan.alone, plan.volumes, plan.rescinds)
+
+
+def with_unsent_files(state: ClusterState, cluster: str, service: Service) -> list[str]:
+    """Return the instances of the machine where a service was applied, if it mounts what is only there."""
+    files = service.primary.project_files if service.primary else None
+    if files is None or not (files.expected and files.host):
+        return []
+    return [
+        view.id
+        for view in state.instances(cluster)
+        if view.registration and view.registration.record.host == files.host
+    ]
 
 
 def pools_of(state: ClusterState, cluster: str, service: Service) -> Strategy:

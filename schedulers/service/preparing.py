@@ -18,7 +18,9 @@ from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation
 from cluster.secrets.references import needs
 from cluster.state import ClusterState, ServiceView
-from cluster.status.preparations import preparations_of
+from cluster.state.planned import PlannedState
+from cluster.status.preparations import NO_ROOM, preparations_of
+from cluster.storage.volumes import volumes_of
 from journal.offers import Delete, Mutation, Put
 from schedulers.service import events, placing
 from schedulers.service.making import Making, definition_of, new_task
@@ -69,7 +71,8 @@ def _successor_on(making: Making, definition: TaskDefinition, instance: str) -> 
         judge = Judge(making.state, need_of_service(making.service, definition))
     except QueryInvalid:
         return ""
-    for candidate in (instance, *making.asked):
+    with_files = placing.with_unsent_files(making.state, making.cluster, making.service)
+    for candidate in (*(() if instance in with_files else with_files), instance, *making.asked):
         view = making.state.instance(making.cluster, candidate)
         if view is not None and view.connected and (judge.looks_at_tasks or judge.belongs(view) is None):
             return candidate
@@ -156,15 +159,47 @@ def take_over(making: Making) -> None:
         progress.service = replace(making.service, takes_over=None)
         return
     if not (making.backs_off(progress.primary) or progress.stalled) and _ask(making, instance):
-        members = services_of(making.state, making.cluster, making.service.project)
-        has_stopped = any(it.request.stops for it in preparations_of(making.state, making.before))
-        if has_stopped or all(_is_ready(making.state, view) for view in members if is_active(view)):
+        members = [*filter(is_active, services_of(making.state, making.cluster, making.service.project))]
+        has_stopped = _is_stopping(making.state, making.before)
+        is_ready = has_stopped or all(_is_ready(making.state, view) for view in members)
+        if is_ready and (why := _why_no_room(making, members, instance)):
+            making.report_unable(why)
+        elif is_ready:
             if has_stopped or not takeover.containers:
                 progress.service = replace(making.service, takes_over=None)
                 progress.tell(events.taken_over(making.name, instance))
                 return
             _ask(making, instance, takeover.containers)
     making.awaits = True
+
+
+def _is_stopping(state: ClusterState, view: ServiceView) -> bool:
+    return any(asked.request.stops for asked in preparations_of(state, view))
+
+
+def _why_no_room(making: Making, members: Sequence[ServiceView], instance: str) -> str:
+    """Compose overcommits its machine, so what it runs need not fit. Once it is being stopped, "" anyway."""
+    state, cluster = PlannedState(making.state, making.cluster), making.cluster
+    if any(_is_stopping(state, view) for view in members):
+        return ""
+    waiting = [
+        (view.service, at.record)
+        for view in members
+        if view.service.takes_over
+        and view.service.desired_count
+        and not state.service_index(cluster, view.name)
+        if (at := state.definition(view.service.task_definition))
+    ]
+    # Those that can go elsewhere come first: they may start first, and take the room of those that cannot.
+    for service, definition in sorted(waiting, key=lambda pair: bool(volumes_of(pair[1]))):
+        chosen = placing.choose(
+            state, cluster, service, definition, 1, making.rng, {}, making.now, prepared=[instance]
+        )
+        if not chosen.instances:
+            return f"service {service.service_name} {NO_ROOM}: {chosen.why}"
+        state.take(chosen.instances[0], definition.claim(None))
+        state.charge(service.team, definition.claim(None))
+    return ""
 
 
 def _is_ready(state: ClusterState, view: ServiceView) -> bool:

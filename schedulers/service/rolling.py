@@ -92,8 +92,8 @@ class Goal:
     """The deployment to fall back on, while the primary is not complete: what is lost meanwhile is made
     up for from this one, whatever becomes of the primary."""
     is_failing: bool = False
-    """The primary was given up, or keeps failing and waits for its next attempt. It needs no room now, so
-    the fallback makes up for all that is desired, not only for the minimum."""
+    """The primary was given up, is held back, or keeps failing and waits for its next attempt. It needs no
+    room now, so the fallback makes up for all that is desired, not only for the minimum."""
     strategy: Strategy = NONE
     """Whose proportions a scale-in keeps."""
 

@@ -58,6 +58,7 @@ class SecretController(Controller):
             launch_type=primary.launch_type,
             load_balancers=primary.load_balancers,
             capacity_provider_strategy=primary.capacity_provider_strategy,
+            image_digests=primary.image_digests,
             membership=primary.membership,
             project_files=primary.project_files,
             extra=primary.extra,

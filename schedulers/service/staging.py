@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from cluster.network.aliases import connect_of
 from cluster.network.shifts import group_of_arn
 from cluster.records import BalancerProcess, Deployment
 from cluster.records.staging import Position, Shift, Stage
@@ -26,6 +27,8 @@ DEVIATIONS_MIN = 4.0
 """The rates are compared every few seconds, so a difference must be far less likely by chance than once."""
 FACTOR_MIN, EXCESS_MIN = 2.0, 0.01
 """With many requests, a trifle is significant."""
+NAMED_BAKE_S_MIN = 15.0
+"""Callers by name learn of the new tasks only now: the old ones stay while caches expire and checks pass."""
 
 
 def is_clearly_worse(counts: Shift) -> bool:
@@ -126,6 +129,9 @@ def _is_over(making: Making, step: Step, position: Position, *, is_whole: bool) 
         return True
     if step.stage is Stage.BAKE_TIME and wait_s is not None:
         wait_s = max(wait_s, progress.bake_s)
+        if making.now < position.since + NAMED_BAKE_S_MIN and _has_names(making):
+            making.wake(position.since + NAMED_BAKE_S_MIN)
+            return False
     if not (position.is_promoted or position.is_continued):
         if wait_s is None or making.now < position.since + wait_s:
             making.wake(wait_s and position.since + wait_s)
@@ -136,6 +142,13 @@ def _is_over(making: Making, step: Step, position: Position, *, is_whole: bool) 
     reports = ((it.shifts or {}).get(progress.primary.id) for it in _balancers(making))
     is_served = all(it and (it.share, it.is_tested) == (step.share, step.is_tested) for it in reports)
     return not step.has_tasks or (is_whole and is_served)
+
+
+def _has_names(making: Making) -> bool:
+    published = making.state.names.published
+    return bool(connect_of(making.service)) or any(
+        (making.cluster, member.id) in published for member in making.tasks.members
+    )
 
 
 def _balancers(making: Making) -> list[BalancerProcess]:

@@ -21,6 +21,7 @@ from cluster.records import InstanceStatus, VolumeCopy, VolumeHome
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, InstanceView, TaskView
+from cluster.status.volume_rows import known_names, mounting_services, partial_copies
 from cluster.storage.volumes import (
     SHOWN,
     copies,
@@ -35,7 +36,6 @@ from cluster.storage.volumes import (
 from journal.client import Journal, OfferRejected
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
-from synod.admin.volume_rows import known_names, mounting_services, partial_copies
 
 
 class VolumeRefused(ClusterError):

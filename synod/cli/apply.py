@@ -21,6 +21,7 @@ from api.commands import SERVICE
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
 from cluster.keys import DEFAULT_CLUSTER
+from cluster.records.preparations import NOT_PREPARED
 from journal.security.access import IDENTITY_VARIABLE
 from journal.text import printable
 from synod.apply.files import Described, describe, together
@@ -204,7 +205,7 @@ def apply(
     emit(as_json, report.document | ({"failure": failure} if wait else {}))
     if failure:
         warn(printable(failure))
-    if service:
+    if service and not any(cause in failure for cause in (NOT_PREPARED, "CannotPullContainerError")):
         click.echo(f"  `synod logs --service {service}` shows its output.", err=True)
     return FAILED if failure else DONE
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,7 +16,7 @@ from api.compose.project import Member, ProjectSpec
 from api.compose.translate.section import listed
 from api.compose.translate.volumes import NOT_COPIED
 from cluster.records import TaskDefinition
-from cluster.records.bundles import ProjectFiles
+from cluster.records.bundles import Ownership, ProjectFiles
 from cluster.records.pins import holds_data
 from cluster.storage.handover import Overlapping, uses_of
 from journal.text import printable
@@ -26,6 +27,8 @@ from synod.jobs.files import Choice
 
 BYTES_MAX, ENTRIES_MAX = 32 << 20, 5_000
 """Of one service's. Each of its tasks gets a copy."""
+PRIVATE_MAX = 50
+"""Of those, the ones that keep their mode and owner. Each task's record lists them."""
 
 
 def with_files(
@@ -49,6 +52,12 @@ def with_files(
         try:
             if files.sent:
                 files = _send(files, member, target, cluster, dry_run)
+            if len(files.private) > PRIVATE_MAX:
+                notes.append(
+                    f"{member.name} mounts more than {PRIVATE_MAX} private files: every user of its"
+                    " containers can read the copies on other machines"
+                )
+                files = replace(files, private={})
         except (StoreError, CommandFailed) as error:
             if isinstance(error, CommandFailed) and error.code == UNAVAILABLE:
                 raise
@@ -90,4 +99,13 @@ def _send(
     if not dry_run:
         params = {"name": member.service["serviceName"], "of_service": True}
         keep(target, cluster, params, manifest, choice)
-    return replace(files, digest=manifest.digest, sent_at=int(time.time()))
+    private = dict(_private(files.directory, manifest))
+    return replace(files, digest=manifest.digest, sent_at=int(time.time()), private=private)
+
+
+def _private(directory: str, manifest: Manifest) -> Iterator[tuple[str, Ownership]]:
+    for entry in manifest.entries:
+        with suppress(OSError, UnicodeDecodeError):
+            facts = Path(directory, path := entry.path.decode()).lstat()
+            if not facts.st_mode & stat.S_IROTH:
+                yield path, Ownership(mode=facts.st_mode & 0o777, uid=facts.st_uid, gid=facts.st_gid)

@@ -145,7 +145,8 @@ def apply_project(
     ``asked``: flags of ApplyProject, which an earlier API must not get unless they are set.
     """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
-    result = call(target, SERVICE, "ApplyProject", params | {name: True for name in asked if asked[name]})
+    params |= {name: True for name in asked if asked[name]}
+    result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
     return steps_in(result, project.source), result["notes"]
 
 

@@ -14,9 +14,9 @@ from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
 from cluster.status.health import State
 from cluster.status.progress import service_progress, tasks_progress
+from cluster.status.volume_rows import cannot_leave, is_drained, volume_rows
 from journal.text import printable
 from schedulers.service.placing import desired_count
-from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
 from synod.cli.client import show_progress
 from synod.cli.common import Target, cluster_options, load_local, load_state
 from synod.cli.failures import rejected

@@ -1,4 +1,4 @@
-"""What ``synod machine create`` and ``synod join`` say about a worker: zone, attributes, GPUs, WireGuard."""
+"""What ``synod machine create`` and ``synod join`` say about a worker, such as its zone and GPUs."""
 
 from __future__ import annotations
 
@@ -72,6 +72,12 @@ trait_options = options(
         callback=_wireguard,
         help="When a worker's tasks use WireGuard.  [default: auto, where direct routes fail]",
     ),
+    option(
+        "--no-confine/--confine",
+        default=None,
+        help="Allow a worker's tasks host paths and privileges. Whoever may run one, except a tenant, can"
+        " then take over the machine, and on a server the cluster.  [default: confine]",
+    ),
 )
 
 
@@ -83,7 +89,7 @@ def with_traits(machine: Machine, traits: Traits) -> Machine:
     """Return a machine with the traits that are given. It keeps the others."""
     given = given_in(traits)
     if given and WORKER not in machine.wanted:
-        raise misuse(f"--{min(given)} is for the role worker")
+        raise misuse(f"--{min(given).replace('_', '-')} is for the role worker")
     return machine._replace(**given)
 
 

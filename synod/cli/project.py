@@ -83,7 +83,7 @@ def rollback(target: AnyTarget, name: str | None, dry_run: bool, wait: bool, clu
     from synod.cli.apply_report import Report, steps_in
 
     params, report = {"cluster": cluster_name, "name": _named(name)}, Report(dry_run, target.as_json)
-    result = call(target, "synod", "RollBackProject", {**params, "dry_run": dry_run})
+    result = call(target, "synod", "RollBackProject", {**params, "dry_run": dry_run}, waits=not dry_run)
     report.note(result["notes"])
     for step in steps_in(result, ""):
         report.add(step, step.name)

@@ -91,6 +91,7 @@ def login(target: AnyTarget, registry: str, username: str, cluster_name: str) ->
     """Give a cluster's agents the credentials of a registry.
 
     The password comes from a prompt, or from standard input. Prints the secret that has them.
+    The registry is not asked: a wrong password fails the next pull.
     """
     from cluster.secrets.references import registry_secret
 

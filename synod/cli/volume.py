@@ -12,10 +12,12 @@ from agent.client.reach import AgentAway
 from agent.client.volumes import VolumeClient
 from cluster.ops import find_cluster, find_instance
 from cluster.state import InstanceView
+from cluster.status.volume_rows import VolumeRow
 from journal.client import Journal
-from synod.admin.volume_rows import volume_rows
 from synod.admin.volumes import VolumeRefused, Volumes
-from synod.cli.common import Target, cluster_options, load_state, open_feed, with_journal
+from synod.cli.api_client import workload_options
+from synod.cli.client import AnyTarget, call
+from synod.cli.common import Target, cluster_options, open_feed, with_journal
 from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed, misuse
 from synod.cli.options import examples, option
 from synod.cli.output import emit, emit_table, warn
@@ -49,13 +51,12 @@ for _command in COMMANDS:
 @volume.command(
     "list", epilog=examples("synod volume list --json | jq '.volumes[] | select(.state != \"ok\")'")
 )
-@cluster_options
+@workload_options
 @option("--all", "-a", "everything", is_flag=True, help="Include named volumes that are not pinned.")
-def list_(target: Target, everything: bool, cluster_name: str) -> None:
+def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     """List pinned volumes, with their location and problems."""
-    state = load_state(target)
-    find_cluster(state, cluster_name)
-    rows = volume_rows(state, cluster_name, everything=everything)
+    document = call(target, "synod", "ListVolumes", {"cluster": cluster_name, "everything": everything})
+    rows = [VolumeRow(**row) for row in document["volumes"]]
     cells = [
         (
             row.name,
@@ -67,7 +68,6 @@ def list_(target: Target, everything: bool, cluster_name: str) -> None:
         )
         for row in rows
     ]
-    document = {"cluster": cluster_name, "revision": state.revision, "volumes": [*map(asdict, rows)]}
     emit_table(
         target.as_json, document, ("volume", "instance", "host", "state", "services", "other copies"), cells
     )

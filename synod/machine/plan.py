@@ -57,6 +57,7 @@ class Machine(NamedTuple):
     gpus: int = 0
     wireguard: str = ""
     """A worker's ``--wireguard``. Empty: the default."""
+    no_confine: bool = False
 
     @property
     def history(self) -> str:
@@ -92,7 +93,8 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
         case "api":
             own = ["--listen", machine.at(API_PORT)]
         case "agent":
-            own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
+            own += ["--no-confine" if machine.no_confine else "--confine"]
+            own += ["--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--reserve-for", SERVER if SERVER in machine.roles else WORKER]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
             own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}", *machine.placement]

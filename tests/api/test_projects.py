@@ -28,6 +28,7 @@ from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 
 ONCE = {"retries": 0}
+CANARY = {"strategy": "CANARY"}
 SETTLED_S = 6
 OTHERS = {
     "lake": [Attached(name="team", clusters=("data-lake",))],
@@ -531,3 +532,41 @@ async def test_the_second_releases_waits_outlast_failures(tmp_path, autojump_clo
 
         await wait("UpdateService", changes={"desiredCount": 2}, wait=True)  # the added task need only run
         assert failures == [""] * 4
+
+
+async def test_no_canary_starts_beside_the_writer_of_a_host_path(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("db", writes=["/data"]))
+        with pytest.raises(Refused, match="the tasks write to /data"):
+            await it.aws("admin", "UpdateService", service="shop-db", deploymentConfiguration=CANARY)
+
+
+@pytest.mark.parametrize("meanwhile", ["a canary is rolled back", "a canary runs", "a task exits"])
+async def test_a_project_is_rolled_back_by_one_release_whatever_happened_to_that(
+    tmp_path, autojump_clock, meanwhile
+):
+    async with site(tmp_path) as it:
+        for release in "12":
+            await it.apply(member("web", command=[release]), member("side", restart=ONCE))
+        if meanwhile == "a task exits":
+            await it.end("side", 1)
+        else:
+            await it.aws("admin", "UpdateService", service="shop-web", deploymentConfiguration=CANARY)
+            await it.command("admin", "EditService", name="shop-web", edits={"command": ["canary"]})
+            await trio.sleep(SETTLED_S)
+        if meanwhile == "a canary is rolled back":
+            await it.command("admin", "RollBackService", name="shop-web")
+            await trio.sleep(SETTLED_S)
+        await it.apply(member("web", command=["3"]))
+        await it.command("admin", "RollBackProject", name="shop")
+        record = it.shared.state.definition(it.service("shop-web").task_definition).record
+        assert record.container_definitions[0].command == ("2",)
+
+
+async def test_no_service_is_renamed_to_one_that_no_machine_takes(tmp_path, autojump_clock):
+    nowhere = {"placementConstraints": [{"type": "memberOf", "expression": "attribute:rack == x"}]}
+    async with site(tmp_path) as it:
+        await it.apply(member("db", writes=["/data"]))
+        with pytest.raises(Refused, match="no machine takes service shop-sql"):
+            await it.apply(member("sql", writes=["/data"], more=nowhere))
+        assert it.writers("/data") == ["shop-db/db"]

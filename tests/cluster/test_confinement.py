@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from cluster.containers.confinement import Confinement
+from cluster.containers.confinement import Confinement, hazards_of
 from cluster.fit.feasible import need_of
+from cluster.records.bundles import ProjectFiles
 from tests.support.cluster.demands import definition, refusals
 from tests.support.schedulers.placement import state_of
 
@@ -84,3 +85,15 @@ def test_placement_says_why_a_confined_agent_refuses(
     for refusal in found.values():
         assert refusal.code == "ATTRIBUTE"
         assert "--confine" in refusal.reason and words in refusal.reason
+
+
+@pytest.mark.parametrize("flaw", ["", "not sent", "written", "a process", "a tenant's"])
+def test_only_a_containers_read_only_copy_is_no_host_path(flaw: str) -> None:
+    mount = {"sourceVolume": "v", "containerPath": "/v", "readOnly": flaw != "written"}
+    labels = {} if flaw == "a process" else {"io.synod.options": "{}"}
+    given = container(image="app", mountPoints=[mount], dockerLabels=labels) | volume(
+        host={"sourcePath": "/a/b"}
+    )
+    files = ProjectFiles(directory="/a", sent=("/a/c" if flaw == "not sent" else "/a/b",), digest="0" * 64)
+    hazards = hazards_of(definition(**given), "lab" if flaw == "a tenant's" else "", files=files)
+    assert hazards.everywhere == (("host path '/a/b' (volume 'v')",) if flaw else ())

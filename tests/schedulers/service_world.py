@@ -218,7 +218,7 @@ class ServiceWorld:
     def add_instance(self, name: str, *, zone: str = "", cpu: int = 1000, memory: int = 1000) -> None:
         attrs = attributes(({"ecs.availability-zone": zone} if zone else {}) | self.attributes)
         record = ContainerInstance(
-            registered_resources=resources(cpu, memory), attributes=attrs, registered_at=self.now
+            registered_resources=resources(cpu, memory), attributes=attrs, registered_at=self.now, host=name
         )
         self.must(offers.register_instance(self.cluster, name, record))
         self.instances[name] = Instance(name, up=False)

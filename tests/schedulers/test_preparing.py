@@ -4,12 +4,26 @@ from dataclasses import replace
 
 import pytest
 
-from cluster import offers
+from cluster import keys, offers
 from cluster.kinds import Kind
-from cluster.records import InstanceStatus, PlacementConstraint, RolloutState
-from cluster.records.preparations import NOT_PREPARED, PREPARES, Prepared
-from cluster.records.services import Takeover
-from cluster.status.lifecycle import job_before
+from cluster.records import (
+    ContainerDefinition,
+    InstanceStatus,
+    LastStatus,
+    PlacementConstraint,
+    RolloutState,
+    Secret,
+    TaskDefinition,
+    task_of,
+)
+from cluster.records.bundles import ProjectFiles
+from cluster.records.jobs import JobState, JobStatus
+from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation, Prepared
+from cluster.records.secrets import SecretVersion, StoredSecret
+from cluster.records.services import Condition, Dependency, Restart, Takeover
+from cluster.secrets.access import why_not
+from cluster.secrets.references import find, parse, registry_secret
+from cluster.status.lifecycle import awaited, job_before
 from cluster.status.preparations import preparing
 from journal.offers import Offer, Put
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
@@ -127,11 +141,11 @@ def test_a_refresh_replaces_tasks_only_if_the_tag_has_moved(digest):
     assert world.service().primary.image_digests == {"main": digest} and not requests(world)
 
 
-def taking_over():
+def taking_over(machines=("i0", "i1", "i2"), memory=1000):
     world = ServiceWorld()
     world.attributes = {PREPARES: ""}
-    for number in range(3):
-        world.add_instance(f"i{number}")
+    for machine in machines:
+        world.add_instance(machine, memory=memory)
     for name in ("web", "db"):
         world.create(name, desired=1)
         change(world, name, project="shop", takes_over=Takeover(instance="i1", containers=(f"old-{name}",)))
@@ -213,3 +227,76 @@ def test_a_project_waits_a_minute_at_most_between_attempts():
     world.run(1800)
     rollout = world.truth.service(CLUSTER, "web").rollout.deployments[0]
     assert rollout.failed_tasks > 20 and rollout.next_attempt_at <= world.now + 60
+
+
+def test_compose_runs_on_until_all_services_fit_together():
+    world = taking_over(["i1"], memory=150)
+    keep_answering(world, services=("web", "db"), **READY)
+    world.run(60)
+    assert not any(at.record.stops for at in requests(world).values()) and not world.tasks()
+    assert "would have no room" in preparing(world.truth, world.truth.service(CLUSTER, "web"))
+    world.add_instance("i2")
+    world.run_until(lambda: world.steady() and world.steady("db"), 60)
+
+
+@pytest.mark.parametrize("held_by", ["command", "command, on-failure", "dependency"])
+def test_the_old_release_is_restarted_while_the_new_one_is_held_back(held_by):
+    world = running()
+    [first], [task] = world.service().deployments, world.running()
+    if held_by == "dependency":
+        absent = Dependency(service="db", condition=Condition.STARTED)
+        change(world, deployments=(replace(first, id="next"), first), starts_after=(absent,))
+    else:
+        migrating = replace(first, id="next", before=first.task_definition)
+        change(world, deployments=(migrating, first), restart=None if held_by == "command" else Restart())
+    world.run(10)
+    world.report(task.id, LastStatus.STOPPED)
+    world.run(60)
+    assert [view.task.started_by for view in world.running()] == [first.id]
+
+
+def test_a_failed_migration_holds_back_the_releases_that_waited_for_it():
+    world = running()
+    [first] = world.service().deployments
+    failed, after = (
+        replace(first, id="next", before="web:1"),
+        Dependency(service="web", condition=Condition.STARTED),
+    )
+    change(world, deployments=(failed, first))
+    world.create("worker", starts_after=(after,))
+    keep_answering(world, **READY)
+    world.run(10)
+    job = job_before("web", failed)
+    world.must(Offer((Put(keys.job_status(CLUSTER, job), JobStatus(state=JobState.FAILED).pack()),)))
+    world.run(60)
+    assert awaited(world.truth, world.truth.service(CLUSTER, "worker")).is_hopeless and not world.tasks(
+        "worker"
+    )
+    world.update("worker", definition=world.define("worker"))
+    world.run_until(lambda: world.steady("worker"), 60)
+
+
+@pytest.mark.parametrize("host", ["i0", "i1", "i2"])
+def test_a_task_goes_where_the_files_are_that_were_not_sent(host):
+    world = running()
+    [first], files = world.service().deployments, ProjectFiles(directory="/a", host=host, expected=("/a/b",))
+    change(world, deployments=(replace(first, id="next", project_files=files), first))
+    world.run(10)
+    assert requests(world).keys() == {(host, "web")}
+    keep_answering(world, **READY)
+    world.run_until(world.steady, 60)
+    world.update(desired=2)
+    world.run_until(world.steady, 60)
+    assert [task.instance for task in world.running()] == [host] * 2
+
+
+def test_a_definition_that_is_not_registered_opens_no_secret_but_its_registrys_login():
+    secret = Secret(name="A", value_from="db")
+    main = ContainerDefinition(name="main", image="images.example/app", memory=8, secrets=(secret,))
+    definition = TaskDefinition(family="web", revision=1, container_definitions=(main,))
+    reason, login = Kind.PREPARATION.key(CLUSTER, "i1", "trial"), registry_secret(CLUSTER, main.image)
+    space = {reason: Preparation(task=task_of(definition, created_at=0.0), definition=definition).pack()}
+    versions = (SecretVersion(id="one", stages=("AWSCURRENT",)),)
+    space |= {keys.secret(name): StoredSecret(name=name, versions=versions).pack() for name in ("db", login)}
+    refusals = [why_not("i1", find(parse(name), space.get).key, reason, space.get) for name in ("db", login)]
+    assert refusals == ["task trial does not refer to it", ""]

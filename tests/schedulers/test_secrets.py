@@ -23,7 +23,11 @@ SERVICE = Service(
     service_name="web",
     task_definition="web:1",
     desired_count=2,
-    deployments=(Deployment(id="ecs-svc/1", task_definition="web:1", created_at=100.0),),
+    deployments=(
+        Deployment(
+            id="ecs-svc/1", task_definition="web:1", created_at=100.0, image_digests={"main": "sha256:1"}
+        ),
+    ),
     tags=(Tag(key=FOLLOWS, value="true"),),
 )
 DB = StoredSecret(
@@ -57,6 +61,7 @@ def test_a_service_is_deployed_anew_when_its_secret_was_exchanged_and_not_again(
     (service,) = found(SERVICE, exchanged)
     new, old = service.deployments
     assert (new.task_definition, new.created_at, old.id) == ("web:1", 300.0, "ecs-svc/1")
+    assert new.release == old.release, "its tag may have moved"
     assert found(service, exchanged) == []
 
 

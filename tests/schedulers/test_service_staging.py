@@ -125,3 +125,15 @@ def test_a_canary_gets_its_share_of_its_own_group_only():
     )
     [action] = with_split(listener, Split("web", "web_next", "d", 100, True, "")).default_actions
     assert {to.group: to.weight for to in action.forward} == {"web_next": 300, "web": 2700, "other": 1000}
+
+
+def test_the_old_tasks_outlast_a_promotion_for_those_who_call_by_name():
+    world, old, new = staged(shares=(100,))
+    until_share(world, 100)
+    before = view(world)
+    named = replace(before.service, extra={"serviceConnectConfiguration": {"enabled": True}})
+    world.must(offers.change_service(CLUSTER, before.service, named, before.desired.revision))
+    world.must(steering.promote(view(world)))
+    world.run(12)
+    assert running(world) == {old: 2, new: 2} and present_step(view(world)).share == WHOLE
+    world.run_until(lambda: running(world) == {new: 2}, 30)

@@ -22,7 +22,11 @@ from tests.synod.cli.conftest import Done, Synod
 
 @contextmanager
 def local_cluster(
-    folder: Path, engines: Sequence[Path | None], tls: str, *scheduler_args: str
+    folder: Path,
+    engines: Sequence[Path | None],
+    tls: str,
+    *scheduler_args: str,
+    agent_args: Sequence[str] = (),
 ) -> Iterator[LocalCluster]:
     """Run one node, a scheduler, the API, and an agent for each engine's socket (None: for processes)."""
     cluster = LocalCluster.create(
@@ -31,7 +35,7 @@ def local_cluster(
         schedulers=1,
         api_port=free_ports(1)[0],
         tls=tls,
-        agent_args=("--pull", "prefer-cached"),
+        agent_args=("--pull", "prefer-cached", *agent_args),
         scheduler_args=("--healthy-after", "0", *scheduler_args),
     )
     try:

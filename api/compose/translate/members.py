@@ -12,7 +12,7 @@ from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
 from api.compose.translate import container, network, resources, volumes
 from api.compose.translate.draft import Draft, Drafts, container_name
 from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_of
-from api.compose.translate.reliance import refuse_used_addresses
+from api.compose.translate.reliance import refuse_needed_names, refuse_used_addresses
 from api.compose.translate.section import Section, listed
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
@@ -59,6 +59,7 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
     ]
     top.account()
     refuse_used_addresses(model)
+    refuse_needed_names(drafts)
     silent = [
         name for name, it in drafts.items() if it.container.get("memoryReservation") == resources.MEMORY_MIB
     ]

@@ -1,4 +1,4 @@
-"""What a file relies on without saying so: fixed addresses, and one engine for all. PURE."""
+"""What a file silently relies on: fixed addresses, its name at the engine, and one engine for all. PURE."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from cluster.syntax.networks import TRAEFIK_NETWORK
 _ROUTED_LABELS, _ROUTED_VARIABLE = ("traefik.", "caddy"), "VIRTUAL_HOST"
 """By which Traefik, caddy-docker-proxy and nginx-proxy find the containers that they send requests to."""
 _TRAEFIK_DEFAULT = "--providers.docker.network="
+_FIND_THEMSELVES = ("nextcloud-aio-mastercontainer",)
+"""Programs that ask the engine for a container of this name, and exit if there is none."""
 
 
 def refuse_used_addresses(model: Mapping[str, Any]) -> None:
@@ -35,6 +37,16 @@ def refuse_used_addresses(model: Mapping[str, Any]) -> None:
                         f"{fixed[address]}: not supported, and {place} relies on {address}: addresses are"
                         " assigned when a task starts, so use the service's name"
                     )
+
+
+def refuse_needed_names(drafts: Drafts) -> None:
+    for draft in filter(_has_engine, drafts.values()):
+        if (name := draft.given.text("container_name")) in _FIND_THEMSELVES:
+            raise draft.given.refuse(
+                "container_name",
+                f"this program looks for {name} at the engine, which would call it synod-TASK-SERVICE;"
+                " run it with Docker Compose",
+            )
 
 
 def _texts(value: Any, place: str) -> Iterator[tuple[str, str]]:

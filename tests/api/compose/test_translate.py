@@ -311,6 +311,11 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("mem_limit: 512", "", "web.mem_limit: Docker needs at least 6M"),
         ("cpus: 0.001", "", "web.cpus: the CPU limit"),
         ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
+        (
+            "container_name: nextcloud-aio-mastercontainer, volumes: ['/run/docker.sock:/run/docker.sock']",
+            "",
+            "web.container_name: this program looks for",
+        ),
     ],
 )
 def test_what_cannot_hold_is_refused(web: str, db: str, error: str):

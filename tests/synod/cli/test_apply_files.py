@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from api.apply.difference import changes
+from api.apply.difference import Change, changes, without_secrets
 from api.compose.load import Source
 from api.compose.project import ProjectSpec
 from api.files.json_text import InputInvalid
@@ -342,3 +342,17 @@ def test_a_secret_whose_file_is_not_here_is_named(tmp_path):
     assert [it for it in project.notes if "no file" in it] == [
         f"FILE: secrets.y: there is no file {tmp_path}/gone on this machine"
     ]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["redis-server", "--requirepass", "hush"],
+        ["sh", "-c", "redis-server --requirepass 'hush' --port 1"],
+        ["app", "--api-key=hush", "--no-password --image=app:1@sha256:0"],
+        ["sh", "-c", "PGPASSWORD=hush psql pg://ann:hush@db"],
+    ],
+)
+def test_a_secret_in_a_command_is_not_shown(command):
+    shown = without_secrets(Change("command", None, command)).after
+    assert shown == [word.replace("'", "").replace("hush", "(hidden)") for word in command]

@@ -99,7 +99,7 @@ def test_a_running_project_is_taken_over_with_its_data_or_left_alone(shop):
     assert refused.code and "books-db-1" in refused.err and "--take-over" in refused.err
     typo = shop.applied(
         "books",
-        {"db": db, "web": {"image": "127.0.0.1:1/x", "pull_policy": "never"}},
+        {"db": db, "web": {"image": "127.0.0.1:1/x", "pull_policy": "never", "depends_on": ["db"]}},
         "--take-over",
         "--wait",
         **top,
@@ -108,10 +108,17 @@ def test_a_running_project_is_taken_over_with_its_data_or_left_alone(shop):
 
     done = shop.applied("books", {"db": db, "web": {"depends_on": ["db"]}}, "--take-over", "--wait", **top)
     assert done.code == 0 and "keep running: books-orphan-1" in done.err, done
+    assert "/own of container books-db-1 is copied" in done.err
     assert shop.read("books-db", "/data/rows", "/own/rows") == ["one", "one"]
     assert outsiders() == ["books-orphan-1"]
     assert shop.docker("inspect", "-f", "{{.HostConfig.RestartPolicy.Name}}", "books-db-1") == "no"
     assert "nothing to change" in shop.synod("apply").out
+
+    shop.must("expose", "books-db", "--port", str(free_ports(1)[0]), "--host", "books.example")
+    shop.must("project", "down")  # the way back
+    assert "books.example" not in shop.must("lb", "list").out
+    again = shop.synod("apply", "--take-over")
+    assert again.code and "/own of container books-db-1 cannot be taken over" in again.err, again
 
 
 def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
@@ -185,6 +192,32 @@ def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
         assert shop.docker("exec", shop.container("tags-app"), "sh", "-c", "echo $LEVEL") == "3"
 
 
+def test_a_renamed_service_stops_only_for_one_that_can_start_and_keeps_its_image(shop, monkeypatch):
+    monkeypatch.setattr("synod.cli.apply_files.socket.gethostname", lambda: "laptop")
+    Path("key").touch(0o600)
+    os.chown("key", 999, 998)
+    shop.must("secret", "put", "of-db", "--value", "hush")
+    top = {"volumes": {"data": {}}, "secrets": {"of-db": {"external": True}}}
+    with registry() as images:
+        images.authorization = "Basic " + base64.b64encode(b"ann:hush").decode()
+        shop.must("secret", "login", f"127.0.0.1:{images.port}", "-u", "ann", stdin="hush")
+        db = {"image": images.image("db"), "volumes": ["data:/data", "./key:/key:ro"], "secrets": ["of-db"]}
+        assert shop.applied("rename", {"db": db}, **top).code == 0
+        first = shop.container("rename-db")
+        typo = shop.applied("rename", {"sql": {**db, "image": images.image("absent")}}, **top)
+        assert typo.code and "manifest unknown" in typo.err and "Nothing was changed" in typo.err, typo
+        assert shop.container("rename-db") == first
+
+        image = shop.docker("inspect", "-f", "{{.Image}}", first)
+        images.push("newer")
+        assert shop.applied("rename", {"sql": db}, **top).code == 0
+        second = shop.container("rename-sql")
+        assert shop.docker("inspect", "-f", "{{.Image}}", second) == image
+        assert shop.docker("exec", second, "stat", "-c", "%a %u %g", "/key") == "600 999 998"
+        assert "trial" not in shop.synod("scan", "cluster/default/prepare").out
+    shop.must("project", "down")
+
+
 def test_one_command_gives_the_cluster_a_login(shop):
     with registry() as images:
         images.authorization = "Basic " + base64.b64encode(b"ann:hush").decode()
@@ -256,6 +289,24 @@ def test_read_only_files_travel_and_come_back_with_a_rollback(shop, monkeypatch)
     assert failed.code == 1 and "gone is not on this machine" in failed.err, failed
 
 
+def test_a_confined_machine_mounts_only_copies_and_refuses_other_host_paths(
+    running, synod, monkeypatch, tmp_path
+):
+    monkeypatch.chdir(tmp_path)
+    with local_cluster(tmp_path / "c", [running[1].socket], "off", agent_args=["--confine"]) as cluster:
+        monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+        shop = Shop(cluster, synod)
+        shop.engine = running[1]
+        Path("app.conf").write_text("sent")
+        writer = shop.applied("confined", {"web": {"volumes": ["./app.conf:/conf"]}}, "--dry-run")
+        assert "refuses host path" in writer.err and "--no-confine" in writer.err, writer
+        web = {"volumes": ["./app.conf:/conf:ro"], "labels": {"io.synod.before-release": "grep sent /conf"}}
+        assert shop.applied("confined", {"web": {**web, "pull_policy": "never"}}).code == 0
+        Path("app.conf").write_text("real")
+        assert shop.read("confined-web", "/conf") == ["sent"]
+        shop.must("project", "down")
+
+
 def test_exposing_stops_nothing_and_a_dropped_service_loses_its_routes(shop):
     [port] = free_ports(1)
     script = f"until [ -e /go ]; do sleep 0.1; done; echo up > /tmp/index.html; httpd -h /tmp; {STAYS}"
@@ -319,6 +370,12 @@ def test_a_bad_canary_is_rolled_back_and_a_good_one_is_promoted(shop):
     assert "gets 30% of the requests" in update(3).out
     assert "gets 30% of the requests" in shop.must("service", "update", "site", "-e", "MORE=1").out
     assert 20 < visitors.ask(200)[200, "3"] < 110
+    elb = client(shop.cluster, service="elbv2")
+    group = shop.service("site")["loadBalancers"][0]["targetGroupArn"]
+    for is_sticky, releases in (("true", 1), ("false", 2)):
+        attributes = [{"Key": "stickiness.enabled", "Value": is_sticky}]
+        elb.modify_target_group_attributes(TargetGroupArn=group, Attributes=attributes)
+        until(lambda count=releases: len(visitors.ask(60)) == count)
     shop.must("service", "rollback", "site")
     assert visitors.until(is_settled).keys() <= {(200, "1"), (200, "3")}
     assert shop.container("site") == first

@@ -6,12 +6,13 @@ import json
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import pytest
 
 from synod.cli import machine_setup
 from synod.cli.agent import agent
 from synod.cli.failures import CommandFailed
-from synod.cli.machine_traits import passed_on, with_traits
+from synod.cli.machine_traits import passed_on, trait_options, with_traits
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
 from synod.machine.plan import EDGE, WORKER, Machine, options_of
 from tests.synod.cli.conftest import Synod
@@ -55,6 +56,16 @@ def test_wireguard_always_reaches_the_agent_and_later_workers(folder: MachineFol
     machine = folder.write(with_traits(MACHINE, {"wireguard": "always"}))
     assert agent.make_context("agent", options_of(machine, "agent", "/m")).params["wireguard"] == "always"
     assert passed_on(folder, [WORKER]) == " --wireguard always" and not passed_on(folder, [EDGE])
+
+
+def test_a_worker_is_confined_until_its_operator_says_otherwise(folder: MachineFolder) -> None:
+    command, machine = click.command()(trait_options(lambda: None)), MACHINE
+    for words, is_confined in (([], True), (["--no-confine"], False), ([], False), (["--confine"], True)):
+        machine = folder.write(with_traits(machine, command.make_context("join", words).params))
+        assert (
+            agent.make_context("agent", options_of(folder.read(), "agent", "/m")).params["confine"]
+            is is_confined
+        )
 
 
 def test_wireguard_always_is_refused_without_its_tools(synod: Synod, folder, monkeypatch) -> None:

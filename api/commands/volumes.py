@@ -1,0 +1,18 @@
+"""The operation of ``synod volume list``."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from api.commands.backups import LIST
+from api.commands.session import Json, Session
+from cluster.ops import find_cluster
+from cluster.status.volume_rows import volume_rows
+
+
+async def list_volumes(session: Session, *, cluster: str, everything: bool = False) -> Json:
+    await session.permissions.require_all([LIST])
+    state = (await session.feed()).state
+    find_cluster(state, cluster)
+    rows = volume_rows(state, cluster, everything=everything)
+    return {"cluster": cluster, "revision": state.revision, "volumes": [*map(asdict, rows)]}
