@@ -292,6 +292,19 @@ class _Planning:
         if there is not None and not shown_families(self._do.call.who, self._state)(family):
             raise denied(f"The task definition {family} is another team's.")
         step = steps.definition_step(member.definition, "", there)
+        view = self._state.service(self._cluster, family)
+        if (
+            there
+            and step.calls
+            and view
+            and is_active(view)
+            and view.service.task_definition != steps.revision_of(there)
+        ):
+            # After a rollback the newest revision is not the one that runs.
+            running = await self._do.describe_definition(view.service.task_definition)
+            step = replace(
+                step, changes=steps.definition_step(member.definition, "", running).changes or step.changes
+            )
         for _, params in step.calls:
             await self._do.register(params)
         at = self._state.definition(family)

@@ -110,6 +110,10 @@ def pins(
                 )
             else:
                 notes.append(f"{source} is not taken over: volume {home.name} exists")
+    running = (old for definition in wanted.values() for old in former.of(definition).containers)
+    named_in_file = {new.image for definition in wanted.values() for new in definition.container_definitions}
+    if local := {old.image for old in running if not old.image_digest} & named_in_file:
+        notes.append(f"no other machine can pull {listed(local)}: push it to a registry, or use `build:`")
     for name in homes:
         if (at := state.volume(cluster, name)) and at.record.instance != former.instance:
             there = former.instance[:SHOWN]
@@ -142,7 +146,7 @@ def _anonymous(
             elif successor in listed_in_file:
                 yield replace(home_of(listed_in_file[successor], former.instance), starts_from=source), shown
             elif path in container.mounted_paths():
-                yield "the file mounts something else there", shown
+                yield "in the file it has several replicas, or another mount there", shown
             else:  # an image's VOLUME
                 family = own_family(project, name)
                 yield (

@@ -76,8 +76,7 @@ async def continue_service_deployment(call: Call) -> Mapping[str, Any]:
     arn = call.get("serviceDeploymentArn", "")
 
     def decide(_state: ClusterState) -> Offer | None:
-        if (one := _find(call, arn, DEPLOYMENT)) is None:
-            raise ApiError("ServiceDeploymentNotFoundException", "The service deployment was not found.")
+        one = _named(call, arn)
         hooks = _stage(one).get("lifecycleHookDetails") or ()
         if not any(hook["hookId"] == call.get("hookId") and hook["status"] == AWAITING for hook in hooks):
             raise invalid("The deployment is not paused at a hook with this hookId.")
@@ -86,6 +85,34 @@ async def continue_service_deployment(call: Call) -> Mapping[str, Any]:
 
     await call.commit(decide)
     return {"serviceDeploymentArn": arn}
+
+
+@acts_on("serviceDeploymentArn stopType")
+async def stop_service_deployment(call: Call) -> Mapping[str, Any]:
+    """Roll a staged deployment back."""
+    arn = call.get("serviceDeploymentArn", "")
+    if call.get("stopType", "ROLLBACK") != "ROLLBACK":
+        raise invalid("stopType must be ROLLBACK.")
+
+    def decide(_state: ClusterState) -> Offer:
+        if _stage(deployment := _named(call, arn)) and (
+            offer := steering.give_up(deployment.view, call.now())
+        ):
+            return offer
+        raise ApiError(
+            "ConflictException",
+            "Only a blue/green, canary or linear deployment can be stopped, until the end of its bake time."
+            " Use `synod service rollback`.",
+        )
+
+    await call.commit(decide)
+    return {"serviceDeploymentArn": arn}
+
+
+def _named(call: Call, arn: str) -> Found:
+    if (deployment := _find(call, arn, DEPLOYMENT)) is None:
+        raise ApiError("ServiceDeploymentNotFoundException", "The service deployment was not found.")
+    return deployment
 
 
 def _stage(one: Found) -> dict[str, Any]:

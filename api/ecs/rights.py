@@ -326,6 +326,7 @@ RIGHTS: Mapping[str, Needs] = {
         on("service", "service"), to_deploy, to_pass, to_be_named, to_register, to_watch, to_join
     ),
     "ContinueServiceDeployment": on_named("serviceDeploymentArn"),
+    "StopServiceDeployment": on_named("serviceDeploymentArn"),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

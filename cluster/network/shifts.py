@@ -14,7 +14,7 @@ from typing import NamedTuple
 from cluster.records import Action, ForwardTo, Listener, LoadBalancer, ServiceStatus, TargetGroup
 from cluster.records.staging import WHOLE
 from cluster.state import ClusterState
-from cluster.state.stages import present_step
+from cluster.state.stages import shifted_to
 
 ADVANCED = "advancedConfiguration"
 TWIN = "_next"
@@ -63,12 +63,12 @@ def splits_of(state: ClusterState) -> Iterator[Split]:
             continue
         if not (primary.staging or service.deployment_configuration.is_staged):
             continue
-        step = present_step(view)
+        deployment, step = shifted_to(view) or (primary, None)
         for entry in service.load_balancers:
             yield Split(
                 group=group_of_arn(entry.target_group_arn),
                 alternate=group_of_arn(alternate_arn(entry)),
-                deployment=primary.id if step else "",
+                deployment=deployment.id if step else "",
                 share=step.share if step else 0,
                 is_tested=step is not None and step.is_tested,
                 test_rule=advanced(entry, "testListenerRule").rpartition("/")[2],

@@ -26,7 +26,7 @@ from cluster.records import (
     TargetType,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from cluster.state.stages import is_apart, step_of
+from cluster.state.stages import is_apart, shifted_to
 
 
 class Target(NamedTuple):
@@ -78,10 +78,9 @@ def arns_of(state: ClusterState, service: Service, task: TaskView, entry: LoadBa
         return [entry.target_group_arn]
     view = state.service(task.cluster, service.service_name)
     known = view.rollout.deployment(deployment.id) if view else None
-    is_shifted_to = deployment is service.primary and step_of(deployment, known) is not None
-    return [entry.target_group_arn] * (not is_apart(deployment, known)) + [
-        alternate_arn(entry)
-    ] * is_shifted_to
+    own = [] if is_apart(deployment, known) else [entry.target_group_arn]
+    shifted = shifted_to(view) if view else None
+    return [*own, alternate_arn(entry)] if shifted and shifted[0].id == deployment.id else own
 
 
 def balanced_services(state: ClusterState) -> Mapping[str, list[ServiceView]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import NamedTuple
 
 from cluster.records import Deployment, DeploymentRollout, RolloutState
@@ -67,6 +68,20 @@ def present_step(view: ServiceView) -> Step | None:
     return step_of(primary, view.rollout.deployment(primary.id)) if primary else None
 
 
+def shifted_to(view: ServiceView) -> tuple[Deployment, Step] | None:
+    """Return the deployment whose tasks are in the alternate groups, and its step.
+
+    That is the primary, unless it has replaced one that had all requests already. That one is finished first,
+    or users would be back at the release before it.
+    """
+    staged = takewhile(lambda deployment: deployment.staging, view.service.deployments)
+    for age, deployment in reversed([*enumerate(staged)]):
+        step = step_of(deployment, view.rollout.deployment(deployment.id))
+        if step and (not age or step.share == WHOLE):
+            return deployment, step
+    return None
+
+
 def is_apart(deployment: Deployment, known: DeploymentRollout | None) -> bool:
     """Say whether a deployment's tasks get only the requests that are shifted to them."""
     is_complete = known is not None and known.rollout_state is RolloutState.COMPLETED
@@ -92,6 +107,16 @@ def awaits_person(view: ServiceView) -> str:
         return ""
     paused = f"paused at {step.stage}; " if step.pause else ""
     return f"{paused}{shared(step)}; `synod service promote {view.name}`, or `rollback`"
+
+
+def baking(view: ServiceView) -> str:
+    """Return why a staged release that has all requests is not complete; "" if it is at another step."""
+    step, primary = present_step(view), view.service.primary
+    if step is None or primary is None or step.stage is not Stage.BAKE_TIME or not step.wait_s:
+        return ""
+    if position_of(view.rollout.deployment(primary.id)).is_promoted:
+        return ""
+    return f"it bakes for {step.wait_s / 60:g} min, or until `synod service promote {view.name}`"
 
 
 def shared(step: Step) -> str:

@@ -13,7 +13,7 @@ from cluster.records import HealthStatus, StopCode
 from cluster.records.preparations import NOT_PREPARED
 from cluster.records.services import FAILED_HEALTH_CHECKS
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
-from cluster.state.stages import awaits_person
+from cluster.state.stages import awaits_person, baking
 from cluster.status.health import Health, State, last_failed, service_health, tasks_health
 from cluster.status.lifecycle import awaited, progress_of
 from cluster.status.preparations import preparing
@@ -86,6 +86,7 @@ def service_progress(state: ClusterState, view: ServiceView, desired: int) -> st
     elif (
         held := preparing(state, view)
         or awaits_person(view)
+        or baking(view)
         or next((it.reason for it in tasks_health(state, new) if it.state is State.PENDING), "")
     ):
         parts.append(held)

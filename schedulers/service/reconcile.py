@@ -177,6 +177,7 @@ def reconcile(
             making.asked.clear()
         preparing.look_for_newer_images(making)
         # Both of those can change the primary, so all that depends on the primary follows them.
+        staging.finish_earlier(making)
         preparing.take_over(making)
         making.wake(progress.warn(warnings_of(state, cluster, progress.service)))
         _await_others(making)

@@ -375,8 +375,14 @@ class Progress:
             events.of_deployment(self.service.service_name, self.primary.id, reason[0].lower() + reason[1:])
         )
 
-    def move_to(self, position: Position) -> None:
-        self._update(self.primary.id, position=position)
+    def move_to(self, position: Position, deployment: str = "") -> None:
+        self._update(deployment or self.primary.id, position=position)
+
+    def end_staging(self, deployment: str) -> None:
+        listed = (
+            replace(one, staging=None) if one.id == deployment else one for one in self.service.deployments
+        )
+        self.service = replace(self.service, deployments=tuple(listed))
 
     def begin_baking(self) -> None:
         self._update(self.primary.id, baking_since=self._now)

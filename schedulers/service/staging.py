@@ -15,7 +15,7 @@ from cluster.network.aliases import connect_of
 from cluster.network.shifts import group_of_arn
 from cluster.records import BalancerProcess, Deployment
 from cluster.records.staging import Position, Shift, Stage
-from cluster.state.stages import Step, is_apart, position_of, shared, step_of, steps_of
+from cluster.state.stages import Step, is_apart, position_of, shared, shifted_to, step_of, steps_of
 from journal.clocks import is_future
 from schedulers.service import events
 from schedulers.service.making import Making
@@ -27,6 +27,8 @@ DEVIATIONS_MIN = 4.0
 """The rates are compared every few seconds, so a difference must be far less likely by chance than once."""
 FACTOR_MIN, EXCESS_MIN = 2.0, 0.01
 """With many requests, a trifle is significant."""
+FINISH_S_MAX = 120.0
+"""That a release waits for the one before to be finished: it may be what repairs that."""
 NAMED_BAKE_S_MIN = 15.0
 """Callers by name learn of the new tasks only now: the old ones stay while caches expire and checks pass."""
 
@@ -56,6 +58,25 @@ def judge(making: Making) -> None:
         goes_on = step.pause.continues or position.is_continued or position.is_promoted
         if not goes_on:
             progress.give_up(f"{TIMED_OUT} at {step.stage}.")
+
+
+def finish_earlier(making: Making) -> None:
+    """Promote a release that had all requests when it was replaced. The primary waits for its old tasks."""
+    progress, members = making.progress, making.tasks.members
+    earlier, _ = shifted_to(making.before) or (progress.primary, None)
+    if earlier.id == progress.primary.id or earlier.staging is None or progress.broke:
+        return
+    making.awaits, position = True, position_of(progress.of(earlier.id))
+    if not position.is_cleaning_up:
+        works = any(member.healthy and member.deployment == earlier.id for member in members)
+        last = Position(step=len(steps_of(earlier.staging)) - 1, since=making.now, is_cleaning_up=True)
+        progress.move_to(last if works else Position(), earlier.id)
+    elif abs(making.now - position.since) >= FINISH_S_MAX or all(
+        member.deployment == earlier.id for member in members
+    ):
+        progress.end_staging(earlier.id)
+    else:
+        making.wake(position.since + FINISH_S_MAX)
 
 
 def stop_given_up(making: Making) -> bool:

@@ -171,7 +171,7 @@ ATTRIBUTES = {
 REFUSED = {
     "ecs": {
         *("SubmitContainerStateChange", "SubmitTaskStateChange", "UpdateContainerAgent", "DeleteCluster"),
-        "ContinueServiceDeployment",
+        *("ContinueServiceDeployment", "StopServiceDeployment"),
     },
     "elbv2": {"AddListenerCertificates", "RemoveListenerCertificates"},
     "logs": {"PutLogEvents"},

@@ -570,3 +570,12 @@ async def test_no_service_is_renamed_to_one_that_no_machine_takes(tmp_path, auto
         with pytest.raises(Refused, match="no machine takes service shop-sql"):
             await it.apply(member("sql", writes=["/data"], more=nowhere))
         assert it.writers("/data") == ["shop-db/db"]
+
+
+async def test_after_a_rollback_a_change_is_shown_against_what_runs(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        for release in "12":
+            await it.apply(member("web", command=[release]))
+        await it.command("admin", "RollBackService", name="shop-web")
+        await it.apply(member("web", command=["3"]), dry_run=True, settle=False)
+        assert [change["before"] for change in it.said["steps"][0]["changes"]] == [["1"]]

@@ -11,7 +11,7 @@ from cluster.deployments import steering
 from cluster.network.shifts import Split, with_split
 from cluster.records import Action, ForwardTo, Listener, RolloutState
 from cluster.records.staging import WHOLE, Pause, Shift, Stage, Staging
-from cluster.state.stages import present_step, steps_of
+from cluster.state.stages import present_step, shifted_to, steps_of
 from schedulers.service.staging import is_clearly_worse
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
@@ -137,3 +137,19 @@ def test_the_old_tasks_outlast_a_promotion_for_those_who_call_by_name():
     world.run(12)
     assert running(world) == {old: 2, new: 2} and present_step(view(world)).share == WHOLE
     world.run_until(lambda: running(world) == {new: 2}, 30)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_release_during_the_bake_time_does_not_bring_the_one_before_back(seed):
+    world, _, green = staged(seed, bake_s=900.0)
+    until_share(world, WHOLE)
+    before, serving = view(world), {task.id for task in world.running() if task.task.started_by == green}
+    third = replace(world._deployment(world.define()), staging=Staging(shares=(100,)))
+    service = replace(before.service, deployments=(third, *before.service.deployments))
+    world.must(offers.change_service(CLUSTER, before.service, service, before.desired.revision))
+    assert shifted_to(view(world))[0].id == green
+    world.run_until(lambda: shifted_to(view(world))[0].id == third.id, 60)
+    assert {task.id for task in world.running() if not task.is_to_stop} == serving
+    until_share(world, 100)
+    world.must(steering.give_up(view(world), world.now))
+    world.run_until(lambda: {task.id for task in world.running()} == serving and world.steady(), 60)

@@ -33,7 +33,7 @@ ON_OWN = frozenset(
         *("ecs:ListTasks", "ecs:ListServices", "ecs:GetTaskProtection", "ecs:UpdateTaskProtection"),
         *("ecs:CreateService", "ecs:DescribeServices", "ecs:UpdateService", "ecs:DeleteService"),
         *("ecs:ListServiceDeployments", "ecs:DescribeServiceDeployments", "ecs:DescribeServiceRevisions"),
-        "ecs:ContinueServiceDeployment",
+        *("ecs:ContinueServiceDeployment", "ecs:StopServiceDeployment"),
         *("ecs:ListTagsForResource", "ecs:TagResource", "ecs:UntagResource", "logs:GetLogEvents"),
         *("cloudwatch:GetMetricData", "cloudwatch:GetMetricStatistics"),
         *(f"scheduler:{verb}Schedule" for verb in ("Get", "Create", "Update", "Delete")),

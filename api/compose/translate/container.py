@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import shlex
+from difflib import get_close_matches
 
 from api.compose import https
 from api.compose.translate.draft import Draft
@@ -83,7 +84,11 @@ def _program(draft: Draft) -> None:
         raise given.refuse("labels", str(error)) from None
     for name in labels:
         if name.startswith(_OWN_LABELS) and name not in (*HOOK_LABELS, SHARES_DATA):
-            raise given.refuse("labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own")
+            known = (*HOOK_LABELS, SHARES_DATA, BEFORE_RELEASE, https.LABEL)
+            hint = "".join(f"; did you mean {close}?" for close in get_close_matches(name, known, 1, 0.85))
+            raise given.refuse(
+                "labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own{hint}"
+            )
     grace_ms = given.milliseconds("stop_grace_period")
     draft.set(
         command=given.texts("command"),

@@ -58,7 +58,9 @@ OTHERWISE = {
     ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
     ".*/synod/[A-Za-z]+Pools?": {"admin"},
-    ".*/synod/(BackUpVolume|(List|Stop)Backups|FindSnapshots|RestoreVolume|WaitBackup)": {"admin"},
+    ".*/synod/(BackUpVolume|(List|Stop)Backups|FindSnapshots|RestoreVolume|WaitBackup|ListVolumes)": {
+        "admin"
+    },
     "/_synod/image": WRITERS,
     RESET: {"admin"},
 }

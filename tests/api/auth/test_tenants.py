@@ -32,9 +32,9 @@ ECS_FOR_TENANTS = r"""
     (Run|Start|Stop)Task | (Describe|List)(Tasks|Services|Clusters|ContainerInstances) | .*TaskProtection
     | (Create|Update|Delete)Service | .*Service(Deployments|Revisions) | (Tag|Untag|ListTagsFor)Resource
     | ListAttributes | ListAccountSettings | DescribeCapacityProviders | .*TaskDefinition.*
-    | ContinueServiceDeployment
+    | (Continue|Stop)ServiceDeployment
 """
-OF_BACKUPS = "BackUpVolume|(List|Stop)Backups|WaitBackup|FindSnapshots|RestoreVolume"
+OF_BACKUPS = "BackUpVolume|(List|Stop)Backups|WaitBackup|FindSnapshots|RestoreVolume|ListVolumes"
 ROUTES_NOT_FOR_TENANTS = rf".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?|{OF_BACKUPS})"
 
 

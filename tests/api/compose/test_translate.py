@@ -304,6 +304,7 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("volumes_from: [db]", "volumes: [/a], scale: 2", "each replica of db has its own /a"),
         ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "", "subpath: not supported"),
         ("labels: {io.synod.networks: 'x=y'}", "", "are Synod's own"),
+        ("labels: {io.synod.htps: a.example}", "", "did you mean io.synod.https"),
         ("hostname: 'a;other=b'", "", "web.hostname: "),
         ("links: ['db:web']", "", "already names another service"),
         ("ports: ['127.0.0.1:1:1', '127.0.0.2:1:2']", "", "services.web: .*the same hostPort"),

@@ -38,8 +38,8 @@ def test_errors_have_ecs_form(served: Served) -> None:
         (None, b"{}", "UnknownOperationException", 400),
         (f"{TARGET}.MakeCoffee", b"{}", "UnknownOperationException", 400),
         (
-            f"{TARGET}.StopServiceDeployment",
-            b'{"serviceDeploymentArn":"a"}',
+            f"{TARGET}.DeleteExpressGatewayService",
+            b'{"serviceArn":"a"}',
             "UnsupportedFeatureException",
             400,
         ),

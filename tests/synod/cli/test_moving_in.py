@@ -460,6 +460,21 @@ def test_blue_green_pauses_with_the_new_release_at_the_test_listener(shop):
     )
     assert visitors.until(lambda: deployment()["status"] == "SUCCESSFUL").keys() <= {(200, "1"), (200, "2")}
     assert visitors.ask() == testers.ask() == {(200, "2"): 40}
+    with pytest.raises(shop.ecs.exceptions.ConflictException):
+        shop.ecs.stop_service_deployment(serviceDeploymentArn=arn)
+
+    baking = {"strategy": "BLUE_GREEN", "bakeTimeInMinutes": 60, "lifecycleHooks": []}
+    for old, new in ("23", "34"):  # the second comes in the bake time of the first
+        shop.ecs.update_service(
+            service="colours", taskDefinition=definition(new), deploymentConfiguration=baking
+        )
+        arn = shop.ecs.list_service_deployments(service="colours")["serviceDeployments"][0][
+            "serviceDeploymentArn"
+        ]
+        answers = visitors.until(lambda: deployment().get("lifecycleStage") == "BAKE_TIME")
+        assert answers.keys() <= {(200, old), (200, new)}
+    shop.ecs.stop_service_deployment(serviceDeploymentArn=arn, stopType="ROLLBACK")
+    until(lambda: visitors.ask() == {(200, "3"): 40})
 
 
 def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
