@@ -127,6 +127,8 @@ class Hold(Record):
     """Whether tasks were stopped for it. Otherwise it waits for them to finish."""
     renewed: bool = False
     """Whether it continues a first hold on the same instance."""
+    is_for_successor: bool = False
+    """Whether it is the room of a service's own task, which was stopped for a while."""
     taken_at: float = 0.0
     held_until: float
     port_ranges: tuple[tuple[int, ...], ...] = ()

@@ -23,6 +23,7 @@ from schedulers.job.offering import Offering
 from schedulers.job.pending import PendingRequest, Source, source_of
 from schedulers.job.rescinding import Rescinding
 from schedulers.job.room import may_block_team
+from schedulers.job.services import awaits_successor
 from schedulers.job.turns import SubQueue, TurnOrder
 from schedulers.losses import Absences
 from schedulers.placement import Plan, StrategyInvalid
@@ -150,6 +151,10 @@ class Round:
 
     def _settle_holds(self) -> None:
         """Turn holds into tasks where their room has become free, and release those that serve no more."""
+        for_successors = [
+            held for holds in self._holds.of.values() for held in holds if self._awaits_successor(held)
+        ]
+        reserved = {held.instance for held in for_successors}
         for claimant, holds in self._holds.of.items():
             requests = self._backlog.requests_of(claimant)
             for group in [list(holds)] if requests and requests[0].gang else [[held] for held in holds]:
@@ -158,7 +163,12 @@ class Round:
                     return
                 request = next((request for request in requests if self._can_use(request, group)), None)
                 is_expired = self._now >= group[0].hold.held_until
-                if not all(map(self._is_valid, group)):
+                # One that waits for tasks to finish keeps the capacity below 0, so no successor is placed.
+                is_in_the_way = any(held.instance in reserved and not held.hold.preempts for held in group)
+                if group[0] in for_successors:
+                    self._ledger.given.update([request] if request else [])
+                    self._wake(group[0].hold.held_until)
+                elif is_in_the_way or not all(map(self._is_valid, group)):
                     self._holds.drop(group)
                 elif not is_expired and self._may_ask_later(claimant):
                     self._wake(group[0].hold.held_until)
@@ -170,6 +180,10 @@ class Round:
                 else:
                     with self._guarding(request.source):
                         self._convert(request, group)
+
+    def _awaits_successor(self, held: Held) -> bool:
+        state, cluster = self._context.state, self._backlog.cluster
+        return self._now < held.hold.held_until and awaits_successor(state, cluster, held.instance, held.hold)
 
     def _may_ask_later(self, claimant: str) -> bool:
         """Say whether its requests are not known, or not made yet."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.fit.feasible import need_of_service
-from cluster.records import RolloutState, ServiceStatus
-from cluster.records.shares import SERVICE
+from cluster.records import InstanceStatus, RolloutState, ServiceStatus
+from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of, wanted_count
 from cluster.storage.volumes import as_service_runs
@@ -60,3 +60,16 @@ class ServiceDraft(Source):
             patience_s=PATIENCE_S,
         )
         self.requests.append(request)
+
+
+def awaits_successor(state: ClusterState, cluster: str, instance: str, hold: Hold) -> bool:
+    """Say whether a service has yet to replace the task whose room is held. It may have no request: that
+    task may still be stopping, and daemons make none."""
+    view = state.service(cluster, hold.claimant.removeprefix(SERVICE)) if hold.is_for_successor else None
+    if view is None or view.service.status is not ServiceStatus.ACTIVE:
+        return False
+    machine, definition = state.instance(cluster, instance), state.definition(view.service.task_definition)
+    if machine is None or machine.status is not InstanceStatus.ACTIVE or definition is None:
+        return False
+    staying = sum(not (task.stopped or task.is_to_stop) for task in state.service_tasks(cluster, view.name))
+    return staying < wanted_count(view) and hold.is_for(definition.record.claim(None))

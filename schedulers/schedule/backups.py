@@ -1,7 +1,8 @@
 """Orders volumes' backups when they are due, stops the tasks that are in a run's way, and ends runs. PURE.
 
-Nothing in the journal keeps a stopped writer away. Its service places the next task at once, and that waits
-on the agent, which holds the volume in memory only. So whichever process dies, the writer comes back.
+Nothing in the journal keeps a stopped writer away. Its room is held until its service places the next task,
+and that waits on the agent, which locks the volume in memory only. So whichever process dies, the writer
+comes back.
 """
 
 from __future__ import annotations
@@ -15,15 +16,18 @@ from cluster import keys, offers
 from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.offers.common import delete_if, put_if
+from cluster.offers.shares import take_hold
 from cluster.offers.tasks import stopping
 from cluster.records import InstanceStatus, StopCode, VolumeHome
 from cluster.records.backups import Action, BackupPlan, BackupReport, Step
+from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
 from cluster.storage.volumes import SHOWN, tasks_using
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
+from schedulers.job.holds import HELD_FOR_S
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
@@ -188,7 +192,26 @@ def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:
     reason = f"Volume {name} is being {'backed up' if run.action is Action.BACKUP else 'restored'}"
     report_key = Kind.BACKUP_REPORT.key(view.cluster, view.instance, view.id)
     offer = put_if(view.key, view.revision, cleared, reason)._replace(reads=(report_key,), at=state.revision)
-    return offers.together(offer, *_stops(tasks, reason, now))
+    holds = (_holding_room(state, task, run.plan, now) for task in tasks if not task.is_to_stop)
+    return offers.together(offer, *_stops(tasks, reason, now), *holds)
+
+
+def _holding_room(state: ClusterState, view: TaskView, plan: BackupPlan, now: float) -> Offer:
+    """Keep a task's room for its successor, which cannot be placed while a restore writes the volume."""
+    claim = view.task.claim
+    hold = Hold(
+        claimant=SERVICE + view.task.service,
+        team=view.task.team,
+        priority=keys.PRIORITY_MAX,
+        cpu=claim.cpu,
+        memory=claim.memory,
+        resources=claim.resources,
+        preempts=True,
+        is_for_successor=True,
+        taken_at=now,
+        held_until=now + plan.time_limit_s + HELD_FOR_S,
+    )
+    return take_hold(view.cluster, view.instance, view.id, hold, at=state.revision)
 
 
 def _rehoming(state: ClusterState, view: RunView, report: BackupReport, now: float) -> list[Offer]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from cluster.offers.shares import release_hold
 from cluster.records import Deployment, DesiredStatus, InstanceStatus
 from cluster.state import TaskView
 from schedulers.service import placing
@@ -55,14 +56,16 @@ def reconcile_daemon(making: Making) -> None:
 def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) -> None:
     """Start a daemon's tasks on these instances, as far as they have room."""
     definition = definition_of(making, deployment)
+    if definition is None or not instances:
+        return
     if making.starts and making.service.team:
         return  # they are not in the team's quota yet
+    state, held = placing.held_room(making.state, making.cluster, making.service, definition)
     refused = []
-    for instance in instances[: making.batch - len(making.starts)] if definition else ():
-        assert definition is not None
+    for instance in instances[: making.batch - len(making.starts)]:
         if making.volumes:
             break  # a task with pinned volumes is placed, and they are on one instance only
-        asked = making.state, making.cluster, service_for(making, deployment), definition
+        asked = state, making.cluster, service_for(making, deployment), definition
         why = placing.refusal(*asked, instance)
         freeing = placing.offers_in_the_way(*asked, instance, making.now) if why else ()
         why = placing.over_maximum(*asked, len(making.starts)) or ("" if freeing else why)
@@ -71,6 +74,9 @@ def _start_on(making: Making, deployment: Deployment, instances: Sequence[str]) 
         elif not making.awaits_first_task(deployment, definition, instance):
             making.starts.append(new_task(making, deployment, definition, instance, alone=False))
             making.rescinds += freeing
+            making.releases += (
+                release_hold(making.state, making.cluster, instance, name) for name in held.get(instance, ())
+            )
             making.volumes += placing.volume_conditions(*asked, instance)
     if refused:
         making.report_unable(refused[0])

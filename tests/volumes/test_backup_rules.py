@@ -45,7 +45,7 @@ from cluster.secrets.access import why_not
 from cluster.state import ClusterState
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, expired, to_restore
-from journal.offers import Put
+from journal.offers import Adjust, Put
 from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
 from tests.support.api.tenants import Refused, shared_cluster
 
@@ -108,7 +108,7 @@ class World:
 
     def step(self, now):
         for offer in BackupController().reconcile(Context(self.state, now, self.rng), ("c",)).parts.values():
-            for change in offer.mutations:
+            for change in (change for change in offer.mutations if not isinstance(change, Adjust)):
                 is_put = isinstance(change, Put)
                 self.records[change.key] = (
                     keys.parse(change.key).kind.record.unpack(change.value) if is_put else None
