@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Set
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +17,8 @@ from typing import Any, TypeVar
 import trio
 
 from agent.backups.restic import LOCKED_PAUSE_S, Locked, NoRepository, Origin, Restic
-from agent.decide.volumes import guarded_writes, start_problem
+from agent.decide.model import LocalTask
+from agent.decide.volumes import start_problem
 from agent.docker.spec import container_name
 from agent.host.folder import volume_directory
 from agent.sessions.command import Start, Wanted
@@ -33,8 +34,6 @@ from cluster.containers.runtimes import DOCKER, PROCESS
 from cluster.records import DockerVolume, VolumeInventory
 from cluster.records.backups import KEEP_MAX, Action, BackupReport, BackupRun, Snapshot, Step
 from cluster.records.pins import pinned_volumes
-from cluster.secrets import store
-from cluster.secrets.references import find, needs, parse
 from cluster.storage.backups import expired, to_restore
 from cluster.storage.volumes import SHOWN
 from cluster.update import Table
@@ -59,6 +58,8 @@ class Site:
     keeper: VolumeKeeper
     start: Start
     is_over: Callable[[str], bool]
+    is_running: Callable[[str], bool]
+    prepare_successor: Callable[[LocalTask, AsyncExitStack], Awaitable[str]]
     turn: trio.Lock = field(default_factory=trio.Lock)
     """A machine makes one backup at a time."""
 
@@ -329,9 +330,10 @@ class Work:
     @asynccontextmanager
     async def _alone(self) -> AsyncIterator[None]:
         """Have a scheduler stop the volume's tasks, and keep their successors waiting."""
-        async with self._keeper.lock(self._name):
+        async with AsyncExitStack() as held:
             await self._require_no_writer(but_tasks=True)
-            await self._require_secrets()
+            await self._prepare_successors(held)
+            await held.enter_async_context(self._keeper.lock(self._name))
             await self._order.tell(Step.HOLDING)
             with trio.move_on_after(CLEARED_S):
                 await _until(lambda: self._order.run.is_cleared)
@@ -341,14 +343,17 @@ class Work:
             await self._require_no_writer()
             yield
 
-    async def _require_secrets(self) -> None:
-        """A task outlives the deletion of its secret, but its successor would not start."""
+    async def _prepare_successors(self, held: AsyncExitStack) -> None:
+        """A task outlives the loss of its image, secrets or files, but its successor would not start."""
+        holders = await self._keeper.store.holders(self._name)  # an image's VOLUME is in no definition
+        stops_readers = self._order.run.action is Action.RESTORE
         for local in list(self._keeper.tasks.values()):
-            if self._name in guarded_writes(local.definition) and not self._site.is_over(local.id):
-                wanted = [need.value_from for need in needs(local.definition)]
-                read = await store.reading(self._keeper.journal, wanted)
-                if gone := [name for name in wanted if find(parse(name), read) is None]:
-                    raise VolumeError(f"task {local.id[:SHOWN]} would not start again: {gone[0]} is deleted")
+            pinned = [volume for volume in pinned_volumes(local.definition) if volume.name == self._name]
+            will_stop = (stops_readers or pinned[0].writes) if pinned else local.id in holders
+            if not (will_stop and self._site.is_running(local.id)):
+                continue
+            if why := await self._site.prepare_successor(local, held):
+                raise VolumeError(f"task {local.id[:SHOWN]} would not start again: {why}")
 
     async def _require_no_writer(self, *, but_tasks: bool = False) -> None:
         """A container from outside Synod counts as a writer."""

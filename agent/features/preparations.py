@@ -22,7 +22,7 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.containers.runtimes import runtime_for
 from cluster.kinds import Kind
-from cluster.records import TaskDefinition
+from cluster.records import Service, TaskDefinition
 from cluster.records.preparations import PREPARES, Preparation, Prepared
 from journal.client import OfferRejected, SnapshotPage
 from journal.errors import JournalError
@@ -128,7 +128,7 @@ class Preparations(Feature):
         self, service: str, request: Preparation, held: AsyncExitStack, show: Callable[[str], None]
     ) -> dict[str, str]:
         """Return the digests of its images."""
-        agent, docker, task = self.context.agent, self.context.runtimes.docker, request.task
+        agent, task = self.context.agent, request.task
         if (definition := request.definition) is None:
             record = await self.context.journal.get(keys.task_definition(task.task_definition))
             if record is None:
@@ -138,7 +138,25 @@ class Preparations(Feature):
         local = LocalTask(
             id=PREPARATION + service, task=task, revision=Revision(0), definition=definition, runtime=runtime
         )
-        given = await agent.giver.texts(local)
+        return await self._fetch(local, request, held, show)
+
+    async def prepare_successor(self, local: LocalTask, held: AsyncExitStack) -> str:
+        """Keep what a task needs to start again here while ``held``; return why it could not, or ""."""
+        task, cluster = local.task, self.context.agent.cluster
+        if task.service and (record := await self.context.journal.get(keys.service(cluster, task.service))):
+            for deployment in Service.unpack(record.value).deployments:
+                if deployment.id == task.started_by:  # its first task was placed before it had digests
+                    task = replace(task, image_digests=deployment.image_digests)
+        try:
+            await self._fetch(replace(local, task=task), Preparation(task=task), held, lambda _progress: None)
+        except (Failed, Unfit, DockerError) as error:
+            return str(error)
+        return ""
+
+    async def _fetch(
+        self, local: LocalTask, request: Preparation, held: AsyncExitStack, show: Callable[[str], None]
+    ) -> dict[str, str]:
+        docker, given = self.context.runtimes.docker, await self.context.agent.giver.texts(local)
         if problem := given.problem or await self.context.feature(MountedFiles).fetch(local, held):
             raise Failed(problem)
         if docker is None or self.context.engine is None or local.is_process:

@@ -14,11 +14,13 @@ from agent.decide.model import LocalTask
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.outsiders import OF_PROJECTS, compose_containers
 from agent.features import Context, Feature
+from agent.features.preparations import Preparations
 from agent.serve.listener import Route
 from agent.volumes.both import BothStores
 from agent.volumes.keeper import RETRY_S, VolumeKeeper
 from agent.volumes.serve import PATH, VolumeServer
 from agent.volumes.store import VolumeError
+from cluster.records import LastStatus
 from cluster.records.pins import shared_volumes
 from journal.errors import JournalError
 
@@ -45,9 +47,15 @@ class Volumes(Feature):
             self.context.nursery.start_soon(self._watch_compose, self.context.engine)
         agent = self.context.agent
         await agent.presence.has_connected.wait()
+        prepare = self.context.feature(Preparations).prepare_successor
+        site = Site(self._keeper, agent.start_command, agent.is_over, self._is_running, prepare)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keeper.run, agent.presence.has_connected)
-            nursery.start_soon(Orders(Site(self._keeper, agent.start_command, agent.is_over)).run)
+            nursery.start_soon(Orders(site).run)
+
+    def _is_running(self, task: str) -> bool:
+        report = self.context.agent.reported.get(task)
+        return report is not None and report.record.last_status is LastStatus.RUNNING
 
     async def _watch_compose(self, engine: DockerApi) -> None:
         """Report Compose's containers at once: `synod apply` may follow `docker compose` within a second."""

@@ -18,19 +18,20 @@ from cluster.keys import Kind, Parsed
 from cluster.offers.common import delete_if, put_if
 from cluster.offers.shares import take_hold
 from cluster.offers.tasks import stopping
-from cluster.records import InstanceStatus, StopCode, VolumeHome
+from cluster.records import InstanceStatus, RolloutState, StopCode, VolumeHome
 from cluster.records.backups import Action, BackupPlan, BackupReport, Step
 from cluster.records.shares import SERVICE, Hold
 from cluster.state import ClusterState, TaskView
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, History, RunView
-from cluster.storage.volumes import SHOWN, tasks_using
+from cluster.storage.volumes import SHOWN, as_service_runs, tasks_using
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 from schedulers.job.holds import HELD_FOR_S
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
+from schedulers.service.placing import blocked_by_volumes
 
 KINDS = (Kind.BACKUP_PLAN, Kind.BACKUP_RUN, Kind.BACKUP_REPORT)
 LOOK_AGAIN_S = 5.0
@@ -188,12 +189,34 @@ def _clearing(state: ClusterState, view: RunView, now: float) -> Offer:
     """Stop the tasks that were placed before the agent took the volume. Later ones wait there."""
     run, name = view.run, view.run.plan.volume
     tasks = backups.to_stop(state, view.cluster, name, view.instance, run.action)
+    if run.action is Action.BACKUP:  # a restore may be what a service lacks
+        for task in (task for task in tasks if not task.is_to_stop):
+            _require_placeable(state, task)
     cleared = replace(run, is_cleared=True, stopped=tuple(task.id for task in tasks))
     reason = f"Volume {name} is being {'backed up' if run.action is Action.BACKUP else 'restored'}"
     report_key = Kind.BACKUP_REPORT.key(view.cluster, view.instance, view.id)
     offer = put_if(view.key, view.revision, cleared, reason)._replace(reads=(report_key,), at=state.revision)
     holds = (_holding_room(state, task, run.plan, now) for task in tasks if not task.is_to_stop)
     return offers.together(offer, *_stops(tasks, reason, now), *holds)
+
+
+def _require_placeable(state: ClusterState, task: TaskView) -> None:
+    """A task runs on where its service would no longer place one."""
+    view, definition = (
+        state.service(task.cluster, task.task.service),
+        state.definition(task.task.task_definition),
+    )
+    assert view is not None
+    rollout = view.rollout.deployment(task.task.started_by)
+    if definition is None:
+        why = f"task definition {task.task.task_definition} does not exist"
+    elif rollout and rollout.rollout_state is RolloutState.FAILED:
+        why = "its deployment has failed"
+    else:
+        as_run = as_service_runs(state, task.cluster, view.service, definition.record)
+        why = blocked_by_volumes(state, task.cluster, view.service, as_run)
+    if why:
+        raise BackupRefused(f"service {view.name} would not start again: {why}")
 
 
 def _holding_room(state: ClusterState, view: TaskView, plan: BackupPlan, now: float) -> Offer:

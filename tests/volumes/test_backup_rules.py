@@ -21,6 +21,7 @@ from cluster.records import (
     Alive,
     Away,
     Cluster,
+    ConstraintType,
     ContainerDefinition,
     ContainerInstance,
     Deployment,
@@ -29,6 +30,7 @@ from cluster.records import (
     InstanceStatus,
     LastStatus,
     MountPoint,
+    PlacementConstraint,
     Service,
     TaskDefinition,
     TaskStatus,
@@ -226,6 +228,23 @@ def test_no_writer_is_stopped_that_might_not_come_back(why):
     world.step(0)
     world.records |= NO_WAY_BACK[why]
     assert why in world.report(1, Step.HOLDING).error and not world.stopping()
+
+
+def test_no_writer_is_stopped_whose_machine_no_longer_meets_its_constraints():
+    world, constraint = (
+        World(),
+        PlacementConstraint(type=ConstraintType.MEMBER_OF, expression="attribute:disk == ssd"),
+    )
+    world.records[keys.service("c", "db")] = replace(SERVICE, placement_constraints=(constraint,))
+    world.step(0)
+    assert "db would not start again" in world.report(1, Step.HOLDING).error and not world.stopping()
+
+
+def test_the_task_of_an_exclusive_volume_is_not_in_its_own_successors_way():
+    world = World()
+    world.records |= task("db", pinned="exclusive")
+    world.step(0)
+    assert world.report(1, Step.HOLDING).stopped == ("db",)
 
 
 def test_only_writers_are_stopped_and_not_their_successors():

@@ -240,7 +240,8 @@ def test_nothing_is_stopped_for_a_backup_that_cannot_work(site: Machines, tmp_pa
     site.must("secret", "put", "needed", "-", stdin="x")
     data = site.serve("wary", secrets=[{"name": "X", "valueFrom": "needed"}])
     site.must("secret", "rm", "needed")
-    assert fails(site.back_up("wary"), "would not start again: needed is deleted")
+    refused = site.back_up("wary")
+    assert fails(refused, "would not start again") and fails(refused, "needed")
     site.must("secret", "put", "wrong", "-", stdin="guess")
     assert fails(site.back_up("wary", "--secret", "wrong"), "wrong password")
     for options, words in {
@@ -329,3 +330,18 @@ def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(si
     site.must(*earlier)
     until(lambda: len(rows(new)) == 2)
     assert content(new) == before
+
+
+def test_a_writer_whose_image_is_gone_is_not_stopped(site: Machines) -> None:
+    for engine in site.engines:
+        engine.call(lambda api: api.tag_image(IMAGE, "fleeting", "1"))
+    script = "trap exit TERM; echo start >> /data/rows; sleep 3600 & wait"
+    db = {"image": "fleeting:1", "pull_policy": "never", "command": ["sh", "-c", script]}
+    db |= {"network_mode": "none", "volumes": ["data:/data"]}
+    site.apply({"name": "blog", "services": {"db": db}, "volumes": {"data": None}})
+    site.until_steady("blog-db")
+    tasks = site.ecs.list_tasks(serviceName="blog-db")["taskArns"]
+    for engine in site.engines:
+        engine.call(lambda api: api.remove_image("fleeting:1"))
+    assert fails(site.back_up("blog_data"), "would not start again: CannotPullContainerError")
+    assert site.ecs.list_tasks(serviceName="blog-db")["taskArns"] == tasks
