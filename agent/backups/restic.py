@@ -32,6 +32,8 @@ INSTALL = "sudo apt-get install restic"
 STALL_S = 120.0
 """How long restic may neither take nor give a byte."""
 LOCKED_PAUSE_S = 5.0
+UNLOCKED_READS_MAX = 2
+"""That may fail at the same byte. Then the snapshot is taken to be damaged."""
 IN_MEMORY = "/dev/shm"
 """For files without a name. Portable builds of Python cannot make them without a file system."""
 OUTPUT_BYTES_MAX = 64 * 1024 * 1024
@@ -103,6 +105,28 @@ class _Call:
         await self.guard.stdin.send_all(b"\n")
 
 
+@dataclass(slots=True)
+class _Reading:
+    """Sends a file once, however often restic begins to print it."""
+
+    send: Send
+    sent_bytes: int = 0
+    printed_bytes: int = 0
+    is_sending: bool = False
+    """After an error: it was the receiver's."""
+
+    def restart(self) -> None:
+        self.printed_bytes = 0
+
+    async def take(self, piece: bytes) -> None:
+        unsent = piece[self.sent_bytes - self.printed_bytes :]
+        self.printed_bytes += len(piece)
+        if unsent:
+            self.is_sending = True
+            await self.send(unsent)
+            self.is_sending, self.sent_bytes = False, self.printed_bytes
+
+
 @dataclass(frozen=True, slots=True)
 class Restic:
     """The snapshots of one volume. Every method raises ``VolumeError``."""
@@ -163,15 +187,39 @@ class Restic:
         return saved[1].decode()
 
     async def read(self, snapshot: Snapshot, send: Send) -> None:
-        """Send a snapshot's file. It was whole only if this returns."""
+        """Send a snapshot's file. It was whole only if this returns.
+
+        A lock keeps prunes away. But a repository may be read-only, or locked by a prune whose machine is
+        lost, which looks like a live one for half an hour. Then it is read without a lock: restic verifies
+        what it prints, and a read that a prune has overtaken is continued by another.
+        """
+        reading, failures = _Reading(send), 0
+        while True:
+            sent_before = reading.sent_bytes
+            try:
+                await self._dump(snapshot, reading)
+                return
+            except VolumeError:
+                if reading.printed_bytes:
+                    raise
+            try:
+                await self._dump(snapshot, reading, "--no-lock")
+                return
+            except VolumeError:
+                failures = 1 if reading.sent_bytes > sent_before else failures + 1
+                if reading.is_sending or failures >= UNLOCKED_READS_MAX:
+                    raise
+
+    async def _dump(self, snapshot: Snapshot, reading: _Reading, *options: str) -> None:
+        reading.restart()
         name = DUMP if snapshot.is_dump else ARCHIVE
-        async with self._running("dump", "--no-lock", snapshot.id, f"/{name}") as call:
+        async with self._running("dump", *options, snapshot.id, f"/{name}") as call:
             while True:
                 with _unless_stalled():
                     piece = await call.read()
                 if not piece:
                     return
-                await send(piece)
+                await reading.take(piece)
 
     async def forget(self, snapshots: Sequence[Snapshot]) -> None:
         await self._output("forget", "--prune", "--quiet", *(snapshot.id for snapshot in snapshots))

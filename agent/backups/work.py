@@ -240,11 +240,20 @@ class Work:
             raise VolumeError(
                 f"the load command did not end within {self._plan.time_limit_s} s (--time-limit)"
             )
+        return await piped(read, partial(self._replace, present, snapshots[snapshot]))
+
+    async def _replace(self, present: Found | None, origin: Origin, receive: Receive) -> None:
+        """Nothing is stopped or deleted before the first piece: from then on restic has its lock."""
+        first = [await receive()]
+
+        async def from_the_start() -> bytes:
+            return first.pop() if first else await receive()
+
         async with self._alone():
             if await self._present() != present:
                 raise VolumeError("it was created or replaced meanwhile")
             await self._keeper.require_idle(self._name)
-            return await self._fill(snapshot, snapshots[snapshot])
+            await self._fill(origin, from_the_start)
 
     async def _resume(self) -> None:
         async with self._keeper.lock(self._name):
@@ -253,7 +262,7 @@ class Work:
             snapshots, [snapshot] = await self._restic.snapshots(), self._order.report.snapshots
             if snapshot not in snapshots or not self._keeper.is_partial(self._name):
                 raise VolumeError(INTERRUPTED)
-            return await self._fill(snapshot, snapshots[snapshot])
+            return await piped(partial(self._restic.read, snapshot), partial(self._fill, snapshots[snapshot]))
 
     async def _present(self) -> Found | None:
         return None if self._keeper.is_partial(self._name) else await self._keeper.find(self._name)
@@ -279,7 +288,7 @@ class Work:
         if is_own_disk and not snapshot.is_dump:
             raise VolumeError("its data is on a disk or a driver of its own, which a restore cannot replace")
 
-    async def _fill(self, snapshot: Snapshot, origin: Origin) -> None:
+    async def _fill(self, origin: Origin, receive: Receive) -> None:
         keeper, name = self._keeper, self._name
         for task in sorted(await keeper.store.holders(name)):
             if not await keeper.release(task):
@@ -295,7 +304,9 @@ class Work:
             raise
         await keeper.report()
         await keeper.store.create(name, DockerVolume(labels=origin.labels), origin.runtime)
-        await piped(partial(self._restic.read, snapshot), partial(keeper.store.fill, name))
+        await keeper.store.fill(name, receive)
+        while await receive():  # the stream ends only when restic has succeeded
+            pass
         filled = await keeper.find(name)
         self._order.note(copy=filled.id if filled else "")
         await self._order.tell(Step.FILLED)

@@ -1,0 +1,92 @@
+"""The real restic without an agent: its locks, and remote repositories."""
+
+import os
+import shutil
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from agent.backups.restic import Locked, Origin, Restic
+from cluster.records.backups import BackupPlan
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.system
+
+DATA = os.urandom(2_000_000)
+"""More than a pipe holds."""
+
+
+async def save(restic):
+    await restic.save(lambda send: send(DATA), "copy", Origin(runtime="", labels={}))
+
+
+async def read(restic, snapshot):
+    received = bytearray()
+
+    async def receive(piece):
+        received.extend(piece)
+
+    await restic.read(snapshot, receive)
+    return received
+
+
+def at(restic, repository, **variables):
+    plan = replace(restic.plan, repository=str(repository))
+    return replace(restic, plan=plan, variables={**restic.variables, **variables})
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("restic")
+    plan = BackupPlan(volume="data", repository=str(folder / "repository"), secret="s", series="ours")
+    restic = Restic("c", plan, {"RESTIC_PASSWORD": "correct-horse"}, folder / "cache")
+    trio.run(restic.create)
+    trio.run(save, restic)
+    return restic, *trio.run(restic.snapshots)
+
+
+@pytest.fixture
+def saved(original, tmp_path):
+    """Return a repository of the test's own, and its snapshot."""
+    restic, snapshot = original
+    return at(restic, shutil.copytree(restic.plan.repository, tmp_path / "repository")), snapshot
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Return what puts a script in a program's place."""
+
+    def install(program, script):
+        (tmp_path / program).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / program).chmod(0o755)
+
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    return install
+
+
+async def test_a_snapshot_cannot_be_pruned_while_it_is_read(saved):
+    restic, snapshot = saved
+    with pytest.raises(Locked):
+        await restic.read(snapshot, lambda _piece: restic.forget([snapshot]))
+
+
+async def test_anothers_lock_does_not_block_a_read_and_one_that_is_overtaken_is_continued(
+    saved, install, tmp_path
+):
+    restic, snapshot = saved
+    real, cut, locks = shutil.which("restic"), tmp_path / "cut", Path(restic.plan.repository, "locks")
+    overtaken = f'[ -e {cut} ] || {{ touch {cut}; {real} "$@" | head -c 100001; exit 1; }}'
+    install("restic", f'case "$*" in *--no-lock*) {overtaken};; esac; exec {real} "$@"')
+    # It locks the repository as a prune does, and then waits for a new password.
+    command = [real, "--no-cache", "-r", restic.plan.repository, "key", "passwd"]
+    holder = await trio.lowlevel.open_process(command, env=restic.variables, stdin=subprocess.PIPE)
+    try:
+        until(lambda: any(locks.glob("?" * 64)))
+        assert await read(restic, snapshot) == DATA and cut.exists()
+    finally:
+        holder.kill()
+        await holder.wait()
+        await holder.stdin.aclose()
