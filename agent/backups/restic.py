@@ -31,13 +31,18 @@ from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
 INSTALL = "sudo apt-get install restic"
 STALL_S = 120.0
 """How long restic may neither take nor give a byte."""
+OPENING_S, OPENING_FAILURES_MAX, LOOK_S = 60.0, 3, 0.5
+OPENING_FAILED = re.compile(r"(Stat\(<config|Save\(<lock)/\w*>\) returned error")
+"""restic 0.18 retries these for 15 minutes, even for wrong credentials or a bucket that is yet to be created."""
+OOM_SCORE_ADJ = 1000
+"""When memory runs out, restic is killed before any task. It would inherit the agent's protection."""
 LOCKED_PAUSE_S = 5.0
 UNLOCKED_READS_MAX = 2
 """That may fail at the same byte. Then the snapshot is taken to be damaged."""
 IN_MEMORY = "/dev/shm"
 """For files without a name. Portable builds of Python cannot make them without a file system."""
 OUTPUT_BYTES_MAX = 64 * 1024 * 1024
-ERROR_CHARACTERS_MAX = 400
+ERRORS_READ_BYTES, ERROR_CHARACTERS_MAX = 16_384, 400
 ARCHIVE, DUMP = "volume.tar", "dump"
 PASSWORD, GOOGLE_KEY = "RESTIC_PASSWORD", "GOOGLE_APPLICATION_CREDENTIALS"
 VARIABLES = re.compile(
@@ -47,6 +52,8 @@ VARIABLES = re.compile(
     r"|OS_(AUTH_(URL|TOKEN)|STORAGE_URL|USERNAME|PASSWORD|[A-Z_]+_(ID|NAME|SECRET))"
 )
 """What a secret may set. Others name files or programs, and whoever can write a secret is not root here."""
+NOT_SECRET = ("_USERNAME", "_USER", "_NAME", "_REGION")
+"""Errors show these: they are often ordinary words, such as "backup"."""
 INHERITED = re.compile(r"PATH|HOME|TMPDIR|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
 GUARD = "trap '' HUP INT TERM; read -r sent && exec >&- && read -r never; kill -KILL 0"
 
@@ -57,6 +64,10 @@ class Locked(VolumeError):
 
 class NoRepository(VolumeError):
     """It does not exist, or cannot be reached."""
+
+
+class _NotOpened(VolumeError):
+    """restic keeps failing to open or lock the repository, and has printed why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,10 +105,17 @@ class _Call:
     process: trio.Process
     guard: trio.Process
     input: trio.lowlevel.FdStream
+    errors: IO[bytes]
+    started_at: float
 
     async def read(self) -> bytes:
         assert self.process.stdout is not None
-        return bytes(await self.process.stdout.receive_some(1024 * 1024))
+        while True:
+            with trio.move_on_after(LOOK_S):
+                return bytes(await self.process.stdout.receive_some(1024 * 1024))
+            is_opening = trio.current_time() < self.started_at + OPENING_S
+            if is_opening and len(OPENING_FAILED.findall(_end_of(self.errors))) >= OPENING_FAILURES_MAX:
+                raise _NotOpened
 
     async def end_input(self) -> None:
         assert self.guard.stdin is not None
@@ -270,13 +288,16 @@ class Restic:
                 )
                 started.append(process)
                 source.close()
+                _expose_to_oom_killer(process.pid)
                 is_cut_off = True
                 with suppress(trio.BrokenResourceError):  # it has ended, and says why
-                    yield _Call(process, guard, sink)
+                    yield _Call(process, guard, sink, errors, trio.current_time())
                     is_cut_off = False
                 with _unless_stalled():
                     if await process.wait() or is_cut_off:
                         raise self._failure(arguments[0], process.returncode, errors)
+            except _NotOpened:
+                raise self._failure(arguments[0], None, errors) from None
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(guard.pid, signal.SIGKILL)
@@ -290,27 +311,43 @@ class Restic:
         environment |= {**self.variables, "RESTIC_PROGRESS_FPS": "4"}
         if GOOGLE_KEY in environment:
             environment[GOOGLE_KEY] = f"/proc/self/fd/{key_file}"
-        repository = self.plan.repository
-        user, password = (
-            quote(environment.get(f"RESTIC_REST_{it}", ""), "") for it in ("USERNAME", "PASSWORD")
-        )
-        if user:  # before 0.16, restic knows these only from the URL
-            repository = re.sub(r"^(rest:https?://)([^/@]*@)?", rf"\g<1>{user}:{password}@", repository)
-        return environment | {"RESTIC_REPOSITORY": repository}
+        return environment | {"RESTIC_REPOSITORY": _with_login(self.plan.repository, self.variables)}
 
     def _failure(self, command: str, code: int | None, errors: IO[bytes]) -> VolumeError:
-        errors.seek(max(errors.seek(0, os.SEEK_END) - 16_384, 0))
-        text = errors.read().decode(errors="replace")
+        text = printed = _end_of(errors)
         with suppress(ValueError, KeyError, TypeError, IndexError):
             text = str(json.loads(text.splitlines()[-1])["message"])  # from 0.18 on
-        kind = (
-            Locked if "already locked" in text else NoRepository if "Is there a repo" in text else VolumeError
-        )
-        text = text.partition("Is there a repo")[0]
-        for value in sorted(filter(None, self.variables.values()), key=len, reverse=True):
-            text = text.replace(value, "***").replace(quote(value, ""), "***")
-        text = " ".join(text.rpartition("Fatal: ")[2].split())[:ERROR_CHARACTERS_MAX]
+        is_absent = "Is there a repo" in text or "bucket does not exist" in text
+        kind = Locked if "already locked" in text else NoRepository if is_absent else VolumeError
+        text = re.split(r"Fatal: |returned error, retrying after \S+ ", text.partition("Is there a repo")[0])[
+            -1
+        ]
+        text = " ".join([*re.findall(r"(?m)^subprocess (ssh: .*)", printed)[-1:], text])
+        secrets = (value for name, value in self.variables.items() if value and not name.endswith(NOT_SECRET))
+        for secret in sorted(secrets, key=len, reverse=True):
+            text = text.replace(secret, "***").replace(quote(secret, ""), "***")
+        text = " ".join(text.split())[:ERROR_CHARACTERS_MAX]
         return kind(f"restic {command}: {text or f'exit code {code}'}")
+
+
+def _with_login(repository: str, variables: Mapping[str, str]) -> str:
+    """restic ignores a REST server's variables before 0.16, and if the URL names a user."""
+    if url := re.fullmatch(r"(rest:https?://)(?:([^/]*)@)?(.*)", repository):
+        user = quote(variables.get("RESTIC_REST_USERNAME", ""), "") or url[2]
+        if user:
+            return f"{url[1]}{user}:{quote(variables.get('RESTIC_REST_PASSWORD', ''), '')}@{url[3]}"
+    return repository
+
+
+def _end_of(errors: IO[bytes]) -> str:
+    """Without seeking: restic shares the file's offset."""
+    start = max(os.fstat(errors.fileno()).st_size - ERRORS_READ_BYTES, 0)
+    return os.pread(errors.fileno(), ERRORS_READ_BYTES, start).decode(errors="replace")
+
+
+def _expose_to_oom_killer(pid: int) -> None:
+    with suppress(OSError):
+        Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE_ADJ))
 
 
 @contextmanager

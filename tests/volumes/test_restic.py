@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import socket
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -9,8 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from agent.backups.restic import Locked, Origin, Restic
+from agent.backups.restic import Locked, NoRepository, Origin, Restic
+from agent.volumes.store import VolumeError
 from cluster.records.backups import BackupPlan
+from synod.local.state import free_ports
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
@@ -90,3 +93,45 @@ async def test_anothers_lock_does_not_block_a_read_and_one_that_is_overtaken_is_
         holder.kill()
         await holder.wait()
         await holder.stdin.aclose()
+
+
+def test_a_rest_server_gets_the_user_of_the_url_and_the_password_of_the_secret(saved, tmp_path):
+    def is_listening():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    (restic, snapshot), [port], password = saved, free_ports(1), "p@ss/w: \\1d"
+    url = f"rest:http://me@127.0.0.1:{port}/"
+    options = "--addr", f"127.0.0.1:{port}", "--user", "me", "--pass", password, "--config", tmp_path / "none"
+    with subprocess.Popen(["rclone", "serve", "restic", restic.plan.repository, *options]) as server:
+        try:
+            until(is_listening)
+            remote = at(restic, url, RESTIC_REST_PASSWORD=password)
+            trio.run(save, remote)
+            assert trio.run(read, remote, snapshot) == DATA
+            refused = at(restic, url, RESTIC_REST_USERNAME="author", RESTIC_REST_PASSWORD="guess")
+            with pytest.raises(VolumeError, match="Unauthorized"):  # before the export, which stops writers
+                trio.run(refused.save, None, "copy", Origin(runtime="", labels={}))
+        finally:
+            server.kill()
+
+
+async def test_the_reason_that_ssh_gives_is_shown(saved, install):
+    lines = "subprocess ssh: Host key verification failed.\nFatal: unable to start the sftp session"
+    install("restic", f"echo '{lines}' >&2; exit 1")
+    with pytest.raises(VolumeError, match="ssh: Host key verification failed"):
+        await saved[0].snapshots()
+
+
+async def test_a_missing_bucket_is_not_waited_for(saved, install):
+    """The line is that of restic 0.18.1; Debian 12's does not retry."""
+    line = "Stat(<config/>) returned error, retrying after 1.3s: Stat: The specified bucket does not exist"
+    install("restic", f"yes '{line}' | head -3 >&2; sleep 3600")
+    with trio.fail_after(10), pytest.raises(NoRepository, match="backup: Stat: The specified bucket"):
+        await save(saved[0])
+
+
+async def test_restic_is_killed_before_tasks_when_memory_runs_out(saved, install):
+    install("restic", """echo '"status"'; cat >/dev/null; cat /proc/$$/oom_score_adj >&2; exit 1""")
+    with pytest.raises(VolumeError, match="backup: 1000"):
+        await save(saved[0])
