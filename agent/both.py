@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 import trio
 
 from agent.decide.model import ContainerState, LocalTask
-from agent.docker import DockerRuntime
+from agent.docker import DockerRuntime, outsiders
+from agent.docker.api import DockerError
 from agent.process import ProcessRuntime
 from agent.volumes.both import BothStores
+from agent.volumes.store import VolumeError
+
+ENGINE_S_MAX = 10.0
+"""How long a process's start waits for an engine that hangs."""
 
 
 @dataclass
@@ -21,6 +27,7 @@ class BothRuntimes:
     docker: DockerRuntime
     volumes: BothStores
     tasks: Callable[[], Mapping[str, LocalTask]]
+    _waiting: dict[tuple[str, str], trio.CancelScope] = field(default_factory=dict, init=False)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -31,12 +38,36 @@ class BothRuntimes:
         return await self._of(self.tasks().get(task)).inspect(task, container)
 
     async def start(self, local: LocalTask, container: str, attempt: int = 0) -> None:
-        await self._of(local).start(await self.volumes.mounting(local), container, attempt)
+        if not local.is_process or await self._wait_for_writers(local, container):
+            await self._of(local).start(await self.volumes.mounting(local), container, attempt)
+
+    async def _wait_for_writers(self, local: LocalTask, container: str) -> bool:
+        """Wait until no container from outside writes to a process's data; False if it is stopped first.
+
+        Processes start while the engine is down, unless a writer was seen: that may have outlived it.
+        """
+        show, why = self.docker.pulls.link.show_wait, ""
+        with trio.CancelScope() as scope:
+            self._waiting[local.id, container] = scope
+            try:
+                while True:
+                    with trio.move_on_after(ENGINE_S_MAX), suppress(DockerError, VolumeError):
+                        why = await self.volumes.outside_writer(local, container)
+                    if not why:
+                        break
+                    show(local.id, why)
+                    await trio.sleep(outsiders.LOOK_S)
+            finally:
+                del self._waiting[local.id, container]
+                show(local.id, "")
+        return not scope.cancel_called
 
     async def started(self) -> tuple[str, str]:
         return await self.docker.started()
 
     async def signal(self, task: str, container: str, *, kill: bool) -> bool:
+        if (scope := self._waiting.get((task, container))) is not None:
+            scope.cancel()
         return await self._of(self.tasks().get(task)).signal(task, container, kill=kill)
 
     async def changed(self, task: str, container: str, known: ContainerState) -> ContainerState:

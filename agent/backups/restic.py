@@ -33,7 +33,7 @@ STALL_S = 120.0
 """How long restic may neither take nor give a byte."""
 OPENING_S, OPENING_FAILURES_MAX, LOOK_S = 60.0, 3, 0.5
 OPENING_FAILED = re.compile(r"(Stat\(<config|Save\(<lock)/\w*>\) returned error")
-"""restic 0.18 retries these for 15 minutes, even for wrong credentials or a bucket that is yet to be created."""
+"""restic 0.18 retries these for 15 minutes, even for wrong credentials or a bucket that does not exist."""
 OOM_SCORE_ADJ = 1000
 """When memory runs out, restic is killed before any task. It would inherit the agent's protection."""
 LOCKED_PAUSE_S = 5.0

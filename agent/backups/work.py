@@ -307,6 +307,7 @@ class Work:
         await keeper.store.fill(name, receive)
         while await receive():  # the stream ends only when restic has succeeded
             pass
+        await keeper.require_idle(name)  # a container from outside may have started meanwhile
         filled = await keeper.find(name)
         self._order.note(copy=filled.id if filled else "")
         await self._order.tell(Step.FILLED)

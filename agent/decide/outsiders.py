@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from pathlib import PurePosixPath
 from typing import Any
 
 from agent.decide.model import LocalTask
@@ -27,11 +28,19 @@ def written_by(local: LocalTask, name: str) -> set[str]:
     return written
 
 
-def shared_with(written: set[str], outsider: Mapping[str, Any]) -> str:
-    """Return one of ``written`` that a container, as the engine lists it, can write to; "" if none."""
+def shared_with(written: set[str], outsider: Mapping[str, Any], directories: Collection[str] = ()) -> str:
+    """Return one of ``written`` that a container, as the engine lists it, can write to; "" if none.
+
+    ``directories``: of volumes. A mount around one does not count: tools that manage an engine have those.
+    """
     for mount in () if SHARES_DATA in (outsider.get("Labels") or {}) else outsider.get("Mounts") or ():
         source = mount.get("Source") or ""
-        for data in sorted(written) if mount.get("RW") else ():
+        if not mount.get("RW"):
+            continue
+        for data in sorted(written):
             if data == mount.get("Name") or (holds_data(source) and data in Overlapping([source])):
                 return data
+        for directory in directories:
+            if PurePosixPath(source).is_relative_to(directory):
+                return directory
     return ""

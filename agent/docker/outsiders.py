@@ -5,7 +5,7 @@ Functions raise ``DockerError``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Any
 
 import trio
@@ -43,16 +43,12 @@ async def wait_for_writers(
             tell("")
 
 
-async def writer_of(api: DockerApi, written: set[str], but: Container[str] = ()) -> str:
+async def writer_of(
+    api: DockerApi, written: set[str], but: Container[str] = (), directories: Collection[str] = ()
+) -> str:
     """Return what a task with this data would wait for; "" if nothing. ``but``: ids."""
-    if any(data.startswith("/") for data in written):  # the engine cannot filter by a bind's source
-        listed = await api.containers([])
-    else:
-        listed = [
-            container for name in sorted(written) for container in await api.containers_with_volume(name)
-        ]
-    for outsider in (it for it in _outside(listed) if it["Id"] not in but):
-        if (data := shared_with(written, outsider)) and await _is_live(api, outsider):
+    for outsider, data in await _writers(api, written, directories):
+        if outsider["Id"] not in but:
             name = _name(outsider)
             waits = f"waits for container {name}, which is not Synod's and writes to {data}"
             if COMPOSE_PROJECT in (outsider.get("Labels") or {}):
@@ -60,6 +56,27 @@ async def writer_of(api: DockerApi, written: set[str], but: Container[str] = ())
             stop = f"`docker update --restart no {name}; docker stop {name}`"
             return f"{waits}: {stop}, or label either {SHARES_DATA}"
     return ""
+
+
+async def writer_names(api: DockerApi, written: set[str], directories: Collection[str]) -> list[str]:
+    return [_name(outsider) for outsider, _ in await _writers(api, written, directories)]
+
+
+async def _writers(
+    api: DockerApi, written: set[str], directories: Collection[str]
+) -> list[tuple[dict[str, Any], str]]:
+    """Return each with what it writes to. See ``shared_with``."""
+    if directories or any(data.startswith("/") for data in written):
+        listed = await api.containers([])  # the engine cannot filter by a bind's source
+    else:
+        listed = [
+            container for name in sorted(written) for container in await api.containers_with_volume(name)
+        ]
+    return [
+        (outsider, data)
+        for outsider in _outside(listed)
+        if (data := shared_with(written, outsider, directories)) and await _is_live(api, outsider)
+    ]
 
 
 async def _is_live(api: DockerApi, listed: Mapping[str, Any]) -> bool:

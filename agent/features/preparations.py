@@ -18,6 +18,8 @@ from agent.docker.failures import Failed
 from agent.features import Context, Feature
 from agent.features.mounted_files import MountedFiles
 from agent.repeat import repeat
+from agent.volumes.both import BothStores
+from agent.volumes.store import VolumeError
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.containers.runtimes import runtime_for
@@ -159,6 +161,11 @@ class Preparations(Feature):
         docker, given = self.context.runtimes.docker, await self.context.agent.giver.texts(local)
         if problem := given.problem or await self.context.feature(MountedFiles).fetch(local, held):
             raise Failed(problem)
+        if local.is_process and isinstance(store := self.context.volume_store, BothStores):
+            for container in local.containers:
+                with suppress(DockerError, VolumeError):  # a process starts without the engine
+                    if why := await store.outside_writer(local, container.name, request.replaces):
+                        raise Failed(f"it {why}")
         if docker is None or self.context.engine is None or local.is_process:
             return {}
         local, digests = replace(local, given=given), {}

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Set
+from collections.abc import Container, Set
 from dataclasses import replace
 from pathlib import Path
 
 from agent.decide.model import LocalTask
+from agent.decide.outsiders import written_by
+from agent.docker import outsiders
 from agent.docker.api import DockerApi
 from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
@@ -38,7 +40,7 @@ class BothStores:
     ) -> None:
         self._directories = DirectoryStore(folder, instance)
         self._engine = EngineStore(api, cluster, instance)
-        self._folder = folder
+        self._api, self._folder = api, folder
         self._is_confined = is_confined
 
     async def survey(self) -> tuple[str, dict[str, Found]]:
@@ -107,7 +109,25 @@ class BothStores:
         )
         return replace(local, definition=replace(local.definition, volumes=volumes))
 
+    async def outside_writer(self, local: LocalTask, container: str, but: Container[str] = ()) -> str:
+        """Return ``outsiders.writer_of`` for a process. Raises ``DockerError`` and ``VolumeError``."""
+        written, directories = written_by(local, container), set[str]()
+        for name in sorted(filter(VOLUME_NAME.fullmatch, written)):
+            if self._of(name) is self._directories:
+                written.remove(name)  # a namesake at the engine is other data
+                directories |= self._paths(name)
+            elif directory := await self._engine.directory(name):
+                directories.add(directory)
+        return await outsiders.writer_of(self._api, written, but, directories)
+
+    def _paths(self, name: str) -> set[str]:
+        """A volume's directory may be a link to a disk of its own."""
+        directory = volume_directory(self._folder, name)
+        return {str(directory), str(directory.resolve())}
+
     async def users(self, name: str) -> list[str]:
+        if self._is_directory(name):
+            return await self._engine.writers_into(self._paths(name))
         return await self._of(name).users(name)
 
     async def holders(self, name: str) -> set[str]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from collections.abc import AsyncIterator, Iterator, Mapping, Set
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Set
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,7 @@ import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.docker import pause, spec
+from agent.docker import outsiders, pause, spec
 from agent.docker.answers import UNNAMED_VOLUME
 from agent.docker.api import CALL_S_MAX, DockerApi, DockerError, DockerRefused
 from agent.volumes.archive import TOP
@@ -108,9 +108,17 @@ class EngineStore:
         )
 
     async def users(self, name: str) -> list[str]:
+        directory = await self.directory(name)
         with _as_volume_error():
-            found = await self._api.containers_with_volume(name)
-        return [each["Names"][0].lstrip("/") for each in found if each["State"] not in _IDLE]
+            mounting = await self._api.containers_with_volume(name)
+            writers = await outsiders.writer_names(self._api, {name}, [directory] if directory else [])
+        running = (container for container in mounting if container["State"] not in _IDLE)
+        return sorted({*writers, *(container["Names"][0].lstrip("/") for container in running)})
+
+    async def writers_into(self, directories: Collection[str]) -> list[str]:
+        """Return the containers from outside Synod that write to a volume which is not the engine's."""
+        with _as_volume_error():
+            return await outsiders.writer_names(self._api, set(), directories)
 
     async def holders(self, name: str) -> set[str]:
         with _as_volume_error():

@@ -105,7 +105,9 @@ class VolumeServer:
                 raise VolumeError("it does not exist there")
             await keeper.require_idle(name)
             if asked.operation is Operation.CHECKSUM:
-                return await piped(partial(keeper.store.export, name), checksum)
+                digest = await piped(partial(keeper.store.export, name), checksum)
+                await keeper.require_idle(name)  # a container may have started meanwhile
+                return digest
             await keeper.store.export(name, partial(channel.send, Kind.OUTPUT))
             return None
 

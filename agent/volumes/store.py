@@ -74,7 +74,10 @@ class Store(Protocol):
         ...
 
     async def users(self, name: str) -> list[str]:
-        """Return the running containers that mount a volume, whoever started them, as far as it knows."""
+        """Return the running containers that mount a volume, whoever started them, as far as it knows.
+
+        Those from outside Synod also count if they write to it by its path, or would after a reboot.
+        """
         ...
 
     async def holders(self, name: str) -> set[str]:

@@ -37,6 +37,9 @@ from journal.client import Journal, OfferRejected
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 
+OF_TASKS = "synod-"
+"""Begins the names of tasks' containers, which a move stops by itself."""
+
 
 class VolumeRefused(ClusterError):
     """Nothing was changed; the text says why, and what to do."""
@@ -132,6 +135,10 @@ class Volumes:
             return None
         if not here.portable:
             raise VolumeRefused(f"volume {name} has a driver or driver options: Synod cannot copy its data")
+        if outsiders := [user for user in here.users if not user.startswith(OF_TASKS)]:
+            raise VolumeRefused(
+                f"volume {name} is in use by container {outsiders[0]} on {source}, which is not Synod's"
+            )
         if there.exists and home.moving_to != target.id:
             raise VolumeRefused(
                 f"instance {target.id[:SHOWN]} has another copy of volume {name}, which would be overwritten;"

@@ -185,6 +185,40 @@ def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker
     assert not data.exists()
 
 
+@pytest.mark.parametrize("is_dockers", [False, True])
+def test_data_that_an_outside_container_writes_gets_no_process_and_is_not_moved(
+    site: Site, docker: Dockerd, is_dockers: bool
+) -> None:
+    def waiting() -> str:
+        task = start(site.ecs, home, WRITE, is_container=False, volume=name)
+        until(lambda: "waits for container stranger" in str(site.ecs.describe_tasks(tasks=[task])))
+        return task
+
+    (other, home), name = site.instances, f"contested{is_dockers:d}"
+    reached(site.ecs, start(site.ecs, home, WRITE, is_container=is_dockers, volume=name), "STOPPED")
+    data = site.cluster.agent_folder(2) / "volumes" / name / "data"
+    if is_dockers:
+        data = Path(docker.call(lambda api: api.volume(name))["Mountpoint"])
+    host = {"NetworkMode": "none", "Binds": [f"{data}:/data"]}
+    docker.call(
+        lambda api: api.create("stranger", {"Image": IMAGE, "Cmd": ["sleep", "3600"], "HostConfig": host})
+    )
+    try:
+        docker.call(lambda api: api.start("stranger"))
+        if is_dockers:  # the agents share the engine, so a move would copy nothing
+            refused = site.synod("volume", "rm", name)
+        else:
+            site.must("stop", waiting(), "--wait")
+            refused = site.synod("volume", "move", name, "--to", other)
+        assert refused.code and "stranger" in refused.err, refused
+        task = waiting()
+        assert len(rows(data)) == 1
+    finally:
+        docker.call(lambda api: api.remove("stranger", force=True))
+    reached(site.ecs, task, "STOPPED")
+    assert len(rows(data)) == 2
+
+
 def test_processes_start_while_docker_is_down_unless_it_may_have_their_volume(
     site: Site, docker: Dockerd
 ) -> None:
