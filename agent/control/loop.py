@@ -7,6 +7,7 @@ Tasks in one nursery, and one short task per offer, start or stop under way:
 * ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
 * ``Hooks`` (``agent.control.hooks``) runs containers' drain steps and idle probes;
 * ``Reporter`` (``agent.control.reports``) tells the journal what became of tasks;
+* ``Deleter`` (``agent.control.deletions``) deletes their records in the end;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it, with ``agent.task_hooks``.
 
 All of them only ever add to what is known and set ``_changed``. None of them stops a task
@@ -24,6 +25,7 @@ from pathlib import Path
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.deletions import Deleter
 from agent.control.hooks import Hooks
 from agent.control.machine import MACHINE_RETRY_S, Machine
 from agent.control.presence import Deregistered, Presence
@@ -64,15 +66,14 @@ from agent.net.ports import busy_ports
 from agent.runtime import Runtime
 from agent.sessions import command
 from agent.task_hooks import HookRunner
-from cluster import keys, offers
+from cluster import keys
 from cluster.containers.confinement import Confinement
 from cluster.records import ContainerInstance, DesiredStatus, LastStatus, TaskDefinition, TaskStatus
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import At
-from journal.client import Journal, OfferRejected, at_least
+from journal.client import Journal, at_least
 from journal.client.reach import delayed
 from journal.errors import JournalError
-from journal.offers import Offer
 from journal.types import Revision
 
 NOTHING = ContainerState()
@@ -80,9 +81,6 @@ RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
 COUNT_AGAIN_S = 2.0
-FORGOTTEN_AT_ONCE_MAX = 100
-OUTCOME_S = 15.0
-"""Between tries to forget a task whose end the job scheduler, or its framework, has not taken note of."""
 GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
 """A round looks at every unsettled task. With many, news gathers between rounds, or starting n costs n²."""
 YOUNG_S = 0.1
@@ -186,6 +184,9 @@ class Agent:
             look_at=self.look_at,
             pause=self._pause,
             log=log,
+        )
+        self._deleter = Deleter(
+            journal, self.cluster, self.instance, self._records, self._local, self.look_at, self._pause, log
         )
         self._surplus: set[str] = set()
         self._counted_at = float("-inf")
@@ -471,7 +472,7 @@ class Agent:
                     self._under_way("fetch", name, lambda: self._fetch(name, revision))
                 case FetchSecrets(local):
                     self._under_way("give", local.id, lambda: self._give(local))
-                case Confirm(task) if ("forget", task) not in self._busy:  # else the response will tell
+                case Confirm(task) if task not in self._deleter.under_way:  # else the response will tell
                     if trio.current_time() >= self._confirmed_at.get(task, float("-inf")) + CONFIRM_AGAIN_S:
                         self._under_way("confirm", task, lambda: self._confirm(task))
         except OSError as error:
@@ -672,55 +673,8 @@ class Agent:
         return True
 
     def _forget_all(self, actions: list[ForgetRecords]) -> None:
-        fresh = [action for action in actions if ("forget", action.task) not in self._busy]
-        self._busy.update(("forget", action.task) for action in fresh)
         self._unsettled.difference_update(action.task for action in actions)  # until the response
-        for start in range(0, len(fresh), FORGOTTEN_AT_ONCE_MAX):
-            self._nursery.start_soon(self._forget_records, fresh[start : start + FORGOTTEN_AT_ONCE_MAX])
-
-    async def _forget_records(self, actions: list[ForgetRecords]) -> None:
-        """Delete the records of tasks in one offer; if that is rejected, each task's alone."""
-        parts, first = list(map(self._forgetting, actions)), actions[0]
-        is_urgent = any(action.reported is None for action in actions)  # those wait to be placed again
-        label = f"forget {len(parts)} tasks" if len(parts) > 1 else ""
-        try:
-            await self._journal.offer(offers.together(*parts, label=label))
-        except OfferRejected as rejected:  # the tail brings what was newer
-            if len(actions) > 1:
-                for action in actions:
-                    self._nursery.start_soon(self._forget_records, [action])
-                return
-            self._log.info("forget.rejected", task=first.task, reason=str(rejected))
-            awaits_outcome = first.desired.record.job or first.desired.record.framework
-            await trio.sleep(OUTCOME_S if awaits_outcome and not is_urgent else 0)
-            await self._pause()
-        except JournalError as error:
-            self._log.info("forget.delayed", task=first.task, tasks=len(actions), reason=str(error))
-            await trio.sleep(RETRY_S if is_urgent else LOOK_AGAIN_S)  # thousands of tasks may be due
-        else:
-            for action in actions:
-                # The response may come before the tail does, and the records would be deleted a second time.
-                if (self._records.desired or {}).get(action.task) == action.desired:
-                    self._records.hear_task(action.task, None, action.desired.revision)
-                    if action.reported is not None:
-                        self._records.hear_status(action.task, None, action.reported.revision)
-                if action.task in self._local and action.task not in (self._records.desired or ()):
-                    self._records.gone.add(action.task)  # the commit is as good as a consistent read
-        for action in actions:
-            self._busy.discard(("forget", action.task))
-            self.look_at(action.task)
-
-    def _forgetting(self, action: ForgetRecords) -> Offer:
-        task, where = (
-            action.desired.record,
-            (self.cluster, self.instance, action.task, action.desired.revision),
-        )
-        if action.reported is None:
-            return offers.hand_back(*where)
-        job, is_launched = task.job.job if task.job else "", task.framework is not None
-        return offers.forget(
-            *where, action.reported.record, action.reported.revision, job=job, is_launched=is_launched
-        )
+        self._deleter.start(self._nursery, actions)
 
     async def _pause(self) -> None:
         await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))

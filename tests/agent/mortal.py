@@ -18,7 +18,7 @@ from typing import Any
 import agent.docker.notes
 import agent.net.network
 import agent.process
-from agent.control.loop import Agent
+from agent.control.deletions import Deleter
 from agent.control.reports import Reporter
 from agent.docker.api import DockerApi
 from agent.host.folder import AgentFolder
@@ -30,7 +30,7 @@ from agent.process.supervisors import Supervisors
 STEPS: dict[str, tuple[Any, str]] = {
     "write": (AgentFolder, "write"),
     "report": (Reporter, "send"),
-    "forget": (Agent, "_forget_records"),
+    "forget": (Deleter, "_delete"),
     "remove": (AgentFolder, "remove"),
     "spec": (agent.process.runtime, "put_text"),
     "spawn": (Supervisors, "request"),
