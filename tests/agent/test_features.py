@@ -139,7 +139,14 @@ def test_every_feature_is_listed_and_has_no_misspelt_hook():
     }
     assert defined == {kind.__name__ for kind in main.FEATURES}
     public = {name for kind in main.FEATURES for name in vars(kind) if not name.startswith("_")}
-    for_others = {"knows", "provide_for_image", "drop_fetched", "is_fetching_for", "fetch"}
+    for_others = {
+        "knows",
+        "prepare_successor",
+        "provide_for_image",
+        "drop_fetched",
+        "is_fetching_for",
+        "fetch",
+    }
     assert public - set(dir(Feature)) == for_others, "these are not hooks"
 
 
