@@ -21,6 +21,7 @@ from cluster.records import (
     Alive,
     Away,
     Cluster,
+    ConstraintType,
     ContainerDefinition,
     ContainerInstance,
     Deployment,
@@ -29,6 +30,7 @@ from cluster.records import (
     InstanceStatus,
     LastStatus,
     MountPoint,
+    PlacementConstraint,
     Service,
     TaskDefinition,
     TaskStatus,
@@ -45,7 +47,7 @@ from cluster.secrets.access import why_not
 from cluster.state import ClusterState
 from cluster.storage import backups
 from cluster.storage.backups import BackupRefused, expired, to_restore
-from journal.offers import Put
+from journal.offers import Adjust, Put
 from schedulers.schedule.backups import ANSWER_S, LATE_S, RETRY_S, BackupController, trouble
 from tests.support.api.tenants import Refused, shared_cluster
 
@@ -108,7 +110,7 @@ class World:
 
     def step(self, now):
         for offer in BackupController().reconcile(Context(self.state, now, self.rng), ("c",)).parts.values():
-            for change in offer.mutations:
+            for change in (change for change in offer.mutations if not isinstance(change, Adjust)):
                 is_put = isinstance(change, Put)
                 self.records[change.key] = (
                     keys.parse(change.key).kind.record.unpack(change.value) if is_put else None
@@ -226,6 +228,23 @@ def test_no_writer_is_stopped_that_might_not_come_back(why):
     world.step(0)
     world.records |= NO_WAY_BACK[why]
     assert why in world.report(1, Step.HOLDING).error and not world.stopping()
+
+
+def test_no_writer_is_stopped_whose_machine_no_longer_meets_its_constraints():
+    world, constraint = (
+        World(),
+        PlacementConstraint(type=ConstraintType.MEMBER_OF, expression="attribute:disk == ssd"),
+    )
+    world.records[keys.service("c", "db")] = replace(SERVICE, placement_constraints=(constraint,))
+    world.step(0)
+    assert "db would not start again" in world.report(1, Step.HOLDING).error and not world.stopping()
+
+
+def test_the_task_of_an_exclusive_volume_is_not_in_its_own_successors_way():
+    world = World()
+    world.records |= task("db", pinned="exclusive")
+    world.step(0)
+    assert world.report(1, Step.HOLDING).stopped == ("db",)
 
 
 def test_only_writers_are_stopped_and_not_their_successors():
