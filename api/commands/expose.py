@@ -5,7 +5,8 @@ Every step is idempotent, so an interrupted command is completed by running it a
 Its listeners are on two load balancers that all teams share. There, the permission to change a route is the
 permission on the target group that it forwards to, and no route may take requests from another's group.
 A certificate takes the permission on the listener: it is served for every name that its secret ever holds.
-One from ACME is for one host, so it takes only that no other team has this host at any port.
+One from ACME is for one host, so it takes only that no other team has this host at any port, nor may be
+serving it at these ports by a route without a host.
 """
 
 from __future__ import annotations
@@ -510,6 +511,11 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
     for listener in (at.record for at in state.listeners.values()):
         _require_own(session, call, listener, filter(hosts_of, overlapped(listener, claim)))
     secure = _listener(call, wish.port)
+    if not (secure and wish.domain in dict(secured_rules(secure))):
+        hint = f"That route has no host, so it may serve {wish.domain}. Ask an operator to run this once."
+        for listener in filter(None, (_listener(call, route.port) for route in wish.routes(state))):
+            forwarding = filter(groups_of, (*listener.rules, default_rule(listener)))
+            _require_own(session, call, listener, (rule for rule in forwarding if not hosts_of(rule)), hint)
     if secure and wish.secret not in secure.certificates:
         owners = {
             SECRETS + host: owner(min(groups_of(rule), default="")) for host, rule in secured_rules(secure)
@@ -587,7 +593,9 @@ def _new_listener(session: Session, call: Call, wish: Exposure, group: str) -> L
     )
 
 
-def _require_own(session: Session, call: Call, listener: Listener, rules: Iterable[Rule]) -> None:
+def _require_own(
+    session: Session, call: Call, listener: Listener, rules: Iterable[Rule], hint: str = ""
+) -> None:
     """Refuse to take requests from rules that the caller may not change."""
     action = f"{SERVICE}:ModifyRule"
     if session.permissions.may(action, _resource_of(call, listener)):
@@ -597,7 +605,7 @@ def _require_own(session: Session, call: Call, listener: Listener, rules: Iterab
         if not (groups and all(session.permissions.may(action, group_resource(call, it)) for it in groups)):
             other = ", ".join(groups) or "another rule"
             why = f"this route would take requests from {other}, which is not yours"
-            raise Failed(why, "Use a --host of your own, without wildcards, or another port.")
+            raise Failed(why, hint or "Use a --host of your own, without wildcards, or another port.")
 
 
 def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:

@@ -131,7 +131,7 @@ class Certifier(Calling):
         """
         api = self._api
         for at in list(api.live.state.listeners.values()):
-            listener, served = at.record, https.redirected_hosts(api.live.state, at.record)
+            listener, served = at.record, https.superseding_hosts(api.live.state, at.record)
             supplied = [
                 name for name in listener.certificates if host in served and not name.startswith(SECRETS)
             ]

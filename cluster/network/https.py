@@ -55,8 +55,14 @@ def secured_routes(state: ClusterState) -> list[tuple[str, Rule]]:
     return [route for at in state.listeners.values() for route in secured_rules(at.record)]
 
 
-def redirected_hosts(state: ClusterState, listener: Listener) -> set[str]:
-    """Return the hosts of a listener whose certificates have reached every balancer."""
+def superseding_hosts(state: ClusterState, listener: Listener) -> set[str]:
+    """Return the hosts for which a listener needs no supplied certificate any more.
+
+    None while it has a route without a host: that gets a host's requests back when the host's route goes.
+    """
+    of_any_host = (listener.default_actions, *(rule.actions for rule in listener.rules if not hosts_of(rule)))
+    if any(action.forward for actions in of_any_host for action in actions):
+        return set()
     hosts = {host for host, _ in secured_rules(listener)}
     return {host for host in hosts if (at := certificate_of(state, host)) and at.record.redirects}
 

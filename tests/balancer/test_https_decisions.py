@@ -17,7 +17,7 @@ from cluster import keys
 from cluster.controller import Context
 from cluster.kinds import Kind
 from cluster.network import https
-from cluster.records import Action, BalancerProcess, Condition, Listener, Rule
+from cluster.records import Action, BalancerProcess, Condition, ForwardTo, Listener, Rule
 from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, host_refusal
 from journal.offers import Delete, Offer, Put
 from tests.cluster.naive import NaiveJournal
@@ -162,3 +162,12 @@ def test_a_renewal_that_is_not_even_tried_raises_the_alarm():
     certificate = Certificate(host="shop.example", valid_from=0, obtained_at=0, expires_at=90_000)
     why, late_at = https.trouble(certificate, 60_000)
     assert not why and "overdue" in https.trouble(certificate, late_at)[0] and late_at < 90_000
+
+
+def test_a_supplied_certificate_stays_for_a_route_without_a_host(journal):
+    put(journal, Kind.CERTIFICATE.key(HOST), replace(ISSUED, redirects=True))
+    state, forward = journal.state(), (Action(forward=(ForwardTo(group="other"),)),)
+    secure, by_path = state.listeners["secure"].record, Rule(id="p", priority=2, actions=forward)
+    assert https.superseding_hosts(state, secure) == {HOST}
+    assert not https.superseding_hosts(state, replace(secure, default_actions=forward))
+    assert not https.superseding_hosts(state, replace(secure, rules=(*secure.rules, by_path)))

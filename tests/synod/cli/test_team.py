@@ -334,6 +334,12 @@ def test_a_team_gets_certificates_only_for_its_own_hosts(people, idle):
     assert not_theirs(people.stranger(*theirs, https, "--host", "mint.example", "--https"))
     assert people.member(*ours, https, "--host", "mint.example", "--https").code == 0
     assert people.stranger(*theirs, https, "--host", "forger.example", "--https").code == 0
+    for hostless in ((), ("--path", "/api/*")):
+        claim = *theirs, https, "--host", f"any{len(hostless)}.example", "--https"
+        assert people.member(*ours, http, *hostless).code == 0
+        assert not_theirs(people.stranger(*claim))
+        assert people.operator(*claim).code == people.stranger(*claim).code == 0
+        assert people.member(*ours, http, *hostless, "--remove").code == 0
     until(lambda: "no CA is set" in people.operator("lb", "acme").out)  # least of all a real one
     assert refused(people.member("secret", "get", "synod.acme/account"))
     assert "Remove the routes" in people.operator("lb", "acme", "--http-port", other).err
