@@ -12,6 +12,7 @@ from pathlib import Path
 from balancer.config import certificate_file
 from balancer.haproxy import Haproxy, HaproxyError
 from cluster import keys
+from cluster.network.certificate_names import names_in
 from cluster.records import Listener
 from cluster.records.balancing import certificate_trouble
 from cluster.secrets import store
@@ -40,6 +41,7 @@ class Certificates:
         self._fresh: set[str] = set()
         """What was fetched since any secret last changed."""
         self._served: dict[str, str] = {}
+        self._hosts: dict[str, set[str]] = {}
 
     async def follow(self, wake: Callable[[], None]) -> None:
         """Take note of changes of secrets, until cancelled."""
@@ -52,6 +54,12 @@ class Certificates:
     def has(self, name: str) -> bool:
         return (self._folder / certificate_file(name)).exists()
 
+    def hosts_in(self, name: str) -> set[str]:
+        """Return the hosts of a certificate that it ``has``. Raises ``OSError``."""
+        if name not in self._hosts:
+            self._hosts[name] = names_in((self._folder / certificate_file(name)).read_bytes())
+        return self._hosts[name]
+
     async def refresh(self, listeners: Sequence[Listener]) -> None:
         """Have the certificates of these listeners, and no others. Raises ``JournalError``, ``OSError``."""
         wanted = {name: listener for listener in listeners for name in listener.certificates}
@@ -59,6 +67,7 @@ class Certificates:
         fresh &= wanted.keys()
         self.troubles = {name: why for name, why in self.troubles.items() if name in wanted}
         self._served = {name: pem for name, pem in self._served.items() if name in wanted}
+        self._hosts = {name: hosts for name, hosts in self._hosts.items() if name in wanted}
         files = {self._folder / certificate_file(name) for name in wanted}
         for file in set(self._folder.glob("certificates/*")) - files:
             file.unlink()
@@ -100,4 +109,5 @@ class Certificates:
         if why := await self._haproxy.renew(certificate_file(name), pem):
             raise Unusable(why)
         new.replace(file)
+        self._hosts.pop(name, None)
         self._served[name] = pem

@@ -33,6 +33,7 @@ from cluster.records.balancing import (
 
 FRONTEND = "port-"
 """Before the number of a listener's port."""
+LIST_SUFFIX = ".crt-list"
 ALIAS_IDLE_S = 3600
 UNKNOWN_CLIENT_S = 3
 """An alias judges a client again after this long: a new task connects before its address is published."""
@@ -88,6 +89,8 @@ class Config(NamedTuple):
     text: str
     structure: str
     """A digest of all that takes a reload to change. HAProxy tells that of the one it runs."""
+    certificate_lists: Mapping[str, str]
+    """The files that it names, with their contents."""
 
 
 def config_of(wanted: Wanted, slots: Mapping[str, Sequence[Slot]], bind: str) -> Config:
@@ -113,7 +116,8 @@ def config_of(wanted: Wanted, slots: Mapping[str, Sequence[Slot]], bind: str) ->
     text = _HEAD + "".join("\n" + "\n    ".join((title, *lines)) + "\n" for title, lines in sections.items())
     fixed = re.sub(r"(?m)^(    server s\d+) .*$", r"\1", text)
     structure = hashlib.sha256(fixed.encode()).hexdigest()[:32]
-    return Config(f"global\n    description {structure}\n{text}", structure)
+    lists = dict(_certificate_list(name, hosts) for (_, name), hosts in wanted.narrowed.items())
+    return Config(f"global\n    description {structure}\n{text}", structure, lists)
 
 
 def certificate_file(name: str) -> str:
@@ -121,11 +125,26 @@ def certificate_file(name: str) -> str:
     return f"certificates/{hashlib.sha256(name.encode()).hexdigest()[:32]}.pem"
 
 
+def _certificate_list(name: str, hosts: Sequence[str]) -> tuple[str, str]:
+    """Return the file and content that serve a certificate only for these hosts, or as a port's default."""
+    content = "".join(f"{certificate_file(name)} {host}\n" for host in hosts or ["!*"])
+    return hashlib.sha256(content.encode()).hexdigest()[:32] + LIST_SUFFIX, content
+
+
+def _certificate_option(name: str, hosts: Sequence[str] | None) -> str:
+    return (
+        f" crt {certificate_file(name)}"
+        if hosts is None
+        else f" crt-list {_certificate_list(name, hosts)[0]}"
+    )
+
+
 def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
     options = ""
     if listener.protocol in TLS_PROTOCOLS:
         options += f" ssl ssl-min-ver {'TLSv1.3' if TLS_13_ONLY in listener.ssl_policy else 'TLSv1.2'}"
-        options += "".join(f" crt {certificate_file(name)}" for name in listener.certificates)
+        for name in listener.certificates:
+            options += _certificate_option(name, wanted.narrowed.get((listener.port, name)))
         protocols = ALPN_POLICIES.get(listener.alpn_policy) if is_tcp(listener) else "h2,http/1.1"
         options += f" alpn {protocols}" if protocols else ""
     if bind == "::":  # two sockets: one for both would tell targets of clients as ::ffff:192.0.2.1

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import trio
 
 from balancer.clients import FOLDER, patterns
-from balancer.config import FRONTEND, Config
+from balancer.config import FRONTEND, LIST_SUFFIX, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
 
@@ -182,6 +182,8 @@ class Haproxy:
         self._write_clients()
         servers = self._folder / "servers"
         servers.write_text(_NO_SERVERS)
+        for file, content in config.certificate_lists.items():
+            (self._folder / file).write_text(content)
         (self._folder / "haproxy.check").write_text(config.text, "utf-8")
         await self._run("-c", "-f", "haproxy.check")
         self.write(config)
@@ -201,6 +203,9 @@ class Haproxy:
                     raise HaproxyError("HAProxy has exited")
                 await trio.sleep(0.02)
             servers.write_text(_NO_SERVERS)
+            for path in self._folder.glob(f"*{LIST_SUFFIX}"):
+                if path.name not in config.certificate_lists:
+                    path.unlink()
             return
         raise HaproxyError(f"HAProxy did not load its new configuration within {START_S:g} s")
 

@@ -8,7 +8,7 @@ A host's plain route is an ordinary rule, which forwards until its certificate i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from dataclasses import replace
 
 from balancer.matching import quoted
@@ -36,6 +36,20 @@ def without_unissued(wanted: Wanted, has: Callable[[str], bool]) -> Wanted:
         if names or not listener.certificates:
             listeners.append(replace(listener, certificates=names))
     return wanted._replace(listeners=tuple(listeners))
+
+
+def with_supplied_narrowed(wanted: Wanted, hosts_in: Callable[[str], Set[str]]) -> Wanted:
+    """Keep supplied certificates from hiding those from ACME.
+
+    Their order cannot do that: of two for one host, HAProxy serves the one that it has had for longer.
+    """
+    narrowed = {}
+    for listener in wanted.listeners:
+        obtained = {host for host, _ in secured_rules(listener)}
+        for name in listener.certificates if obtained else ():
+            if not name.startswith(SECRETS) and hosts_in(name) & obtained:
+                narrowed[listener.port, name] = sorted(hosts_in(name) - obtained)
+    return wanted._replace(narrowed=narrowed)
 
 
 def with_redirects(wanted: Wanted) -> Wanted:

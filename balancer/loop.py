@@ -248,6 +248,7 @@ class Balancing:
             delayed(self.log, self.journal, "certificates.delayed", error)
         troubles += self._certificates.troubles.values()
         wanted = https.with_redirects(self._servable(troubles))
+        wanted = https.with_supplied_narrowed(wanted, self._certificates.hosts_in)
         slots = self._slots()
         if slots is None:
             return

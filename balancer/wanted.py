@@ -55,6 +55,8 @@ class Wanted(NamedTuple):
     """By host, those from ACME that have a route."""
     http_port: int = 0
     """Where their challenges come in."""
+    narrowed: Mapping[tuple[int, str], Sequence[str]] = MappingProxyType({})
+    """By port and supplied certificate, the hosts left to it, if others of its hosts have one from ACME."""
 
     def balancer_of(self, listener: Listener) -> Balancer:
         """One whose record cannot be read counts as internal: it may well be."""

@@ -6,6 +6,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from cluster.network.certificate_names import names_in
+
 
 class OrderFailed(Exception):
     """The text is the cause, for people. ``ends_order``: the next attempt needs a new order."""
@@ -30,17 +32,6 @@ def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
         raise ValueError("it is not an unencrypted P-256 key")  # noqa: TRY004
     return key
-
-
-def names_in(pem: bytes) -> set[str]:
-    """Return the hosts of the first certificate; none if there is no certificate."""
-    try:
-        names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(
-            x509.SubjectAlternativeName
-        )
-    except (ValueError, x509.ExtensionNotFound):
-        return set()
-    return {name.lower() for name in names.value.get_values_for_type(x509.DNSName)}
 
 
 def validity_of(chain: bytes, key: bytes, host: str) -> tuple[float, float]:

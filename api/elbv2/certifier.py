@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.calls import Api
-from api.elbv2.acme_keys import OrderFailed, names_in, new_key, private_key, validity_of
+from api.elbv2.acme_keys import OrderFailed, new_key, private_key, validity_of
 from cluster import keys
 from cluster.autoscaling import built_in
 from cluster.controller import Context, Key, Result
@@ -28,6 +28,7 @@ from cluster.controller.runner import Runner
 from cluster.controller.runtime import Calling, Surroundings
 from cluster.kinds import Kind
 from cluster.network import https
+from cluster.network.certificate_names import names_in
 from cluster.offers.common import delete_if, put_if, together
 from cluster.records.certificates import LETS_ENCRYPT, SECRETS, AcmeSettings, Certificate
 from cluster.records.secrets import SecretVersion
@@ -125,10 +126,7 @@ class Certifier(Calling):
         return wait_s
 
     async def _retire_superseded(self, host: str) -> None:
-        """Take a supplied certificate off a host's listeners, once all its hosts have one from ACME.
-
-        HAProxy would go on serving the older one, also when that has expired.
-        """
+        """Take a supplied certificate off a host's listeners, once all its hosts have one from ACME."""
         api = self._api
         for at in list(api.live.state.listeners.values()):
             listener, served = at.record, https.superseding_hosts(api.live.state, at.record)

@@ -202,6 +202,24 @@ def test_a_supplied_certificate_is_served_until_it_is_replaced(site):
         until(lambda: site.ask("own.example", port=port) == "ok")
 
 
+def test_a_supplied_certificate_keeps_only_the_hosts_that_have_no_other(site):
+    def supply(store, **secret):
+        store(**secret, SecretString=(pem := certificate("both.example", "further.example", "*.example")))
+        return ssl.create_default_context(cadata=pem[pem.index("-----BEGIN CERTIFICATE") :])
+
+    port, secrets = free_ports(1)[0], site.world.secrets
+    supplied, route = supply(secrets.create_secret, Name="both"), ("expose", "web", "--port", port, "--wait")
+    site.world.synod(*route, "--certificate", "both")
+    site.world.synod(*route, "--host", "both.example", "--https")
+    assert site.ask("both.example", port=port) == "ok"
+    assert site.ask("further.example", port=port, trust=supplied) == "ok"
+    renewed = supply(secrets.put_secret_value, SecretId="both")
+    until(lambda: site.ask("further.example", port=port, trust=renewed) == "ok")
+    assert site.ask("both.example", port=port) == "ok"
+    site.world.synod(*route, "--host", "both.example", "--remove")
+    until(lambda: site.ask("both.example", port=port, trust=renewed) == "ok")
+
+
 def test_a_new_service_has_https_and_needs_none_once_it_is_removed(site):
     route = ("--port", 80, "--expose", site.https, "--host", "new.example", "--https")
     site.world.ecs.create_cluster(clusterName="empty")  # so it needs no Docker

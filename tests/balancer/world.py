@@ -113,9 +113,9 @@ def fixed(body, status="200"):
     return [{"Type": "fixed-response", "FixedResponseConfig": {"StatusCode": status, "MessageBody": body}}]
 
 
-def certificate(host):
+def certificate(host, *more):
     words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={host}"
-    words += f" -addext subjectAltName=DNS:{host}"
+    words += f" -addext subjectAltName=DNS:{',DNS:'.join((host, *more))}"
     return subprocess.run(["openssl", *words.split()], capture_output=True, text=True, check=True).stdout
 
 
