@@ -10,7 +10,7 @@
 ``targets``     their targets, and how healthy these are
 ``attributes``  of balancers, listeners and groups
 ``tags``        of those, and of rules
-``certifier``   obtains certificates, with ``acme_client`` and ``acme_keys``
+``certifier``   obtains certificates, with the modules ``acme_*``
 ==============  ================================================================
 """
 

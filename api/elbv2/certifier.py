@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.calls import Api
+from api.elbv2.acme_budget import OverBudget, charge, counted_until, payer_of
 from api.elbv2.acme_keys import OrderFailed, new_key, private_key, validity_of
 from cluster import keys
 from cluster.autoscaling import built_in
@@ -36,7 +37,7 @@ from cluster.secrets import store
 from cluster.secrets.references import CURRENT, SecretMissing
 from cluster.secrets.versions import new_secret, with_version
 from cluster.state import At, ClusterState
-from cluster.update import Contended, transact
+from cluster.update import Contended, change, transact
 from journal.client.transactions import Transaction
 from journal.errors import VaultClosed
 from journal.offers import Offer
@@ -172,11 +173,16 @@ def _redirect(at: At[Certificate], redirects: bool) -> Offer:
 def _unused(state: ClusterState, settings: AcmeSettings, now: float) -> list[tuple[At[Certificate], float]]:
     """Return the certificates that no listener names, each with the time until which it is kept.
 
-    A route that comes back must not cost another order, nor escape a backoff.
+    A route that comes back must not cost another order, nor escape a backoff or the budget.
     """
     named = {name for at in state.listeners.values() for name in at.record.certificates}
     return [
-        (at, max(at.record.expires_at, https.retry_at(at.record, settings, now)))
+        (
+            at,
+            max(
+                at.record.expires_at, https.retry_at(at.record, settings, now), counted_until(at.record, now)
+            ),
+        )
         for at in state.records(Kind.CERTIFICATE).values()
         if SECRETS + at.record.host not in named
     ]
@@ -218,6 +224,8 @@ class _Attempt:
                 Order(replace(self._settings, directory=directory), account_key, self._host, key)
             )
             await self._store(chain, key)
+        except OverBudget as refusal:
+            await self._save(replace(self._certificate, deferred_at=self._api.wall(), cause=str(refusal)))
         except OrderFailed as failure:
             await self._fail(failure, silent.values())
         except VaultClosed as error:
@@ -234,9 +242,10 @@ class _Attempt:
 
     async def _obtain(self, order: Order) -> bytes:
         before, pause_s = self._certificate, POLL_S[0]
-        await _in_thread(order.log_in)
         is_known = before.order and before.asked and before.asked.directory == self._settings.directory
-        url = before.order if is_known else await _in_thread(order.place)
+        if is_known:
+            await _in_thread(order.log_in)
+        url = before.order if is_known else await self._place(order)
         asked = https.as_asked(self._settings)
         await self._save(replace(self._certificate, order=url, asked=asked, failed_at=0.0))  # no backoff now
         with trio.move_on_after(ORDER_S_MAX):
@@ -245,6 +254,26 @@ class _Attempt:
                 pause_s = min(1.5 * pause_s, POLL_S[1])
             return chain
         raise OrderFailed(f"the CA has not finished the order in {ORDER_S_MAX:.0f} s", order.retry_after_s)
+
+    async def _place(self, order: Order) -> str:
+        """Without budget the CA is not called, and a CA that cannot be reached costs none."""
+        api = self._api
+
+        def charged(state: ClusterState) -> tuple[Offer, Certificate]:
+            at = https.certificate_of(state, self._host)
+            present = self._unchanged(at.record if at else None)
+            return charge(state, present, payer_of(state, self._host, api.teams.owner), api.wall())
+
+        charged(await api.live.latest())
+        await _in_thread(order.log_in)
+        self._certificate = await change(api.journal, api.live, charged)
+        return await _in_thread(order.place)
+
+    def _unchanged(self, present: Certificate | None) -> Certificate:
+        """Return the host's present record. Raises ``Contended`` if another attempt has written it."""
+        if present is None or replace(present, redirects=self._certificate.redirects) != self._certificate:
+            raise Contended(f"the record of {self._host} has changed during its order")
+        return present
 
     async def _store(self, chain: bytes, key: bytes) -> None:
         valid_from, expires_at = validity_of(chain, key, self._host)
@@ -255,6 +284,7 @@ class _Attempt:
             valid_from=valid_from,
             expires_at=expires_at,
             obtained_at=self._api.wall(),
+            placed=self._certificate.placed,
         )
         name = SECRETS + self._host
         await self._save(issued, {name: chain.rstrip() + b"\n" + key, name + NEXT_KEY: None})
@@ -280,12 +310,7 @@ class _Attempt:
 
         async def write(transaction: Transaction) -> None:
             stored = await transaction.get(_key(self._host))
-            present = Certificate.unpack(stored) if stored else None
-            if (
-                present is None
-                or replace(present, redirects=self._certificate.redirects) != self._certificate
-            ):
-                raise Contended(f"the record of {self._host} has changed during its order")
+            present = self._unchanged(Certificate.unpack(stored) if stored else None)
             transaction.put(_key(self._host), replace(new, redirects=present.redirects).pack())
             for name, value in (secrets or {}).items():
                 await self._put_secret(transaction, name, value)

@@ -22,6 +22,8 @@ RETRY_S = (120.0, 3_600.0)
 HOURLY_FAILURES_MAX = 48
 DAY_S = 86_400.0
 """The pause after that many: Let's Encrypt suspends a host that keeps failing more than once a day."""
+DEFERRED_S = 600.0
+"""The pause after the budget had no order for a host."""
 LATE_S = 3_600.0
 """After a renewal is due, whatever keeps it from being tried."""
 CLOCK_SLACK_S = 300.0
@@ -111,7 +113,15 @@ def trouble(certificate: Certificate, now: float) -> tuple[str, float]:
 
 
 def retry_at(certificate: Certificate, settings: AcmeSettings, now: float) -> float:
-    """Return when the backoff ends. Other settings end ours; the CA's ends only with another CA."""
+    """Return when a failed or deferred order may be tried again."""
+    is_deferred = 0 < certificate.deferred_at <= now + CLOCK_SLACK_S
+    return max(
+        certificate.deferred_at + DEFERRED_S if is_deferred else 0.0, _backoff_end(certificate, settings, now)
+    )
+
+
+def _backoff_end(certificate: Certificate, settings: AcmeSettings, now: float) -> float:
+    """Other settings end ours; the CA's ends only with another CA."""
     asked, failures = certificate.asked, certificate.failures
     if not (failures and asked) or asked.directory != settings.directory:
         return 0.0

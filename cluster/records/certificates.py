@@ -38,6 +38,14 @@ class AcmeSettings(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PlacedOrder(Record):
+    """An order that counts against the budget. ``team``: empty for the operator."""
+
+    placed_at: float
+    team: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Certificate(Record):
     """What became of the orders for one host. Times are in seconds since the epoch."""
 
@@ -61,6 +69,10 @@ class Certificate(Record):
     failed_at: float = 0.0
     retry_after_s: float = 0.0
     """How long the CA has asked to be left alone after that."""
+    placed: tuple[PlacedOrder, ...] = ()
+    """Its recent orders, whether or not they succeeded."""
+    deferred_at: float = 0.0
+    """When the budget last had no order for it."""
     cause: str = ""
     """Why there is no new certificate, for people."""
 

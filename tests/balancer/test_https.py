@@ -10,15 +10,19 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
 
+from api.elbv2.acme_budget import FIRST_ORDERS_MAX
 from api.elbv2.acme_client import Order
 from api.elbv2.acme_keys import OrderFailed, new_key
-from cluster.records.certificates import AcmeSettings
+from cluster.kinds import Kind
+from cluster.records.certificates import AcmeSettings, Certificate, PlacedOrder
+from journal.sync import connect
 from synod.cli.failures import MISUSE
 from synod.local.state import free_ports
 from tests.balancer.pebble import Pebble
@@ -189,6 +193,19 @@ def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
     site.world.synod("lb", "acme", "--contact", "other@shop.example")
     site.expose("lost.example", "--wait")
     until(lambda: not site.alarm("lost.example"))
+
+
+def test_an_order_beyond_the_budget_does_not_reach_the_ca(site):
+    site.expose("shop.example", "--wait")
+    orders, cluster, key = site.ca.orders, site.world.cluster, Kind.CERTIFICATE.key("spent.example")
+    placed = (PlacedOrder(placed_at=time.time()),) * (FIRST_ORDERS_MAX - orders)
+    with connect(cluster.endpoints, identity=cluster.folder / "identity" / "operator") as journal:
+        journal.put(key, Certificate(host="spent.example", placed=placed).pack())
+        assert "at most 200 orders" in site.expose("late.example", "--wait", code=1)
+        until(lambda: "at most 200 orders" in site.alarm("late.example"))
+        site.expose("late.example", "--remove")
+        journal.delete(key)
+    assert site.ca.orders == orders
 
 
 def test_a_supplied_certificate_is_served_until_it_is_replaced(site):

@@ -9,6 +9,7 @@ from itertools import accumulate
 import pytest
 
 from api.compose.https import Site, sites_in
+from api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of
 from api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
 from api.elbv2.certifier import Certifier, directory_of
 from balancer.https import with_redirects, without_unissued
@@ -18,7 +19,7 @@ from cluster.controller import Context
 from cluster.kinds import Kind
 from cluster.network import https
 from cluster.records import Action, BalancerProcess, Condition, ForwardTo, Listener, Rule
-from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, host_refusal
+from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, PlacedOrder, host_refusal
 from journal.offers import Delete, Offer, Put
 from tests.cluster.naive import NaiveJournal
 
@@ -171,3 +172,39 @@ def test_a_supplied_certificate_stays_for_a_route_without_a_host(journal):
     assert https.superseding_hosts(state, secure) == {HOST}
     assert not https.superseding_hosts(state, replace(secure, default_actions=forward))
     assert not https.superseding_hosts(state, replace(secure, rules=(*secure.rules, by_path)))
+
+
+def spend(journal, team, orders):
+    """Record a team's orders for a host that has no route any more."""
+    certificate = Certificate(
+        host=f"{team}.example", placed=(PlacedOrder(placed_at=NOW, team=team),) * orders
+    )
+    put(journal, Kind.CERTIFICATE.key(certificate.host), certificate)
+
+
+def test_a_team_that_has_used_its_orders_blocks_neither_others_nor_renewals(journal):
+    spend(journal, "greedy", 100)
+    state = reconciled(journal)
+    with pytest.raises(OverBudget, match="Team greedy has used its share"):
+        charge(state, FAILED, "greedy", NOW)
+    assert charge(state, FAILED, "modest", NOW) and charge(state, FAILED, "greedy", NOW + WINDOW_S)
+    spend(journal, "others", 100)
+    with pytest.raises(OverBudget, match="at most 200 orders"):
+        charge(journal.state(), FAILED, "", NOW)
+    assert charge(journal.state(), ISSUED, "modest", NOW)
+    assert not https.certificate_of(reconciled(journal, NOW + WINDOW_S), "greedy.example")
+
+
+def test_two_hosts_cannot_both_take_the_last_order(journal):
+    spend(journal, "greedy", 99)
+    hosts = ("a.example", "b.example")
+    for offer, _ in [charge(journal.state(), Certificate(host=host), "greedy", NOW) for host in hosts]:
+        journal.offer(offer)
+    assert [bool(https.certificate_of(journal.state(), host)) for host in hosts] == [True, False]
+
+
+def test_an_order_is_charged_to_the_team_of_the_routes_group(journal):
+    secure = journal.state().listeners["secure"].record
+    rule = replace(secure.rules[0], actions=(Action(forward=(ForwardTo(group="web-shop"),)),))
+    put(journal, keys.listener("secure"), replace(secure, rules=(rule,)))
+    assert payer_of(journal.state(), HOST, {"web-shop": "web"}.get) == "web"
