@@ -38,6 +38,7 @@ from api.elbv2.listeners import (
     checked,
 )
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
+from api.elbv2.moves import destinations_of, groups_of, towards
 from api.elbv2.targets import health_in
 from cluster import keys
 from cluster.network.https import (
@@ -347,7 +348,7 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
     def decide() -> tuple[list[Mutation], str]:
         listener = _listener(call, wish.port)
         rule = _rule(listener, wish) if listener else None
-        groups = groups_of(rule) if rule else []
+        groups = destinations_of(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
         return [without_rules(listener, [rule]), *_without_plain_twin(call, listener, rule)], groups[0]
@@ -364,7 +365,8 @@ def _without_plain_twin(call: Call, listener: Listener, rule: Rule) -> list[Muta
     secured_at = (at.record for at in call.state.listeners.values() if at.record is not listener)
     if any(one.conditions == rule.conditions for other in secured_at for _, one in secured_rules(other)):
         return []  # it is redirected to another port now
-    twins = [one for one in plain.rules if (one.conditions, one.actions) == (rule.conditions, rule.actions)]
+    route = rule.conditions, destinations_of(rule)
+    twins = [twin for twin in plain.rules if (twin.conditions, destinations_of(twin)) == route]
     twins = [one for one in twins if all(tag in one.tags for tag in rule.tags if tag.key == PROJECT_TAG)]
     return [without_rules(plain, twins)] if twins and plain.balancer in SHARED else []
 
@@ -388,10 +390,6 @@ def group_resource(call: Call, group: str) -> str:
 
 def _resource_of(call: Call, listener: Listener) -> str:
     return arn_of(call, listener).split(":", 5)[-1]
-
-
-def groups_of(rule: Rule) -> list[str]:
-    return [to.group for action in rule.actions for to in action.forward]
 
 
 async def _set_entries(
@@ -562,7 +560,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         _require_own(session, call, listener, overlapped(listener, rule))
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
-    return with_rule(listener, rule.id, replace(rule, actions=forward, tags=tags or rule.tags))
+    return with_rule(listener, rule.id, towards(call.state, replace(rule, tags=tags or rule.tags), group))
 
 
 def _who_adds(listener: Listener) -> str:

@@ -12,14 +12,16 @@ from dataclasses import replace
 from api.apply.steps import CREATE, REMOVE, UPDATE, Step
 from api.commands import expose
 from api.commands.expose import PROJECT_TAG, Exposure
+from api.commands.removal import exposed_groups
 from api.commands.services import permitted_service
 from api.commands.session import Misused, Session, validating
 from api.compose.https import LABEL, sites_in
 from api.compose.project import Member, ProjectSpec
 from api.console.viewer import BALANCERS
 from api.ecs.amended import update_amended
+from api.elbv2.moves import destinations_of, is_moving
 from cluster.deployments.projects import is_active, service_name, services_of
-from cluster.network.https import secured_rules, settings_of
+from cluster.network.https import secured_routes, secured_rules, settings_of
 from cluster.network.targets import group_of_arn, used_groups
 from cluster.records import Tag, TaskDefinition
 from cluster.state import ClusterState
@@ -63,6 +65,8 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
         else:
             view = await permitted_service(session, cluster, name, "UpdateService")
             group = await expose.expose(session, call, view, wish)
+            if any(host == wish.host and is_moving(rule) for host, rule in secured_routes(call.state)):
+                session.note(f"synod: {wish.host} moves to {name} once that is healthy: see `synod lb list`")
         if served.get(place) != group:
             steps.append(_step(place, UPDATE if place in before else CREATE))
     idle = {service_name(spec.name, name) for name in spec.inactive} | {*spec.inactive}
@@ -73,8 +77,12 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
             steps.append(_step((host, port), REMOVE))
             if not dry_run:
                 await expose.remove_route(session, call, Exposure(port, host), spec.name, {group})
-    if not dry_run:
-        for group in sorted({*before.values()} - used_groups(call.state)):
+    if before and not dry_run:
+        services = services_of(call.state, cluster, spec.name)
+        exposed = (
+            group for view in services for group in exposed_groups(call.state, view)
+        )  # a move leaves one
+        for group in sorted({*before.values(), *exposed} - used_groups(call.state)):
             await _leave(session, cluster, spec.name, group)
     return steps
 
@@ -128,7 +136,7 @@ def _routes_of(state: ClusterState, project: str = "") -> Iterator[tuple[Place, 
     for listener in (at.record for at in state.listeners.values()):
         for host, rule in secured_rules(listener):
             is_meant = not project or Tag(key=PROJECT_TAG, value=project) in rule.tags
-            if is_meant and len(groups := expose.groups_of(rule)) == 1:
+            if is_meant and len(groups := destinations_of(rule)) == 1:
                 yield (host, listener.port), groups[0]
 
 

@@ -15,13 +15,13 @@ from api.commands.expose import (
     delete_unused,
     group_name,
     group_resource,
-    groups_of,
     without_rules,
 )
 from api.commands.services import is_inactive, listed, permitted_service, progress_lines
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
 from api.elbv2.lookup import SERVICE, Call, change, default_rule
+from api.elbv2.moves import destinations_of
 from cluster.network.targets import balanced_services, group_of_arn
 from cluster.records import Listener, Rule
 from cluster.state import ClusterState, ServiceView
@@ -115,7 +115,9 @@ def exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
 def _routes_to(state: ClusterState, group: str) -> Iterator[tuple[Listener, Rule]]:
     for listener in (at.record for at in state.listeners.values() if at.record.balancer in SHARED):
         yield from (
-            (listener, it) for it in (*listener.rules, default_rule(listener)) if groups_of(it) == [group]
+            (listener, it)
+            for it in (*listener.rules, default_rule(listener))
+            if destinations_of(it) == [group]
         )
 
 

@@ -10,6 +10,7 @@
 ``targets``     their targets, and how healthy these are
 ``attributes``  of balancers, listeners and groups
 ``tags``        of those, and of rules
+``moves``       moves a route to another group once that can answer
 ``certifier``   obtains certificates, with the modules ``acme_*``
 ==============  ================================================================
 """
@@ -20,7 +21,7 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Api, Background, Service
-from api.elbv2 import attributes, balancers, groups, listeners, rights, rules, tags, targets
+from api.elbv2 import attributes, balancers, groups, listeners, moves, rights, rules, tags, targets
 
 HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, targets)
 
@@ -28,7 +29,7 @@ HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, ta
 def _background(api: Api) -> Background:
     from api.elbv2.certifier import Certifier  # commands have no use for it
 
-    return Background([Certifier(api)])
+    return Background([Certifier(api), moves.RouteMoves()])
 
 
 SERVICE = Service(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import http.server
 import json
+import os
 import socket
 import ssl
 import subprocess
@@ -277,6 +278,35 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
     apply("")
     assert site.routes("two.example") == [] and tasks() == running
     assert site.world.ecs.describe_services(services=["blog-app"])["services"][0]["loadBalancers"] == []
+
+
+def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_path):
+    def apply(labelled):
+        services = {name: {"image": "-", "command": commands[name], "ports": ["80"]} for name in commands}
+        services[labelled]["labels"] = {"io.synod.https": f"moved.example:{site.https}"}
+        (file := tmp_path / "compose.yaml").write_text(json.dumps({"name": "wiki", "services": services}))
+        site.world.synod("apply", file, "--processes")
+
+    def groups():
+        """Return by service whether its group has a route."""
+        described = site.world.elb.describe_target_groups()["TargetGroups"]
+        is_routed = {group["TargetGroupName"]: bool(group["LoadBalancerArns"]) for group in described}
+        return {name.split("-")[2]: is_routed[name] for name in is_routed if "-wiki-" in name}
+
+    os.mkfifo(gate := tmp_path / "gate")
+    commands = {"old": SERVER, "new": (*SERVER[:2], f"open('{gate}').read(){SERVER[2]}")}
+    apply("old")
+    until(lambda: site.ask("moved.example") == "ok")
+    with constantly(lambda: site.ask("moved.example")):
+        apply("new")
+        apply("old")
+        assert groups() == {"old": True}
+        apply("new")
+        assert groups() == {"old": True, "new": True}
+        gate.write_text("")
+        until(lambda: not groups()["old"])
+        apply("new")
+        assert groups() == {"new": True}
 
 
 @pytest.mark.parametrize(

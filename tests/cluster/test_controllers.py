@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from api.auth import replays
+from api.elbv2.moves import MOVING
 from api.services import SERVICES
 from cluster import keys
 from cluster.controller import Controller, Result
@@ -22,12 +23,15 @@ from cluster.measure.buckets import TIERS, Buckets, Chunk, StoredMetric, series_
 from cluster.messages import offers as messages
 from cluster.messages.records import Message, Queue, Sent, sent_key
 from cluster.records import (
+    Action,
     Alive,
     Cluster,
     ContainerDefinition,
     ContainerInstance,
     Deployment,
+    ForwardTo,
     LastStatus,
+    Listener,
     PortMapping,
     QueuedRun,
     Schedule,
@@ -38,6 +42,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
     Token,
+    balancing,
     resources,
     task_of,
 )
@@ -122,8 +127,11 @@ def work_for_all(name):
         },
     )
     target = {"Id": "t", "Arn": "arn:aws:sqs:us-east-1:123456789012:q"}
+    forward = Action(forward=(ForwardTo(group="old"), ForwardTo(group="new", weight=0)))
+    moving = balancing.Rule(id="r", priority=1, actions=(forward,), tags=(MOVING,))
     records = {
         **cluster_of(name),
+        keys.listener(name): Listener(id=name, balancer="synod", rules=(moving,)),
         keys.instance(name, "away"): MACHINE,
         keys.namespace(Namespace(name=name).id): Namespace(name=name),
         keys.service(name, "web"): service,
@@ -217,6 +225,7 @@ WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "marathon": 0.3,
     "members": 0.3,
+    "route-moves": 0.3,
     "scaling": 0.3,
     "frameworks": 0.3,
     "pools": 0.3,
