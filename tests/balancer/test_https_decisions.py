@@ -21,7 +21,7 @@ from cluster.network import https
 from cluster.records import Action, BalancerProcess, Condition, ForwardTo, Listener, Rule
 from cluster.records.certificates import SECRETS, AcmeSettings, Certificate, PlacedOrder, host_refusal
 from journal.offers import Delete, Offer, Put
-from tests.cluster.naive import NaiveJournal
+from tests.cluster.naive import NaiveJournal, Refused
 
 HOST, NOW, DAY_S = "shop.example", 1e9, 86_400
 SETTINGS = AcmeSettings()
@@ -198,9 +198,10 @@ def test_a_team_that_has_used_its_orders_blocks_neither_others_nor_renewals(jour
 def test_two_hosts_cannot_both_take_the_last_order(journal):
     spend(journal, "greedy", 99)
     hosts = ("a.example", "b.example")
-    for offer, _ in [charge(journal.state(), Certificate(host=host), "greedy", NOW) for host in hosts]:
-        journal.offer(offer)
-    assert [bool(https.certificate_of(journal.state(), host)) for host in hosts] == [True, False]
+    first, second = (charge(journal.state(), Certificate(host=host), "greedy", NOW)[0] for host in hosts)
+    journal.offer(first)
+    with pytest.raises(Refused):
+        journal.offer(second)
 
 
 def test_an_order_is_charged_to_the_team_of_the_routes_group(journal):
