@@ -20,7 +20,7 @@ from api.commands.removal import close_routes, exposed_groups
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
-from api.compose.project import ProjectSpec
+from api.compose.project import FEATURES, ProjectSpec
 from cluster import offers
 from cluster.containers.runtimes import needs_container, no_docker
 from cluster.deployments.projects import (
@@ -62,8 +62,14 @@ async def apply_project(
     dry_run: bool = False,
     pull: bool = False,
     take_over: bool = False,
+    features: tuple[str, ...] = (),
 ) -> Json:
-    """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``."""
+    """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``.
+
+    ``features``: those of the spec. An API that lacks one refuses the call.
+    """
+    if unknown := set(features) - FEATURES.keys():
+        raise Misused(f"this API does not know the feature {min(unknown)[:60]}: upgrade it")
     with validating():
         try:
             given = json.loads(spec)

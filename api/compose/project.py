@@ -13,6 +13,8 @@ from cluster.records.services import Dependency, Restart
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
 """Compose never stops an unhealthy container, so many files have a check that gives up before their program
 has started. Such a task would be replaced again and again. A value that was set by hand goes first."""
+FEATURES = {"before": "the command before a release", "https": "the label io.synod.https"}
+"""The fields of ``Member`` that an API of an earlier release would silently drop, as people know them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,3 +53,8 @@ class ProjectSpec(Record):
     """Other names that release 0.2.0 gave to these files' projects. None if the user named the project."""
     start_first: tuple[str, ...] = ()
     """Services of the file that have ``order: start-first``, whether or not that can hold."""
+
+    @property
+    def features(self) -> list[str]:
+        """Return those of ``FEATURES`` that it uses."""
+        return [name for name in FEATURES if any(getattr(member, name) for member in self.members)]

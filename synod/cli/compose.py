@@ -15,7 +15,7 @@ from api.compose.builds import builds_of, with_images
 from api.compose.files import project_of, start_first
 from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
-from api.compose.project import ProjectSpec
+from api.compose.project import FEATURES, ProjectSpec
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
@@ -145,7 +145,15 @@ def apply_project(
     ``asked``: flags of ApplyProject, which an earlier API must not get unless they are set.
     """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
-    result = call(target, SERVICE, "ApplyProject", params | {name: True for name in asked if asked[name]})
+    if features := project.spec.features:
+        params["features"] = features
+    try:
+        result = call(target, SERVICE, "ApplyProject", params | {name: True for name in asked if asked[name]})
+    except CommandFailed as error:
+        if "does not know the parameter features" not in str(error):
+            raise
+        ignored = " and ".join(FEATURES[name] for name in features)
+        raise misuse(f"the API is of an earlier release, and would ignore {ignored}: upgrade it") from None
     return steps_in(result, project.source), result["notes"]
 
 

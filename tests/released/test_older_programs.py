@@ -1,11 +1,14 @@
 """What the third release's scheduler and API would silently ignore is refused while they run."""
 
+import json
 import subprocess
 import sys
 from contextlib import ExitStack
 
 import pytest
 
+from api.compose.https import LABEL
+from api.compose.translate.container import BEFORE_RELEASE
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.released.conftest import READY_S
@@ -74,3 +77,8 @@ def test_an_older_api_takes_a_plain_job_and_refuses_what_it_would_drop(third, sy
         for top in ("stop_after_failures: 1", "files: true"):
             refused = submit(top)
             assert refused.code and "upgrade" in refused.err.lower(), refused
+        for label in (LABEL, BEFORE_RELEASE):
+            web = {"image": "-", "command": "true", "ports": ["80"], "labels": {label: "shop.example"}}
+            file.write_text(json.dumps({"services": {"web": web}}))
+            refused = synod("apply", str(file), "--processes", "--endpoint-url", f"http://{address}")
+            assert refused.code and "would ignore" in refused.err, refused
