@@ -10,10 +10,12 @@ from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from agent.decide.model import LocalTask
 from agent.decide.nat import NAT_TTL_MAX, Untranslated
 from cluster.kinds import Kind
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.network.group_rules import ALIASED, PROXIES, Grant, Members, Rules, covers
+from cluster.records import NetworkMode
 from cluster.records.memberships import Member
 from cluster.records.vpcs import ALL_PROTOCOLS, ANY, EVERYWHERE, PROTOCOL_NUMBERS, SecurityGroupRule
 from cluster.state import ClusterState
@@ -180,6 +182,12 @@ class Compiler:
                     aliases.setdefault(key, []).append(member.address)
             self._peers[peer] = _Peer(", ".join(sorted(tasks)), ", ".join(sorted(balancers)), aliases)
         return self._peers[peer]
+
+
+def loses_net_raw(local: LocalTask, *, is_beside_balancer: bool) -> bool:
+    """A packet socket would send past the task's own rules, or those that tell it from a balancer."""
+    shares_network = local.definition.network_mode is NetworkMode.HOST
+    return bool(local.task.security_groups) or (shares_network and is_beside_balancer)
 
 
 def _traffic(rule: SecurityGroupRule) -> Iterator[str]:

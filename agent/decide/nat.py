@@ -4,6 +4,7 @@ NAT gives containers the machine's address, by which a balancer is known. So the
 low TTL, and tasks take only a higher one for a balancer's. Unlike a mark, a TTL reaches other machines;
 unlike DSCP, no network resets it; and it does not matter whose rule did the translation.
 The machine's own processes have that address too, so they get the low TTL unless their user is a balancer's.
+A task may have that user, or become it, so tasks get the low TTL by their control group.
 
 NAT also hides a member from the balancers of other machines. So it is skipped for listeners that have groups.
 
@@ -33,7 +34,15 @@ class Untranslated(NamedTuple):
     """The users whose packets keep their TTL. Empty: all, because no balancer is known by its user here."""
 
 
-def nat_table(network: Network, untranslated: Untranslated | None) -> str:
+class TasksGroup(NamedTuple):
+    """The control group of all tasks, directly below the root."""
+
+    name: str
+    inode: int
+    """What the kernel compares: a group that was created again needs its rules loaded again."""
+
+
+def nat_table(network: Network, untranslated: Untranslated | None, group: TasksGroup | None = None) -> str:
     """Return a script for ``nft -f``. None leaves NAT alone, and what an earlier agent exempted from it."""
     table = f"ip {network.name}"
     tasks = ", ".join(map(str, collapse_addresses({network.subnet, *network.others})))
@@ -60,7 +69,14 @@ def nat_table(network: Network, untranslated: Untranslated | None) -> str:
         f"flush chain {table} marks",
         f"add rule {table} marks ip saddr {network.subnet} ct direction reply ct status & dnat == 0 {mark}",
         f"add rule {table} marks ip saddr @members ip daddr . tcp dport @listeners {mark}",
+        f"add chain {table} tasks {{ type filter hook output priority 101; }}",
+        f"flush chain {table} tasks",
     ]
+    targets = (f"{{ {tasks} }}", "@members")
+    if group is not None:
+        is_tasks = f'socket cgroupv2 level 1 "{group.name}"'
+        lines.append(f"# inode {group.inode}")
+        lines += (f"add rule {table} tasks ip daddr {to} {is_tasks} {lower}" for to in targets)
     if untranslated is not None:
         routes_back = set(map(str, network.others.values()))
         listeners = (f"{at} . {port}" for at, port in untranslated.listeners if at in routes_back)
@@ -76,7 +92,6 @@ def nat_table(network: Network, untranslated: Untranslated | None) -> str:
         if uids := ", ".join(map(str, sorted(untranslated.balancer_uids))):
             # A packet without an owner does not match: the last ones of a closed socket keep their TTL.
             is_others = f"ct direction original meta skuid != {{ {uids} }}"
-            targets = (f"{{ {tasks} }}", "@members")
             lines += (f"add rule {table} users {is_others} ip daddr {to} {lower}" for to in targets)
     return "\n".join((*lines, ""))
 

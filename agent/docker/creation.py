@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from agent.decide.groups import loses_net_raw
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
 from agent.decide.reserve import UNBOUNDED, Bounds
@@ -130,7 +131,7 @@ class Creator:
         config = firelens.routed(config, local, container, self._task_folder(local.id) / firelens.FOLDER)
         if is_confined:
             config = await confined(config, self.api)
-        if local.task.security_groups:  # a packet socket would send past the rules
+        if loses_net_raw(local, is_beside_balancer=self.network is not None and self.network.guards_balancer):
             config["HostConfig"]["CapDrop"] = [*config["HostConfig"].get("CapDrop", ()), "NET_RAW"]
         config["Image"] = image
         if local.definition.sandbox is not None:

@@ -26,7 +26,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.blocks import Pair, free_blocks
-from agent.decide.nat import Untranslated, nat_table
+from agent.decide.nat import TasksGroup, Untranslated, nat_table
 from agent.decide.network import (
     INSIDE,
     PROTOCOL,
@@ -54,6 +54,7 @@ from agent.decide.network import (
 )
 from agent.decide.sources import pinning
 from agent.decide.subnets import parse_subnet, untold_subnet
+from agent.host.scope import SLICE
 from agent.net.uplinks import link_mtu
 from agent.supervisor import write_json
 from cluster.records import NetworkInterface
@@ -61,6 +62,8 @@ from cluster.records import NetworkInterface
 NOTE = "network.json"
 """In the agent's folder: its subnet. In a task's: its address."""
 NAMES = Path("/run/netns")
+CGROUPS = Path("/sys/fs/cgroup")
+"""Where nft looks for control groups."""
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 COMMAND_S_MAX = 20.0
 LOOK_AGAIN_S = 0.05
@@ -92,6 +95,8 @@ class TaskNetwork:
         self.has_nat_table = has_nat_table
         self._untranslated: Untranslated | None = None
         self._nat_script = ""
+        self._tasks_group: TasksGroup | None = None
+        self._unmatched_group: TasksGroup | None = None
         self._network = network
         self._mended: Network | None = None
         """What was last set up whole."""
@@ -149,6 +154,11 @@ class TaskNetwork:
         return self._network.pins_sources
 
     @property
+    def guards_balancer(self) -> bool:
+        """Whether security groups admit a balancer on this machine."""
+        return self._untranslated is not None and bool(self._untranslated.balancer_uids)
+
+    @property
     def gateway(self) -> str:
         """The machine's address in the network of its tasks."""
         return str(self._network.gateway.ip)
@@ -187,7 +197,10 @@ class TaskNetwork:
     async def keep_sources(self, untranslated: Untranslated) -> None:
         """Exempt these connections from NAT, and no others. Raises ``OSError``."""
         self._untranslated = untranslated
-        if self.has_nat_table and nat_table(self._network, untranslated) != self._nat_script:
+        if (
+            self.has_nat_table
+            and nat_table(self._network, untranslated, self._tasks_group) != self._nat_script
+        ):
             async with self._lock:
                 if _exists(self._network.name):
                     await trio.to_thread.run_sync(self._mend_nat_table)
@@ -270,7 +283,8 @@ class TaskNetwork:
         return found
 
     def _mend_nat_table(self) -> None:
-        script = nat_table(self._network, self._untranslated)
+        self._tasks_group = self._find_tasks_group()
+        script = nat_table(self._network, self._untranslated, self._tasks_group)
         with suppress(OSError):  # the table is gone
             if script == self._nat_script and "ttl" in run(
                 "nft", f"list chain ip {self._network.name} after"
@@ -278,6 +292,22 @@ class TaskNetwork:
                 return
         run("nft", "-f", "-", given=script)
         self._nat_script = script
+
+    def _find_tasks_group(self) -> TasksGroup | None:
+        """Return None if there is none, or if a rule for it would make nft refuse the whole table."""
+        try:
+            group = TasksGroup(SLICE, (CGROUPS / SLICE).stat().st_ino)
+        except OSError:
+            return None
+        if group == self._tasks_group or _works(
+            "nft", "-f", "-", given=nat_table(self._network, None, group)
+        ):
+            return group
+        if group != self._unmatched_group:
+            why = "nftables cannot match control groups, so a task that has a balancer's user passes for it"
+            self._log.warning("network.tasks_unmatched", why=why)
+        self._unmatched_group = group
+        return None
 
     def _route(self) -> None:
         """One machine that cannot be reached is no reason to lose the others."""

@@ -37,6 +37,7 @@ from cluster.records import (
     Balancer,
     HealthCheck,
     HealthStatus,
+    LinuxParameters,
     Listener,
     Service,
     TargetGroup,
@@ -377,6 +378,13 @@ async def neither_nat_nor_another_user_passes_for_a_balancer(it, backend, alias)
         assert not await bridged.reaches(target)
         assert not await neighbour.reaches(target)
     assert await bridged.get(alias, 80) == CLOSED
+    for name, added in (("plain", ()), ("raw", ("NET_RAW",))):
+        linux = LinuxParameters.from_map({"capabilities": {"add": list(added)}})
+        has_net_raw = "exit $((0x$(busybox awk '/CapBnd/ {print $2}' /proc/self/status) >> 13 & 1))"
+        await it.place(
+            name, 3, mode="host", command=("sh", "-c", has_net_raw), port_mappings=(), linux_parameters=linux
+        )
+        assert (await it.container(name, lambda _: False)).exit_code == len(added)
 
 
 async def a_load_balancer_has_rules_of_its_own(it, backend, machines):
