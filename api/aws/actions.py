@@ -73,10 +73,17 @@ def _mistakes(patterns: list[str]) -> Iterator[str]:
             close = get_close_matches(name[:80], actions, n=1)
             advice = f"did you mean {services[0]}:{actions[close[0]]}?" if close else "correct or remove it"
             yield f"{shown} matches no action; {advice}"
-        elif prefix == "sqs" and name in _actions(prefix) and name.endswith("batch"):
-            single = name.removesuffix("batch")
-            if not any(fnmatch.fnmatchcase(f"sqs:{single}", other) for other in lowered):
-                yield f"{shown} matches no action; a batch is checked as sqs:{_actions(prefix)[single]}"
+        elif prefix == "sqs":
+            for single in _singles_of_batches(name):
+                if not any(fnmatch.fnmatchcase(f"sqs:{single}", other) for other in lowered):
+                    yield f"{shown} matches no action; a batch is checked as sqs:{_actions(prefix)[single]}"
+
+
+def _singles_of_batches(pattern: str) -> list[str]:
+    """If a pattern matches only batch operations of SQS, return the actions that they are checked as."""
+    operations = fnmatch.filter(_actions("sqs"), pattern)
+    are_batches = all(name.endswith("batch") for name in operations)
+    return [name.removesuffix("batch") for name in operations if are_batches]
 
 
 def _service_meant(prefix: str) -> str:

@@ -30,6 +30,7 @@ def denying(*actions, element="Action", effect="Deny"):
         ("synod:Rest", "did you mean synod:Reset?"),
         ("sqs:DeleteMessageBatch", "checked as sqs:DeleteMessage"),
         ("secretmanager:GetSecretValue", "did you mean secretsmanager?"),
+        ("sqs:Delete*Batch", "checked as sqs:DeleteMessage"),
         ("sqz:*", "did you mean sqs?"),
         ("elbv2:DeleteListener", "did you mean elasticloadbalancing?"),
     ],
