@@ -7,6 +7,8 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 
+import trio
+
 from api.auth.policy.charging import shown_families
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import User
@@ -28,12 +30,15 @@ from cluster.state import ClusterState
 from cluster.status.health import Health, balancer_health, balancer_names, process_health
 from cluster.storage.volumes import locate, volumes_of_service
 from journal.endpoints import endpoint_of
+from journal.errors import JournalError
 from journal.offers import prefix_range
 from schedulers.job.runs import STEP, task_id
 from schedulers.schedule.decide import next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
 
+HISTORY_S_MAX = 2.0
+"""To find a rollback. The rest of a service's page does not need the journal."""
 RUNS_MAX = 100
 TARGETS_MAX = 200
 """Listed of one target group; all are counted."""
@@ -82,7 +87,7 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
     if service and "task" in (found["why"] or ()):
-        with suppress(NothingEarlier):
+        with suppress(NothingEarlier, JournalError), trio.move_on_after(HISTORY_S_MAX):
             earlier = await previous_release(visit.api.journal, service)
             found["why"]["help"].append(f"a rollback to {earlier.task_definition}")
     return {**found, "may": may}
