@@ -6,7 +6,7 @@ Their rules have the project's tag, so those of ``synod expose`` are left alone.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from api.apply.steps import CREATE, REMOVE, UPDATE, Step
@@ -77,14 +77,22 @@ async def apply(session: Session, cluster: str, spec: ProjectSpec, *, dry_run: b
             steps.append(_step((host, port), REMOVE))
             if not dry_run:
                 await expose.remove_route(session, call, Exposure(port, host), spec.name, {group})
-    if before and not dry_run:
-        services = services_of(call.state, cluster, spec.name)
-        exposed = (
-            group for view in services for group in exposed_groups(call.state, view)
-        )  # a move leaves one
-        for group in sorted({*before.values(), *exposed} - used_groups(call.state)):
-            await _leave(session, cluster, spec.name, group)
+    if not dry_run:
+        await delete_left_groups(session, cluster, spec.name, before.values())
     return steps
+
+
+async def delete_left_groups(
+    session: Session, cluster: str, project: str, former: Collection[str] = ()
+) -> None:
+    """Delete the groups that a project's routes have left, also by a move that ended after its apply."""
+    state = (await session.context()).state
+    if former or any(_routes_of(state, f"{cluster}/{project}")):
+        exposed = (
+            group for view in services_of(state, cluster, project) for group in exposed_groups(state, view)
+        )
+        for group in sorted({*former, *exposed} - used_groups(state)):
+            await _leave(session, cluster, project, group)
 
 
 def _step(place: Place, action: str) -> Step:

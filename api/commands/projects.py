@@ -167,16 +167,19 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         return None if dry_run else plan.offer, plan
 
     await https_routes.check(session, cluster, spec, wishes.team)
+    if not dry_run:  # the file may drop the port that such a group names
+        await https_routes.delete_left_groups(session, cluster, spec.name)
     plan = await call.change(decide)
+    removed = {step.name for step in plan.steps if step.action == REMOVE}
+    for view in () if dry_run else services_of(call.state, cluster, spec.name):
+        if view.name in removed and _has_other_groups(call.state, view):
+            plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
     plan.steps += await https_routes.apply(session, cluster, spec, dry_run=dry_run)
     if plan.offer is not None and not dry_run:
         await session.warn_no_scheduler()
     if not dry_run:  # also of those that an interrupted command has removed
-        removed = {step.name for step in plan.steps if step.action == REMOVE}
         for view in services_of((await session.feed()).state, cluster, spec.name):
             if not is_active(view):
-                if view.name in removed and _has_other_groups(call.state, view):
-                    plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
                 await close_routes(
                     session, view, hosts_too=not call.api.teams.names(), is_quiet=view.name not in removed
                 )

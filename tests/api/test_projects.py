@@ -531,3 +531,16 @@ async def test_the_second_releases_waits_outlast_failures(tmp_path, autojump_clo
 
         await wait("UpdateService", changes={"desiredCount": 2}, wait=True)  # the added task need only run
         assert failures == [""] * 4
+
+
+def labelled(name):
+    plain = member(name, portMappings=[{"containerPort": 80}])
+    return lambda project: plain(project) | {"https": "shop.example"}
+
+
+async def test_a_dropped_service_passes_its_label_on_without_a_warning(tmp_path, autojump_clock):
+    async with site(tmp_path) as shop:
+        await shop.apply(labelled("old"))
+        await shop.apply(labelled("new"))
+        assert "nowhere" not in str(shop.said["notes"])
+        assert ["shop-new" in group for group in shop.shared.state.target_groups] == [True]

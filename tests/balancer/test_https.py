@@ -281,8 +281,9 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
 
 
 def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_path):
-    def apply(labelled):
+    def apply(labelled, **of_old):
         services = {name: {"image": "-", "command": commands[name], "ports": ["80"]} for name in commands}
+        services["old"] |= of_old
         services[labelled]["labels"] = {"io.synod.https": f"moved.example:{site.https}"}
         (file := tmp_path / "compose.yaml").write_text(json.dumps({"name": "wiki", "services": services}))
         site.world.synod("apply", file, "--processes")
@@ -305,7 +306,7 @@ def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_pat
         assert groups() == {"old": True, "new": True}
         gate.write_text("")
         until(lambda: not groups()["old"])
-        apply("new")
+        apply("new", ports=[])
         assert groups() == {"new": True}
 
 
