@@ -16,7 +16,7 @@ from synod.cli.common import Target, open_feed, target_options, with_journal
 from synod.cli.failures import misuse, rejected
 from synod.cli.options import PORT, WholeDuration, examples, option
 from synod.cli.output import emit_json, next_table, table, warn
-from synod.cli.service_options import HTTPS_PORT, routes_of, routing
+from synod.cli.service_options import https_port, routes_of, routing
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -73,7 +73,7 @@ def expose(target: AnyTarget, cluster_name: str, ports: tuple[int, ...], **optio
         del options["https"]  # an API of an earlier release does not know it
     routes = routes_of(options | {"certificate": ()} if options["remove"] else options)
     rows: dict[int, list[Json]] = {}
-    for port, route in product(dict.fromkeys(ports or [HTTPS_PORT]), routes):
+    for port, route in product(dict.fromkeys(ports or [https_port()]), routes):
         waits = options["wait"] and (route is routes[-1] or "https" in options)
         params = {"cluster": cluster_name, **options, **route, "port": port, "wait": waits}
         try:

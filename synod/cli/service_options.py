@@ -20,8 +20,6 @@ from synod.cli.failures import misuse
 from synod.cli.options import PORT, TIME, TaskMemory, option, options, pairs_option, pool_option, team_option
 from synod.cli.output import warn
 
-HTTPS_PORT = 443
-
 _HEALTH = {
     "health_interval": "interval",
     "health_timeout": "timeout",
@@ -204,12 +202,18 @@ updating = options(
 )
 
 
+def https_port() -> int:
+    from cluster.records.certificates import HTTPS_PORT  # most commands do without the records
+
+    return HTTPS_PORT
+
+
 def to_create(given: Json) -> Json:
     """Return the parameters of CreateService."""
     if given["publish"] and given["expose"]:
         raise misuse("give --publish or --expose; add further ports with `synod expose`")
     ports = given["publish"] or [
-        (public, None) for public in given["expose"] or [HTTPS_PORT if given["https"] else None]
+        (public, None) for public in given["expose"] or [https_port() if given["https"] else None]
     ]
     shared = {"tcp": given["tcp"] or bool(given["publish"]), "healthPath": given["health_path"]}
     shared["https"] = given["https"] or None
