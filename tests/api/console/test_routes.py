@@ -276,5 +276,9 @@ async def test_a_failing_service_shows_its_volumes_and_only_a_rollback_that_exis
         assert new["why"]["nextAttempt"] > trio.current_time()
         assert new["why"]["help"] == ["a corrected task definition"]
         assert web["why"]["help"] == ["a corrected task definition", "a rollback to f:1"]
-        monkeypatch.setattr("journal.client.Journal.get_many", lambda *_, **__: trio.sleep_forever())
+
+        async def unanswered(*_arguments, **_options):
+            await trio.sleep_forever()
+
+        monkeypatch.setattr("journal.client.Journal.get_many", unanswered)
         assert (await it.ask("services", id="new"))["why"]["help"] == ["a corrected task definition"]
