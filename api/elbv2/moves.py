@@ -1,4 +1,4 @@
-"""Moves a route to another target group once that can answer. PURE.
+"""Moves a route to another target group once that can answer.
 
 Until then the rule names the new group with weight 0, so that the balancers check its targets.
 """
