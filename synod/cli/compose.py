@@ -145,10 +145,11 @@ def apply_project(
     ``asked``: flags of ApplyProject, which an earlier API must not get unless they are set.
     """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
+    params |= {name: True for name in asked if asked[name]}
     if features := project.spec.features:
         params["features"] = features
     try:
-        result = call(target, SERVICE, "ApplyProject", params | {name: True for name in asked if asked[name]})
+        result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
     except CommandFailed as error:
         if "does not know the parameter features" not in str(error):
             raise

@@ -304,6 +304,7 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("volumes_from: [db]", "volumes: [/a], scale: 2", "each replica of db has its own /a"),
         ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "", "subpath: not supported"),
         ("labels: {io.synod.networks: 'x=y'}", "", "are Synod's own"),
+        ("labels: {io.synod.htps: a.example}", "", "did you mean io.synod.https"),
         ("hostname: 'a;other=b'", "", "web.hostname: "),
         ("links: ['db:web']", "", "already names another service"),
         ("ports: ['127.0.0.1:1:1', '127.0.0.2:1:2']", "", "services.web: .*the same hostPort"),
@@ -311,6 +312,11 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("mem_limit: 512", "", "web.mem_limit: Docker needs at least 6M"),
         ("cpus: 0.001", "", "web.cpus: the CPU limit"),
         ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
+        (
+            "container_name: nextcloud-aio-mastercontainer, volumes: ['/run/docker.sock:/run/docker.sock']",
+            "",
+            "web.container_name: this program looks for",
+        ),
     ],
 )
 def test_what_cannot_hold_is_refused(web: str, db: str, error: str):
