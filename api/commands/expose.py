@@ -5,7 +5,8 @@ Every step is idempotent, so an interrupted command is completed by running it a
 Its listeners are on two load balancers that all teams share. There, the permission to change a route is the
 permission on the target group that it forwards to, and no route may take requests from another's group.
 A certificate takes the permission on the listener: it is served for every name that its secret ever holds.
-One from ACME is for one host, so it takes only that no other team has this host at any port.
+One from ACME is for one host, so it takes only that no other team has this host at any port, nor may be
+serving it at these ports by a route without a host.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from api.elbv2.listeners import (
     checked,
 )
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
+from api.elbv2.moves import destinations_of, groups_of, towards
 from api.elbv2.targets import health_in
 from cluster import keys
 from cluster.network.https import (
@@ -346,7 +348,7 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
     def decide() -> tuple[list[Mutation], str]:
         listener = _listener(call, wish.port)
         rule = _rule(listener, wish) if listener else None
-        groups = groups_of(rule) if rule else []
+        groups = destinations_of(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
         return [without_rules(listener, [rule]), *_without_plain_twin(call, listener, rule)], groups[0]
@@ -363,7 +365,8 @@ def _without_plain_twin(call: Call, listener: Listener, rule: Rule) -> list[Muta
     secured_at = (at.record for at in call.state.listeners.values() if at.record is not listener)
     if any(one.conditions == rule.conditions for other in secured_at for _, one in secured_rules(other)):
         return []  # it is redirected to another port now
-    twins = [one for one in plain.rules if (one.conditions, one.actions) == (rule.conditions, rule.actions)]
+    route = rule.conditions, destinations_of(rule)
+    twins = [twin for twin in plain.rules if (twin.conditions, destinations_of(twin)) == route]
     twins = [one for one in twins if all(tag in one.tags for tag in rule.tags if tag.key == PROJECT_TAG)]
     return [without_rules(plain, twins)] if twins and plain.balancer in SHARED else []
 
@@ -387,10 +390,6 @@ def group_resource(call: Call, group: str) -> str:
 
 def _resource_of(call: Call, listener: Listener) -> str:
     return arn_of(call, listener).split(":", 5)[-1]
-
-
-def groups_of(rule: Rule) -> list[str]:
-    return [to.group for action in rule.actions for to in action.forward]
 
 
 async def _set_entries(
@@ -510,6 +509,11 @@ def _check_https(session: Session, call: Call, wish: Exposure, group: str) -> No
     for listener in (at.record for at in state.listeners.values()):
         _require_own(session, call, listener, filter(hosts_of, overlapped(listener, claim)))
     secure = _listener(call, wish.port)
+    if not (secure and wish.domain in dict(secured_rules(secure))):
+        hint = f"That route has no host, so it may serve {wish.domain}. Ask an operator to run this once."
+        for listener in filter(None, (_listener(call, route.port) for route in wish.routes(state))):
+            forwarding = filter(groups_of, (*listener.rules, default_rule(listener)))
+            _require_own(session, call, listener, (rule for rule in forwarding if not hosts_of(rule)), hint)
     if secure and wish.secret not in secure.certificates:
         owners = {
             SECRETS + host: owner(min(groups_of(rule), default="")) for host, rule in secured_rules(secure)
@@ -556,7 +560,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         _require_own(session, call, listener, overlapped(listener, rule))
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
-    return with_rule(listener, rule.id, replace(rule, actions=forward, tags=tags or rule.tags))
+    return with_rule(listener, rule.id, towards(call.state, replace(rule, tags=tags or rule.tags), group))
 
 
 def _who_adds(listener: Listener) -> str:
@@ -587,7 +591,9 @@ def _new_listener(session: Session, call: Call, wish: Exposure, group: str) -> L
     )
 
 
-def _require_own(session: Session, call: Call, listener: Listener, rules: Iterable[Rule]) -> None:
+def _require_own(
+    session: Session, call: Call, listener: Listener, rules: Iterable[Rule], hint: str = ""
+) -> None:
     """Refuse to take requests from rules that the caller may not change."""
     action = f"{SERVICE}:ModifyRule"
     if session.permissions.may(action, _resource_of(call, listener)):
@@ -597,7 +603,7 @@ def _require_own(session: Session, call: Call, listener: Listener, rules: Iterab
         if not (groups and all(session.permissions.may(action, group_resource(call, it)) for it in groups)):
             other = ", ".join(groups) or "another rule"
             why = f"this route would take requests from {other}, which is not yours"
-            raise Failed(why, "Use a --host of your own, without wildcards, or another port.")
+            raise Failed(why, hint or "Use a --host of your own, without wildcards, or another port.")
 
 
 def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:

@@ -21,7 +21,7 @@ from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
 from api.commands.trials import run_trials
 from api.commands.waiting import wait_showing
-from api.compose.project import ProjectSpec
+from api.compose.project import FEATURES, ProjectSpec
 from cluster import offers
 from cluster.containers.runtimes import needs_container, no_docker
 from cluster.deployments.projects import (
@@ -63,8 +63,14 @@ async def apply_project(
     dry_run: bool = False,
     pull: bool = False,
     take_over: bool = False,
+    features: tuple[str, ...] = (),
 ) -> Json:
-    """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``."""
+    """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``.
+
+    ``features``: those of the spec. An API that lacks one refuses the call.
+    """
+    if unknown := set(features) - FEATURES.keys():
+        raise Misused(f"this API does not know the feature {min(unknown)[:60]}: upgrade it")
     with validating():
         try:
             given = json.loads(spec)
@@ -162,20 +168,23 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         return None if dry_run or (plan.trials and not is_tried) else plan.offer, plan
 
     await https_routes.check(session, cluster, spec, wishes.team)
+    if not dry_run:  # the file may drop the port that such a group names
+        await https_routes.delete_left_groups(session, cluster, spec.name)
     plan = await call.change(decide)
     if plan.trials and not dry_run:
         if failure := await run_trials(session, plan.trials):
             raise Rejected(failure, UNCHANGED)
         plan = await call.change(partial(decide, is_tried=True))
+    removed = {step.name for step in plan.steps if step.action == REMOVE}
+    for view in () if dry_run else services_of(call.state, cluster, spec.name):
+        if view.name in removed and _has_other_groups(call.state, view):
+            plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
     plan.steps += await https_routes.apply(session, cluster, spec, dry_run=dry_run)
     if plan.offer is not None and not dry_run:
         await session.warn_no_scheduler()
     if not dry_run:  # also of those that an interrupted command has removed
-        removed = {step.name for step in plan.steps if step.action == REMOVE}
         for view in services_of((await session.feed()).state, cluster, spec.name):
             if not is_active(view):
-                if view.name in removed and _has_other_groups(call.state, view):
-                    plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
                 await close_routes(
                     session, view, hosts_too=not call.api.teams.names(), is_quiet=view.name not in removed
                 )

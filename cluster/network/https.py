@@ -22,6 +22,8 @@ RETRY_S = (120.0, 3_600.0)
 HOURLY_FAILURES_MAX = 48
 DAY_S = 86_400.0
 """The pause after that many: Let's Encrypt suspends a host that keeps failing more than once a day."""
+DEFERRED_S = 600.0
+"""The pause after the budget had no order for a host."""
 LATE_S = 3_600.0
 """After a renewal is due, whatever keeps it from being tried."""
 CLOCK_SLACK_S = 300.0
@@ -55,8 +57,14 @@ def secured_routes(state: ClusterState) -> list[tuple[str, Rule]]:
     return [route for at in state.listeners.values() for route in secured_rules(at.record)]
 
 
-def redirected_hosts(state: ClusterState, listener: Listener) -> set[str]:
-    """Return the hosts of a listener whose certificates have reached every balancer."""
+def superseding_hosts(state: ClusterState, listener: Listener) -> set[str]:
+    """Return the hosts for which a listener needs no supplied certificate any more.
+
+    None while it has a route without a host: that gets a host's requests back when the host's route goes.
+    """
+    of_any_host = (listener.default_actions, *(rule.actions for rule in listener.rules if not hosts_of(rule)))
+    if any(action.forward for actions in of_any_host for action in actions):
+        return set()
     hosts = {host for host, _ in secured_rules(listener)}
     return {host for host in hosts if (at := certificate_of(state, host)) and at.record.redirects}
 
@@ -105,7 +113,15 @@ def trouble(certificate: Certificate, now: float) -> tuple[str, float]:
 
 
 def retry_at(certificate: Certificate, settings: AcmeSettings, now: float) -> float:
-    """Return when the backoff ends. Other settings end ours; the CA's ends only with another CA."""
+    """Return when a failed or deferred order may be tried again."""
+    is_deferred = 0 < certificate.deferred_at <= now + CLOCK_SLACK_S
+    return max(
+        certificate.deferred_at + DEFERRED_S if is_deferred else 0.0, _backoff_end(certificate, settings, now)
+    )
+
+
+def _backoff_end(certificate: Certificate, settings: AcmeSettings, now: float) -> float:
+    """Other settings end ours; the CA's ends only with another CA."""
     asked, failures = certificate.asked, certificate.failures
     if not (failures and asked) or asked.directory != settings.directory:
         return 0.0

@@ -15,7 +15,7 @@ from api.compose.builds import builds_of, with_images
 from api.compose.files import project_of, start_first
 from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
-from api.compose.project import ProjectSpec
+from api.compose.project import FEATURES, ProjectSpec
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
@@ -146,7 +146,15 @@ def apply_project(
     """
     params = {"cluster": cluster, "spec": json.dumps(project.spec.to_map()), "team": team, "dry_run": dry_run}
     params |= {name: True for name in asked if asked[name]}
-    result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
+    if features := project.spec.features:
+        params["features"] = features
+    try:
+        result = call(target, SERVICE, "ApplyProject", params, waits=not dry_run)  # it may pull images
+    except CommandFailed as error:
+        if "does not know the parameter features" not in str(error):
+            raise
+        ignored = " and ".join(FEATURES[name] for name in features)
+        raise misuse(f"the API is of an earlier release, and would ignore {ignored}: upgrade it") from None
     return steps_in(result, project.source), result["notes"]
 
 

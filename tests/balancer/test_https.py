@@ -5,20 +5,25 @@ from __future__ import annotations
 import http.client
 import http.server
 import json
+import os
 import socket
 import ssl
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
 
+from api.elbv2.acme_budget import FIRST_ORDERS_MAX
 from api.elbv2.acme_client import Order
 from api.elbv2.acme_keys import OrderFailed, new_key
-from cluster.records.certificates import AcmeSettings
+from cluster.kinds import Kind
+from cluster.records.certificates import AcmeSettings, Certificate, PlacedOrder
+from journal.sync import connect
 from synod.cli.failures import MISUSE
 from synod.local.state import free_ports
 from tests.balancer.pebble import Pebble
@@ -191,6 +196,19 @@ def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
     until(lambda: not site.alarm("lost.example"))
 
 
+def test_an_order_beyond_the_budget_does_not_reach_the_ca(site):
+    site.expose("shop.example", "--wait")
+    orders, cluster, key = site.ca.orders, site.world.cluster, Kind.CERTIFICATE.key("spent.example")
+    placed = (PlacedOrder(placed_at=time.time()),) * (FIRST_ORDERS_MAX - orders)
+    with connect(cluster.endpoints, identity=cluster.folder / "identity" / "operator") as journal:
+        journal.put(key, Certificate(host="spent.example", placed=placed).pack())
+        assert "at most 200 orders" in site.expose("late.example", "--wait", code=1)
+        until(lambda: "at most 200 orders" in site.alarm("late.example"))
+        site.expose("late.example", "--remove")
+        journal.delete(key)
+    assert site.ca.orders == orders
+
+
 def test_a_supplied_certificate_is_served_until_it_is_replaced(site):
     port, plain = free_ports(1)[0], ("expose", "web", "--host", "own.example")
     site.world.secrets.create_secret(Name="own", SecretString=(pem := certificate("own.example")))
@@ -200,6 +218,24 @@ def test_a_supplied_certificate_is_served_until_it_is_replaced(site):
     with constantly(lambda: site.ask("own.example", port=port, trust=either)):
         site.world.synod(*plain, "--port", port, "--https", "--wait")
         until(lambda: site.ask("own.example", port=port) == "ok")
+
+
+def test_a_supplied_certificate_keeps_only_the_hosts_that_have_no_other(site):
+    def supply(store, **secret):
+        store(**secret, SecretString=(pem := certificate("both.example", "further.example", "*.example")))
+        return ssl.create_default_context(cadata=pem[pem.index("-----BEGIN CERTIFICATE") :])
+
+    port, secrets = free_ports(1)[0], site.world.secrets
+    supplied, route = supply(secrets.create_secret, Name="both"), ("expose", "web", "--port", port, "--wait")
+    site.world.synod(*route, "--certificate", "both")
+    site.world.synod(*route, "--host", "both.example", "--https")
+    assert site.ask("both.example", port=port) == "ok"
+    assert site.ask("further.example", port=port, trust=supplied) == "ok"
+    renewed = supply(secrets.put_secret_value, SecretId="both")
+    until(lambda: site.ask("further.example", port=port, trust=renewed) == "ok")
+    assert site.ask("both.example", port=port) == "ok"
+    site.world.synod(*route, "--host", "both.example", "--remove")
+    until(lambda: site.ask("both.example", port=port, trust=renewed) == "ok")
 
 
 def test_a_new_service_has_https_and_needs_none_once_it_is_removed(site):
@@ -242,6 +278,36 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
     apply("")
     assert site.routes("two.example") == [] and tasks() == running
     assert site.world.ecs.describe_services(services=["blog-app"])["services"][0]["loadBalancers"] == []
+
+
+def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_path):
+    def apply(labelled, **of_old):
+        services = {name: {"image": "-", "command": commands[name], "ports": ["80"]} for name in commands}
+        services["old"] |= of_old
+        services[labelled]["labels"] = {"io.synod.https": f"moved.example:{site.https}"}
+        (file := tmp_path / "compose.yaml").write_text(json.dumps({"name": "wiki", "services": services}))
+        site.world.synod("apply", file, "--processes")
+
+    def groups():
+        """Return by service whether its group has a route."""
+        described = site.world.elb.describe_target_groups()["TargetGroups"]
+        is_routed = {group["TargetGroupName"]: bool(group["LoadBalancerArns"]) for group in described}
+        return {name.split("-")[2]: is_routed[name] for name in is_routed if "-wiki-" in name}
+
+    os.mkfifo(gate := tmp_path / "gate")
+    commands = {"old": SERVER, "new": (*SERVER[:2], f"open('{gate}').read(){SERVER[2]}")}
+    apply("old")
+    until(lambda: site.ask("moved.example") == "ok")
+    with constantly(lambda: site.ask("moved.example")):
+        apply("new")
+        apply("old")
+        assert groups() == {"old": True}
+        apply("new")
+        assert groups() == {"old": True, "new": True}
+        gate.write_text("")
+        until(lambda: not groups()["old"])
+        apply("new", ports=[])
+        assert groups() == {"new": True}
 
 
 @pytest.mark.parametrize(
