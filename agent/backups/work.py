@@ -60,6 +60,8 @@ class Site:
     is_over: Callable[[str], bool]
     is_running: Callable[[str], bool]
     prepare_successor: Callable[[LocalTask, AsyncExitStack], Awaitable[str]]
+    outside_holders: Callable[[str], Awaitable[list[str]]]
+    """Returns the containers from outside Synod that refer to a volume, also stopped ones."""
     turn: trio.Lock = field(default_factory=trio.Lock)
     """A machine makes one backup at a time."""
 
@@ -231,6 +233,12 @@ class Work:
             self._require_loadable(snapshot)
         if present is not None:
             self._require_replaceable(present, snapshot)
+            is_replaced = self._runtime == DOCKER and not snapshot.is_dump
+            if is_replaced and (holders := await self._site.outside_holders(self._name)):
+                raise VolumeError(
+                    f"it is in use by container {holders[0]}, and Docker cannot replace it until that is"
+                    f" removed: `docker rm {' '.join(holders)}`"
+                )
             # Nothing is given up for a damaged snapshot.
             await (read(_discard) if snapshot.is_dump else piped(read, archive.require_whole))
         if snapshot.is_dump:
@@ -399,6 +407,8 @@ class Work:
         async def finish(_receive: Receive) -> None:
             if code := await running.run(say):
                 said = " ".join(errors.decode(errors="replace").split())
+                if not said and code in (126, 127):
+                    said = f"{command[0]} is not in the container, or cannot be run"
                 raise VolumeError(f"the {what} command ended with exit code {code}{said and ': '}{said}")
 
         async with self._site.start(

@@ -62,6 +62,11 @@ async def writer_names(api: DockerApi, written: set[str], directories: Collectio
     return [_name(outsider) for outsider, _ in await _writers(api, written, directories)]
 
 
+async def holders_of(api: DockerApi, volume: str) -> list[str]:
+    """Return those that keep the engine from deleting a volume."""
+    return sorted(map(_name, _outside(await api.containers_with_volume(volume))))
+
+
 async def _writers(
     api: DockerApi, written: set[str], directories: Collection[str]
 ) -> list[tuple[dict[str, Any], str]]:

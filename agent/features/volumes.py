@@ -11,6 +11,7 @@ import trio
 from agent.backups.orders import Orders
 from agent.backups.work import Site
 from agent.decide.model import LocalTask
+from agent.docker import outsiders
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.outsiders import OF_PROJECTS, compose_containers
 from agent.features import Context, Feature
@@ -48,10 +49,18 @@ class Volumes(Feature):
         agent = self.context.agent
         await agent.presence.has_connected.wait()
         prepare = self.context.feature(Preparations).prepare_successor
-        site = Site(self._keeper, agent.start_command, agent.is_over, self._is_running, prepare)
+        site = Site(
+            self._keeper, agent.start_command, agent.is_over, self._is_running, prepare, self._outside_holders
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keeper.run, agent.presence.has_connected)
             nursery.start_soon(Orders(site).run)
+
+    async def _outside_holders(self, name: str) -> list[str]:
+        try:
+            return await outsiders.holders_of(self.context.engine, name) if self.context.engine else []
+        except DockerError as error:
+            raise VolumeError(str(error)) from None
 
     def _is_running(self, task: str) -> bool:
         report = self.context.agent.reported.get(task)

@@ -17,9 +17,7 @@ from cluster.status.lifecycle import progress_of, rolled_back_from
 
 def settings_of(member: Member) -> str:
     """Return ``ProjectMember.settings``. Its deployment has the rest."""
-    return json.dumps(
-        replace(member, definition={}, files=None, pulls=None, before=()).to_map(), sort_keys=True
-    )
+    return json.dumps(replace(member, definition={}, files=None, pulls=None).to_map(), sort_keys=True)
 
 
 def settled(state: ClusterState, cluster: str, project: Project) -> Project:

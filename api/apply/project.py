@@ -475,8 +475,7 @@ class _Planning:
         if primary.before and progress_of(view).rollout_state is RolloutState.FAILED:
             return "the command before it failed"
         had, has = primary.project_files, self._files(member)
-        is_same = not has or (has.digest, has.private) == ((had.digest, had.private) if had else ("", {}))
-        if not (is_same or self._is_of_earlier_release):
+        if has and _differ(had, has) and not self._is_of_earlier_release:
             return "its files have changed"
         if progress_of(view).last_failure.startswith(NOT_PREPARED) and progress_of(view).failed_tasks:
             return "it could not start"
@@ -514,7 +513,13 @@ class _Planning:
         name, state, now = self._spec.name, self._state, self._do.call.now()
         before = self._record.record if self._record else Project(name=name, created_at=now)
         members = [
-            ProjectMember(name=it.name, service=service, stated=_stated(it), settings=history.settings_of(it))
+            ProjectMember(
+                name=it.name,
+                service=service,
+                stated=_stated(it),
+                settings=history.settings_of(it),
+                before=it.before,
+            )
             for service, it in self._members.items()
         ]
         idle = {view.name for view in self._idle if is_active(view)}
@@ -548,12 +553,19 @@ class _Planning:
         return offer
 
 
+def _differ(before: ProjectFiles | None, now: ProjectFiles) -> bool:
+    """Another owner counts only in the same directory."""
+    if before and (before.host, before.inode) == (now.host, now.inode) and before.private != now.private:
+        return True
+    return now.content != (before.content if before else ())
+
+
 def _beside(files: ProjectFiles | None, earlier: Deployment) -> Deployment:
     """Return a deployment that may be fallen back to, given what the real directory has now."""
     had = earlier.project_files
     return (
         replace(earlier, project_files=had.outdated())
-        if had and files and had.digest != files.digest
+        if had and files and had.content != files.content
         else earlier
     )
 

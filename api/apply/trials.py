@@ -14,12 +14,13 @@ from api.apply.steps import PlanInvalid
 from cluster.containers.runtimes import needs_container
 from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind, digest
-from cluster.records import ContainerDefinition, Service, TaskDefinition, task_of
+from cluster.records import ContainerDefinition, InstanceStatus, Service, TaskDefinition, task_of
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.preparations import PREPARES, Preparation, Prepared
 from cluster.secrets.references import needs
 from cluster.state import ClusterState
 from journal.types import Revision
+from schedulers.service.placing import pools_of
 
 
 class Trial(NamedTuple):
@@ -50,16 +51,20 @@ def trials_of(
     """
     machines = [view for view in state.instances(cluster) if view.connected and PREPARES in view.attributes]
     machines.sort(key=lambda view: (view.id not in vacated, view.id))
-    for service in successors:
+    for service in (service for service in successors if service.desired_count or not service.is_replica):
         registered, primary = state.definition(service.task_definition), service.deployments[0]
         assert registered is not None
+        if primary.before:
+            raise PlanInvalid(
+                f"nothing would serve while the command before {service.service_name} runs, since this apply"
+                " stops another service: rename or remove that in an apply without the command's label"
+            )
         containers = tuple(map(_without_secret_files, registered.record.container_definitions))
         definition: TaskDefinition = replace(registered.record, container_definitions=containers)
         judge = Judge(state, need_of_service(service, registered.record))
         machine = next((view for view in machines if judge.belongs(view) is None), None)
-        if machine is None and all(refusals := [*map(judge.belongs, state.instances(cluster))]):
-            for refusal in filter(None, refusals):
-                raise PlanInvalid(f"no machine takes service {service.service_name}: one {refusal.reason}")
+        if machine is None and not pools_of(state, cluster, service).items:
+            _require_machine(judge, cluster, service)
         if machine and needs_container(definition) and not any(needs(definition)):
             name = f"trial-{digest(service.service_name)}"
             task = task_of(
@@ -73,6 +78,13 @@ def trials_of(
             task = replace(task, image_digests=primary.image_digests, project_files=primary.project_files)
             request = Preparation(task=task, definition=definition)
             yield Trial(service.service_name, (cluster, machine.id, name), request)
+
+
+def _require_machine(judge: Judge, cluster: str, service: Service) -> None:
+    active = (view for view in judge.state.instances(cluster) if view.status is InstanceStatus.ACTIVE)
+    refusals = [*map(judge.belongs, active)]
+    if refusals and all(refusals) and (first := refusals[0]):
+        raise PlanInvalid(f"no machine takes service {service.service_name}: one {first.reason}")
 
 
 def _without_secret_files(container: ContainerDefinition) -> ContainerDefinition:

@@ -106,6 +106,7 @@ async def back_up_volume(
         await _require_right_to_secret(session, cluster, name)
 
     def decide(state: ClusterState) -> tuple[Offer | None, Place | str]:
+        nonlocal working, tried
         old, now = backups.plans(state, cluster).get(name), session.wall()
         plan = _changed(old.record if old else _new_plan(state, cluster, name, changes), changes, now)
         parts = (
@@ -118,10 +119,25 @@ async def back_up_volume(
         except BackupRefused as refused:
             saved = "; its settings are saved" if changes else ""
             return parts[0] if parts else None, f"volume {name} cannot be backed up now: {refused}{saved}"
+        if old and parts and backups.history(old.record, backups.runs(state, cluster)).success:
+            working, tried = old.record, plan
         place = instance, _new_id()
         return offers.together(backups.order(state, cluster, *place, run), *parts), place
 
-    return await _carry_out(session, cluster, decide)
+    def undo(state: ClusterState) -> tuple[Offer | None, bool]:
+        saved = backups.plans(state, cluster).get(name)
+        if not (saved and working and saved.record == tried):
+            return None, False
+        return backups.put_plan(cluster, working, saved.revision), True
+
+    working: BackupPlan | None = None
+    tried: BackupPlan | None = None
+    try:
+        return await _carry_out(session, cluster, decide)
+    except Failed as failure:  # a mistyped option must not end backups that work
+        if working and await change(session.journal, await session.feed(), undo):
+            failure.hint = "Its earlier settings stay."
+        raise
 
 
 def _new_plan(state: ClusterState, cluster: str, name: str, changes: Json) -> BackupPlan:

@@ -27,6 +27,7 @@ from api.ecs.definitions import checked_definition
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
 from cluster import offers
+from cluster.deployments.projects import command_before
 from cluster.deployments.revisions import kept_digests, resumed, with_primary
 from cluster.keys import check_name
 from cluster.ops import find_definition, find_service
@@ -180,6 +181,8 @@ async def edit_service(
     if (staging or before) and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
         raise Misused("--canary and --before need a new release: give an option such as --image, or --force")
     job = ""
+    if not before and (before := command_before(state, view, record.name)):
+        container = None  # the label is the first one's
     if before:
         job = await _register(
             session, definition_before(await _parameters(session, record), before, container)

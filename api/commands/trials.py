@@ -10,7 +10,7 @@ from api.commands.waiting import wait_showing
 from cluster.kinds import Kind
 from cluster.state import ClusterState
 from cluster.status.preparations import PREPARING
-from journal.offers import Delete, Offer, Put
+from journal.offers import Offer, Put
 
 LEASE_S = 30.0
 """After which the requests of a command that was killed are withdrawn."""
@@ -38,9 +38,4 @@ async def run_trials(session: Session, trials: Sequence[Trial]) -> str:
         puts = (Put(Kind.PREPARATION.key(*trial.names), trial.request.pack(), lease.id) for trial in trials)
         asked = await session.journal.offer(Offer(tuple(puts), label="prepare for a project"))
         await wait_showing(session, is_over, lines)
-    # Unless a later command has taken a request's place: it waits for that answer.
-    state = (await session.feed()).state
-    ended = (names for _, names, _ in trials if names[2] not in state.records(Kind.PREPARATION, *names[:2]))
-    if deletes := tuple(Delete(Kind.PREPARED.key(*names)) for names in ended):
-        await session.journal.offer(Offer(deletes, label="prepared for a project"))
     return verdicts[0]

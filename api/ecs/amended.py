@@ -62,7 +62,7 @@ def to_redeploy(call: Call[Any], view: ServiceView, release: Deployment) -> dict
 
 def as_release(service: Service, release: Deployment) -> Service:
     present, files = service.deployments[0].project_files, release.project_files
-    files = present if files and present and files.digest == present.digest else files and files.outdated()
+    files = present if files and present and files.content == present.content else files and files.outdated()
     return with_primary(
         service, image_digests=release.image_digests, project_files=files, staging=None, before=""
     )

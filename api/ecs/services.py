@@ -34,6 +34,7 @@ from api.ecs.staging import check_given, check_stageable, has_old_release, requi
 from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.deployments.projects import command_before
 from cluster.fit.strategies import allowed_pools
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
@@ -266,7 +267,7 @@ def _is_same(before: Service, wanted: Service) -> bool:
 
 
 @_service_parameters
-async def update_service(call: Call, *, amend: Amend = lambda _before, new: new) -> Mapping[str, Any]:
+async def update_service(call: Call, *, amend: Amend | None = None) -> Mapping[str, Any]:
     """Change what is wanted of a service; another definition, or force, makes a new deployment."""
     cluster = cluster_of(call)
     view = SERVICES.require(call, cluster, call.get("service", ""))
@@ -277,7 +278,14 @@ async def update_service(call: Call, *, amend: Amend = lambda _before, new: new)
         now = SERVICES.require(call, cluster, view.name)
         if now.desired is None or now.service.status is not ServiceStatus.ACTIVE:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
-        new = amend(now.service, updated(call, state, now, deployment))
+        new = updated(call, state, now, deployment)
+        if amend:
+            new = amend(now.service, new)
+        elif command_before(state, now, new.task_definition):
+            raise invalid(
+                "The service's Compose file has a command before each release, which this call would skip."
+                " Change the image with `synod apply` or `synod service update --image`."
+            )
         if why := takes_back(state, now, new.task_definition):
             raise invalid(f"Task definition {new.task_definition} {why}. Change the Compose file instead.")
         if new == now.service:

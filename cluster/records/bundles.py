@@ -73,6 +73,12 @@ class ProjectFiles(Record):
     expected: tuple[str, ...] = ()
     """Those that have content and were not sent. A task does not start on a machine without them."""
 
+    @property
+    def content(self) -> tuple[object, ...]:
+        """What tells two releases apart. Owners do not: each checkout has its own."""
+        modes = sorted((path, ownership.mode) for path, ownership in self.private.items())
+        return (self.digest, *modes) if self.digest else ()
+
     def outdated(self) -> ProjectFiles:
         """Return them as they are once the real directory has changed: every machine gets a copy."""
         return replace(self, inode=0)

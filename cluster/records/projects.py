@@ -17,6 +17,8 @@ class ProjectMember(Record):
     """The service's parameters that the file set. One that it no longer sets returns to its default."""
     settings: str = ""
     """What else the file said of it, as JSON."""
+    before: tuple[str, ...] = ()
+    """The command before each of its releases."""
     release: Deployment | None = None
     """In ``Project.earlier``, what it ran."""
 

@@ -184,7 +184,7 @@ class Deployment(Record):
     @property
     def release(self) -> tuple[object, ...]:
         """What its tasks run. A restart has the same."""
-        files = self.project_files.digest if self.project_files else ""
+        files = self.project_files.content if self.project_files else ()
         return self.task_definition, files, *sorted(self.image_digests.items())
 
 

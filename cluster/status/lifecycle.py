@@ -74,12 +74,25 @@ def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
     """Return what keeps a service's primary deployment from starting tasks: first what is hopeless."""
     if not view.service.starts_after or progress_of(view).is_released:
         return None
-    waits, since = [], view.service.primary.created_at if view.service.primary else 0.0
+    waits, since = [], _released_at(state, view)
     for dependency in view.service.starts_after:
         wait = _wait_for(state, view.cluster, dependency, since)
         if wait is not None and (dependency.required or not wait.is_hopeless):
             waits.append(wait)
     return max(waits, key=lambda wait: wait.is_hopeless, default=None)
+
+
+def _released_at(state: ClusterState, view: ServiceView) -> float:
+    """Return when the primary was asked for. A restart of what has never run is no new release."""
+    definition = view.service.task_definition
+    same = [deployment for deployment in view.service.deployments if deployment.task_definition == definition]
+    has_run = any(
+        (known := view.rollout.deployment(deployment.id)) and known.was_running for deployment in same
+    )
+    registered = None if has_run else state.definition(definition)
+    if registered and registered.record.registered_at:
+        return registered.record.registered_at
+    return same[0].created_at if same else 0.0
 
 
 def _wait_for(state: ClusterState, cluster: str, dependency: Dependency, since: float) -> Wait | None:

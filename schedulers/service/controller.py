@@ -22,11 +22,12 @@ from schedulers.losses import GRACE_S_DEFAULT, Losses
 from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.offer import offer_of
+from schedulers.service.preparing import abandoned_answers
 from schedulers.service.reconcile import STARTS_MAX, reconcile
 from schedulers.service.references import REFERENCED, References
 from schedulers.service.zones import LOOK_AGAIN_S
 
-_OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK, Kind.PREPARED)
+_OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK, Kind.PREPARATION, Kind.PREPARED)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
@@ -67,7 +68,12 @@ class ServiceController(Controller):
 
     def keys(self, context: Context) -> Iterable[Key]:
         self._next_loss_at = -inf
-        return [key for cluster in context.state.clusters for key in _services(context.state, cluster)]
+        state = context.state
+        answered = (
+            names for cluster in state.clusters for names, _ in state.records_below(Kind.PREPARED, cluster)
+        )
+        services = [key for cluster in state.clusters for key in _services(state, cluster)]
+        return [*services, *((cluster, name) for cluster, _, name in answered)]
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         state, kind, cluster = context.state, changed.kind, changed.cluster
@@ -141,7 +147,7 @@ class ServiceController(Controller):
             rebalances=key not in self._uneven_until,
         )
         if step is None:
-            return Result()
+            return Result([] if view else [*abandoned_answers(state, cluster, name)])
         if step.stays_uneven:
             self._uneven_until[key] = monotonic + LOOK_AGAIN_S / 2
         if step.why:

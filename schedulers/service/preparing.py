@@ -13,6 +13,7 @@ from cluster.containers.runtimes import PROCESS, runtime_for, runtimes_of
 from cluster.deployments.projects import is_active, services_of
 from cluster.fit.feasible import Judge, need_of_service
 from cluster.kinds import Kind
+from cluster.offers.common import delete_if
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, TaskDefinition
 from cluster.records.preparations import NOT_PREPARED, PREPARES, Preparation
@@ -21,7 +22,7 @@ from cluster.state import ClusterState, ServiceView
 from cluster.state.planned import PlannedState
 from cluster.status.preparations import NO_ROOM, preparations_of
 from cluster.storage.volumes import volumes_of
-from journal.offers import Delete, Mutation, Put
+from journal.offers import Delete, Mutation, Offer, Put
 from schedulers.service import events, placing
 from schedulers.service.making import Making, definition_of, new_task
 from schedulers.service.rolling import Member, Phase
@@ -72,7 +73,7 @@ def _successor_on(making: Making, definition: TaskDefinition, instance: str) -> 
     except QueryInvalid:
         return ""
     with_files = placing.with_unsent_files(making.state, making.cluster, making.service)
-    for candidate in (*(() if instance in with_files else with_files), instance, *making.asked):
+    for candidate in (*([] if instance in with_files else with_files), instance, *making.asked):
         view = making.state.instance(making.cluster, candidate)
         if view is not None and view.connected and (judge.looks_at_tasks or judge.belongs(view) is None):
             return candidate
@@ -190,15 +191,26 @@ def _why_no_room(making: Making, members: Sequence[ServiceView], instance: str) 
         and not state.service_index(cluster, view.name)
         if (at := state.definition(view.service.task_definition))
     ]
-    # Those that can go elsewhere come first: they may start first, and take the room of those that cannot.
-    for service, definition in sorted(waiting, key=lambda pair: bool(volumes_of(pair[1]))):
+    # In the worst order: those that can go elsewhere, or have many tasks, may start first and take the room.
+    for service, definition in sorted(
+        waiting, key=lambda pair: (bool(volumes_of(pair[1])), -pair[0].desired_count)
+    ):
         chosen = placing.choose(
-            state, cluster, service, definition, 1, making.rng, {}, making.now, prepared=[instance]
+            state,
+            cluster,
+            service,
+            definition,
+            service.desired_count,
+            making.rng,
+            {},
+            making.now,
+            prepared=[instance],
         )
         if not chosen.instances:
             return f"service {service.service_name} {NO_ROOM}: {chosen.why}"
-        state.take(chosen.instances[0], definition.claim(None))
-        state.charge(service.team, definition.claim(None))
+        for place in chosen.instances:
+            state.take(place, definition.claim(None))
+            state.charge(service.team, definition.claim(None))
     return ""
 
 
@@ -220,3 +232,10 @@ def changes(making: Making) -> Iterator[Mutation]:
             yield from (Delete(kind.key(*names)) for kind in (Kind.PREPARATION, Kind.PREPARED))
         elif (request := making.preparations[instance]) is not None:
             yield Put(Kind.PREPARATION.key(*names), request.pack())
+
+
+def abandoned_answers(state: ClusterState, cluster: str, name: str) -> Iterator[Offer]:
+    """Yield what deletes the answers to an apply's requests, which end with their command."""
+    for names, answer in state.records_below(Kind.PREPARED, cluster):
+        if names[2] == name and name not in state.records(Kind.PREPARATION, *names[:2]):
+            yield delete_if(Kind.PREPARED.key(*names), answer.revision, f"forget {name}")

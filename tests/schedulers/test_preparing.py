@@ -25,7 +25,8 @@ from cluster.secrets.access import why_not
 from cluster.secrets.references import find, parse, registry_secret
 from cluster.status.lifecycle import awaited, job_before
 from cluster.status.preparations import preparing
-from journal.offers import Offer, Put
+from journal.offers import Delete, Offer, Put
+from schedulers.service.preparing import abandoned_answers
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 OLD, NEW = "sha256:old", "sha256:new"
@@ -230,7 +231,8 @@ def test_a_project_waits_a_minute_at_most_between_attempts():
 
 
 def test_compose_runs_on_until_all_services_fit_together():
-    world = taking_over(["i1"], memory=150)
+    world = taking_over(["i1"], memory=250)
+    world.update(desired=2)
     keep_answering(world, services=("web", "db"), **READY)
     world.run(60)
     assert not any(at.record.stops for at in requests(world).values()) and not world.tasks()
@@ -272,6 +274,11 @@ def test_a_failed_migration_holds_back_the_releases_that_waited_for_it():
     assert awaited(world.truth, world.truth.service(CLUSTER, "worker")).is_hopeless and not world.tasks(
         "worker"
     )
+    registered = replace(world.truth.definition("worker:1").record, registered_at=first.created_at + 1)
+    world.must(Offer((Put(keys.task_definition("worker:1"), registered.pack()),)))
+    world.update("worker", definition="worker:1")  # a restart
+    world.run(60)
+    assert not world.tasks("worker")
     world.update("worker", definition=world.define("worker"))
     world.run_until(lambda: world.steady("worker"), 60)
 
@@ -300,3 +307,14 @@ def test_a_definition_that_is_not_registered_opens_no_secret_but_its_registrys_l
     space |= {keys.secret(name): StoredSecret(name=name, versions=versions).pack() for name in ("db", login)}
     refusals = [why_not("i1", find(parse(name), space.get).key, reason, space.get) for name in ("db", login)]
     assert refusals == ["task trial does not refer to it", ""]
+
+
+def test_the_answer_to_an_applys_request_goes_with_that():
+    world = running()
+    key = Kind.PREPARATION.key(CLUSTER, "i0", "trial")
+    world.must(Offer((Put(key, Preparation(task=world.running()[0].task).pack()),)))
+    answer(world, ["trial"], **READY)
+    assert not [*abandoned_answers(world.truth, CLUSTER, "trial")]
+    world.must(Offer((Delete(key),)))
+    world.must(*abandoned_answers(world.truth, CLUSTER, "trial"))
+    assert not world.truth.records_below(Kind.PREPARED, CLUSTER)

@@ -321,8 +321,10 @@ def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(si
     engine.call(
         lambda api: api.create("stranger", {"Image": IMAGE, "Cmd": ["sleep", "3600"], "HostConfig": host})
     )
-    assert fails(site.synod(*earlier), "volume is in use")
-    until(lambda: len(rows(new)) == 4)
+    assert fails(site.synod(*earlier), "`docker rm stranger`")
+    assert len(rows(new)) == 3, "its writer was not restarted"
+    assert fails(site.back_up("shop_data", "--dump", "tra"), "tra is not in the container")
+    assert "busybox" in site.must("volume", "backups", "--json").out, "the settings that worked stay"
     engine.call(lambda api: api.start("stranger"))
     site.until_steady("shop-db")
     assert fails(site.synod("volume", "backup", "shop_data", "--dump", ""), "in use by container stranger")

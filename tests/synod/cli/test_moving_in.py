@@ -215,6 +215,10 @@ def test_a_renamed_service_stops_only_for_one_that_can_start_and_keeps_its_image
         assert shop.docker("inspect", "-f", "{{.Image}}", second) == image
         assert shop.docker("exec", second, "stat", "-c", "%a %u %g", "/key") == "600 999 998"
         assert "trial" not in shop.synod("scan", "cluster/default/prepare").out
+        Path("key").chmod(0o400)
+        assert "its files have changed" in shop.must("apply", "--wait").out
+        shop.must("project", "rollback")
+        assert shop.docker("exec", shop.container("rename-sql"), "stat", "-c", "%a", "/key") == "600"
     shop.must("project", "down")
 
 
@@ -503,6 +507,13 @@ def test_a_command_runs_before_a_release_and_a_project_is_rolled_back(shop):
     assert shop.docker(
         "exec", shop.container("steps-app"), "sh", "-c", "echo $RELEASE; cat /data/rows"
     ).split() == ["1", "1", "3"]
+    shop.docker("tag", IMAGE, "synod-test:next")
+    shop.must("service", "update", "steps-app", "--image", "synod-test:next", "-e", "RELEASE=next")
+    assert shop.read("steps-app", "/data/rows")[-1] == "next"
+    with pytest.raises(shop.ecs.exceptions.InvalidParameterException, match="which this call would skip"):
+        shop.ecs.update_service(service="steps-app", taskDefinition="steps-app:1")
+    renamed = shop.applied("steps", {"web": {"labels": {"io.synod.before-release": "true"}}})
+    assert renamed.code and "nothing would serve" in renamed.err, renamed
     failed = shop.synod("service", "update", "steps-app", "-e", "RELEASE=4", "--before", "false")
     assert failed.code == 1 and "the command before it did" in failed.err, failed
     shop.until_steady("steps-app")

@@ -29,10 +29,18 @@ def is_running(unit: str) -> bool:
     return (RUN / unit).exists() and Path("/proc", (RUN / unit).read_text(), "exe").exists()
 
 
+def as_user(unit: str) -> list[str]:
+    given = dict(settings(unit))
+    words = ["setpriv", "--reuid", given["User"], "--regid", given["User"], "--keep-groups"]
+    if capability := given.get("AmbientCapabilities", "").removeprefix("CAP_").lower():
+        words += [f"--inh-caps=+{capability}", f"--ambient-caps=+{capability}"]
+    return words
+
+
 def start(unit: str) -> None:
     if unit.endswith(".timer") or is_running(unit):
         return
-    environment, user = {"PATH": os.environ["PATH"]}, dict(settings(unit))["User"]
+    environment = {"PATH": os.environ["PATH"]}
     for name, value in settings(unit):
         if name == "EnvironmentFile" and not value.startswith("-"):
             environment.update(line.split("=") for line in Path(value).read_text().split())
@@ -40,8 +48,8 @@ def start(unit: str) -> None:
             subprocess.run(shlex.split(value.removeprefix("+")), check=True)
         elif name == "ExecStart":
             with (RUN / f"{unit}.log").open("ab") as log:
-                words, who = shlex.split(value.removesuffix("$START")), {"user": user, "group": user}
-                process = subprocess.Popen(words, env=environment, stdout=log, stderr=log, cwd="/", **who)
+                words = [*as_user(unit), *shlex.split(value.removesuffix("$START"))]
+                process = subprocess.Popen(words, env=environment, stdout=log, stderr=log, cwd="/")
             (RUN / unit).write_text(str(process.pid))
 
 
