@@ -592,3 +592,14 @@ async def test_after_a_rollback_a_change_is_shown_against_what_runs(tmp_path, au
         await it.command("admin", "RollBackService", name="shop-web")
         await it.apply(member("web", command=["3"]), dry_run=True, settle=False)
         assert [change["before"] for change in it.said["steps"][0]["changes"]] == [["1"]]
+
+
+async def test_taking_back_a_release_that_still_waits_for_another_restarts_nothing(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("web"))
+        running = it.running("shop-web")
+        await it.apply(
+            member("seed", restart=ONCE), member("web", command=["y"], after={"seed": "SUCCEEDED"})
+        )
+        await it.apply(member("web"))
+        assert it.running("shop-web") == running and (await it.row())["state"] == "up"

@@ -112,7 +112,7 @@ def test_requests_fail_only_where_they_must_and_no_saved_row_is_lost(story):
     story.begin("backup")
     saved = set(visitors.orders)
     assert "shop_data" in synod("volume list").out
-    synod("secret put restic", stdin="hush")
+    synod("secret put restic -", stdin="hush")
     synod(
         f"volume backup shop_data --repository rest:http://{story.laptop.address}:8000/shop --secret restic"
         " --schedule @hourly --dump 'pg_basebackup -Ft -X fetch -c fast -D -'"
