@@ -122,7 +122,7 @@ def test_requests_fail_only_where_they_must_and_no_saved_row_is_lost(story):
     m1.close()
     visitors.addresses = [m2.address, m3.address]
     until(lambda: "unavailable" in m2.run("synod volume list").out, "the loss of the volume's home")
-    synod(f"volume restore shop_data --to {m3.machine_name}")
+    synod(f"volume restore shop_data --to {m3.name}")
 
     story.begin("restored")
     story.begin("after")
