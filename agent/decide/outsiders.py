@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from pathlib import PurePosixPath
 from typing import Any
 
 from agent.decide.model import LocalTask
@@ -41,6 +40,6 @@ def shared_with(written: set[str], outsider: Mapping[str, Any], directories: Col
             if data == mount.get("Name") or (holds_data(source) and data in Overlapping([source])):
                 return data
         for directory in directories:
-            if PurePosixPath(source).is_relative_to(directory):
+            if f"{source}/".startswith(f"{directory}/"):
                 return directory
     return ""
