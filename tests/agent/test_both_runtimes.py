@@ -195,6 +195,8 @@ def test_data_that_an_outside_container_writes_gets_no_process_and_is_not_moved(
         return task
 
     (other, home), name = site.instances, f"contested{is_dockers:d}"
+    target = find_target(None, site.cluster.folder, None, 30, False)
+    until(lambda: {*site.instances} <= load_state(target).inventories("default").keys())
     reached(site.ecs, start(site.ecs, home, WRITE, is_container=is_dockers, volume=name), "STOPPED")
     data = site.cluster.agent_folder(2) / "volumes" / name / "data"
     if is_dockers:
