@@ -384,7 +384,11 @@ class _Planning:
             new = with_primary(new, project_files=self._files(member))
         if is_deployed(before, new):
             digests = {} if pulls else kept_digests(self._state, before, self._wanted[view.name])
-            new = await self._deploying(new, member, digests, present.id if is_refresh else "")
+            # The registry is asked, whatever an agent has cached.
+            asks = is_refresh or (
+                pulls and present.image_digests and new.task_definition != before.task_definition
+            )
+            new = await self._deploying(new, member, digests, present.id if asks else "")
             new = new if pulls or new.takes_over else resumed(self._state, view, new)
             found += changes(self._sources(before), self._sources(new))
         new = self._without(self._as_member(new, member, moves), moves)

@@ -94,8 +94,9 @@ def pins(
     notes = []
     for definition in wanted.values():
         for volume in pinned_volumes(definition):
-            is_there = former.instance in copies(state, cluster, volume.name)
-            if is_there or volume.name == host_paths_name(project):
+            # Not by ``copies``, which names just one of the agents that share an engine.
+            copy = state.inventories(cluster)[former.instance].record.volumes.get(volume.name)
+            if (copy and not copy.missing) or volume.name == host_paths_name(project):
                 homes[volume.name] = home_of(volume, former.instance)
         for home, source in _anonymous(project, former.of(definition), definition):
             if isinstance(home, str):

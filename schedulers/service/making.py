@@ -123,6 +123,8 @@ class Making:
         return any(ended_at is None or ended_at > since for ended_at in ends)
 
     def report_unable(self, why: str) -> None:
+        if self.why and self.service.takes_over:
+            return  # two reasons would take turns among the events
         self.why = why
         self.wake(self.progress.tell_again(events.unable(self.name, why), events.UNABLE))
 

@@ -132,7 +132,8 @@ def look_for_newer_images(making: Making) -> None:
         making.asked.clear()
         progress.withdraw_primary()
     else:
-        if primary.image_digests:
+        known = (earlier.image_digests for earlier in making.service.deployments[1:])
+        if primary.image_digests and primary.image_digests not in known:
             progress.tell(events.newer_images(making.name, primary.image_digests))
         progress.change_primary(refreshes="")
 
