@@ -104,6 +104,8 @@ async def back_up_volume(
         await require_secret(session, secret, "--secret")
     else:
         await _require_right_to_secret(session, cluster, name)
+    working: BackupPlan | None = None
+    tried: BackupPlan | None = None
 
     def decide(state: ClusterState) -> tuple[Offer | None, Place | str]:
         nonlocal working, tried
@@ -130,12 +132,10 @@ async def back_up_volume(
             return None, False
         return backups.put_plan(cluster, working, saved.revision), True
 
-    working: BackupPlan | None = None
-    tried: BackupPlan | None = None
     try:
         return await _carry_out(session, cluster, decide)
     except Failed as failure:  # a mistyped option must not end backups that work
-        if working and await change(session.journal, await session.feed(), undo):
+        if working is not None and await change(session.journal, await session.feed(), undo):
             failure.hint = "Its earlier settings stay."
         raise
 
