@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -38,6 +38,7 @@ _STATE_FIELDS = 20
 _PROMPT = b"\n> "
 _STARTED = 19
 """The place of a process's start in /proc/PID/stat, behind its name."""
+_COLUMNS = frozenset(("pxname", "svname", "addr", "status", "check_status", "check_code", "scur"))
 _BINARIES = ("/usr/sbin/haproxy", "/usr/local/sbin/haproxy")
 
 
@@ -144,7 +145,7 @@ class Haproxy:
         if structure is None or not stats.endswith("\n\n"):
             raise HaproxyError("HAProxy's response is truncated")
         found = Running(structure[1])
-        for row in csv.DictReader(stats.splitlines()):
+        for row in _rows(stats):
             proxy = row["pxname"]
             group = proxy.removeprefix(BACKEND)
             if proxy.startswith(FRONTEND):
@@ -363,6 +364,16 @@ class Haproxy:
 
 def _started(pid: str) -> int:
     return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[_STARTED])
+
+
+def _rows(stats: str) -> Iterator[dict[str, str]]:
+    """Yield the few columns that are needed of some 200. Only a line with quotes needs a CSV parser."""
+    header, *lines = filter(None, stats.splitlines())
+    columns = {name: number for number, name in enumerate(header.split(",")) if name in _COLUMNS}
+    needed = max(columns.values()) + 1
+    for line in lines:
+        cells = next(csv.reader([line])) if '"' in line else line.split(",", needed)
+        yield {name: cells[number] for name, number in columns.items()}
 
 
 def _slot(row: Mapping[str, str]) -> Slot:

@@ -16,7 +16,7 @@ Rules are lines as ``iptables -S`` writes them, and changes are scripts for ``ip
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
@@ -196,6 +196,15 @@ def _placing(jump: str, present: Sequence[str], *, is_fallback: bool) -> list[st
     if not is_fallback:
         return [_as("-I", jump)]
     return [f"-I {hook} {neighbours.index(USER_JUMP) + 2} {rest}" if USER_JUMP in neighbours else jump]
+
+
+def may_wait(mended: Set[object], published: Set[object], *, guards_ports: bool, starting: int) -> bool:
+    """Say whether a change of the published ports can be left until the starts under way are over.
+
+    Each run of iptables holds up Docker's own. A new port works by Docker's rules meanwhile; but it must not
+    stay open past a firewall (``guards_ports``), and the rules of a port that is gone must not linger.
+    """
+    return mended == published or (starting > 0 and mended <= published and not guards_ports)
 
 
 def _chains(wanted: Wanted) -> dict[tuple[str, str, tuple[str, ...]], list[str]]:

@@ -56,6 +56,8 @@ class EngineRules:
         self.bridges: tuple[Bridge, ...] = ()
         """Those of Docker's that are on this machine, when it last answered."""
         self.default_bridge = ""
+        self.guards_ports = True
+        """Whether dynamic ports are closed to outsiders, as of the last repair."""
         self._api = api
         self._note = folder / NOTE
         self._name = name
@@ -90,6 +92,7 @@ class EngineRules:
             wanted = replace(wanted, ports=())
         if not (has_firewall or drops_input(present)):  # the proxy would hide clients' addresses for nothing
             wanted = replace(wanted, peers=None)
+        self.guards_ports = wanted.peers is not None
         if script := mending(wanted, present):
             if not self._note.exists():  # by which ``synod down`` knows that there are chains
                 self._remember(self._remembered)

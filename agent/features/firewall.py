@@ -10,7 +10,7 @@ from typing import Self
 
 import trio
 
-from agent.decide.engine_rules import Wanted, ports_of
+from agent.decide.engine_rules import Wanted, may_wait, ports_of
 from agent.decide.firewall import RESOLVERS, complaints
 from agent.decide.model import LEFT, ContainerState, Phase
 from agent.decide.network import OF_ENGINE, name_of
@@ -35,7 +35,7 @@ class Firewall(Feature):
         self._name = name_of(context.agent.instance)
         self._inspection = Inspection()
         self._rules: EngineRules | None = None
-        self._mended_for: object = None
+        self._mended_for: set[object] = set()
 
     @classmethod
     async def open(cls, context: Context) -> Self | None:
@@ -89,9 +89,14 @@ class Firewall(Feature):
             has_firewall, knows_peers = self._inspection.drops_outsiders, agent.traffic.is_heard
             await rules.repair_own(self._wanted(rules), has_firewall=has_firewall, knows_peers=knows_peers)
 
+        def is_due() -> bool:
+            starting = sum(state.phase is Phase.STARTING for state in agent.machine.containers.values())
+            guards = rules.guards_ports
+            return not may_wait(self._mended_for, self._inputs(), guards_ports=guards, starting=starting)
+
         async def until_changed() -> None:
             await trio.sleep(POLL_S)
-            while self._inputs() == self._mended_for:  # noqa: ASYNC110
+            while not is_due():  # noqa: ASYNC110
                 await trio.sleep(POLL_S)
 
         try:
@@ -124,9 +129,9 @@ class Firewall(Feature):
         machines = map(IPv4Network, (*network.others.values(), *balancers))
         return frozenset((*network.others, *machines))
 
-    def _inputs(self) -> object:
-        published = [(state.network_bindings, state.addresses) for _, state in self._publishing()]
-        return published, published and self._peers()
+    def _inputs(self) -> set[object]:
+        published = {(state.network_bindings, state.addresses) for _, state in self._publishing()}
+        return {*published, self._peers()} if published else set()
 
     def _wanted(self, rules: EngineRules) -> Wanted:
         context = self.context

@@ -8,7 +8,7 @@ What concerns a service also concerns those that wait to start after it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from math import inf
 
@@ -16,8 +16,8 @@ from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.deployments.projects import services_of
 from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
-from cluster.records import InstanceStatus, ServiceStatus
-from cluster.state import ClusterState
+from cluster.records import InstanceStatus, LastStatus, ServiceStatus
+from cluster.state import ClusterState, TaskView
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
@@ -33,6 +33,9 @@ _HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
 _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
+
+PAUSE_S_PER_TASK, PAUSE_S_PER_START = 0.0005, 0.04
+PAUSE_S_MIN, PAUSE_S_MAX = 0.2, 1.0
 
 
 class ServiceController(Controller):
@@ -127,8 +130,10 @@ class ServiceController(Controller):
         view = state.service(cluster, name)
         grace_s = view.service.lost_after_s if view else None
         is_active = grace_s is not None and view is not None and view.service.status is ServiceStatus.ACTIVE
-        tasks = state.service_tasks(cluster, name) if is_active else ()
-        wanted_on = {task.instance for task in tasks if not (task.stopped or task.is_to_stop)}
+        wanted = [
+            task for task in state.service_tasks(cluster, name) if not (task.stopped or task.is_to_stop)
+        ]
+        wanted_on = {task.instance for task in wanted} if is_active else set()
 
         def is_lost(instance: str) -> bool:
             """A longer grace than the scheduler's is only for tasks that are still wanted."""
@@ -162,7 +167,16 @@ class ServiceController(Controller):
             self._next_loss_at, inf if grace_s is None else self._losses.wake_at(monotonic, grace_s)
         )
         wake_at = min(step.wake_at or inf, context.now + next_loss_at - monotonic)
-        return Result([] if step.empty else with_rescinds(step.rescinds, offer_of(step)), wake_at)
+        offers = [] if step.empty else with_rescinds(step.rescinds, offer_of(step))
+        return Result(offers, wake_at, pause_s=0.0 if step.starts or step.abandoned else _pause_s(wanted))
+
+
+def _pause_s(tasks: Sequence[TaskView]) -> float:
+    """Return how long to let reports gather. A step looks at every task, so one step for each report would
+    be quadratic. Small services, and the last starts of a deployment, are not delayed."""
+    starting = sum(task.last_status is not LastStatus.RUNNING for task in tasks)
+    pause_s = len(tasks) * PAUSE_S_PER_TASK + starting * PAUSE_S_PER_START
+    return 0.0 if pause_s < PAUSE_S_MIN else min(pause_s, PAUSE_S_MAX)
 
 
 def _services(state: ClusterState, cluster: str) -> list[Key]:

@@ -11,6 +11,7 @@ from agent.decide.engine_rules import (
     Port,
     Wanted,
     dockers_rules,
+    may_wait,
     mending,
     missing_anchors,
     peers_in,
@@ -138,3 +139,11 @@ def test_no_port_is_opened_on_loopback_or_into_an_internal_network() -> None:
         PORT,
         Port("tcp", 81, "10.0.0.1", "172.17.0.2", 81, False),
     ]
+
+
+def test_only_new_and_unguarded_ports_wait_for_other_starts() -> None:
+    assert may_wait({80}, {80}, guards_ports=True, starting=0)
+    assert may_wait({80}, {80, 81}, guards_ports=False, starting=1)
+    assert not may_wait({80}, {80, 81}, guards_ports=False, starting=0)
+    assert not may_wait({80}, {80, 81}, guards_ports=True, starting=1)
+    assert not may_wait({80}, {81}, guards_ports=False, starting=1)

@@ -432,6 +432,21 @@ def test_a_large_service_fits_into_the_journals_offers_whatever_becomes_of_it() 
     here.run_until(lambda: here.service().status is ServiceStatus.INACTIVE, 120)
 
 
+def test_reports_gather_only_while_many_tasks_are_starting() -> None:
+    def pause_s() -> float:
+        return (
+            ServiceController().reconcile(Context(here.truth, here.now, here.rng), (CLUSTER, "web")).pause_s
+        )
+
+    here = world(2, zones="", cpu=60_000, memory=60_000)
+    here.create("web", desired=20)
+    assert not pause_s()
+    here.run_until(lambda: len(here.tasks()) == 20, SOON_S)
+    assert 0 < pause_s() <= 1
+    here.run_until(here.steady, SOON_S)
+    assert not pause_s()
+
+
 def test_an_events_length_is_bounded() -> None:
     here = world(0)
     for number in range(60):
