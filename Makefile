@@ -153,6 +153,10 @@ bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one r
 bench-swarm: $(STAMP) ## Measure a service's scaling, update and repair beside Docker Swarm (as root)
 	@$(BIN)/python -m scripts.bench.swarm $(ARGS)
 
+.PHONY: bench-fleet
+bench-fleet: $(STAMP) ## Measure 30 to 5,000 machines, idle and through faults (as root); ARGS=1000 WITH=commit
+	@$(BIN)/python -m scripts.bench.fleet $(if $(WITH),--against $(WITH)) $(ARGS)
+
 bench-tasks: $(STAMP) ## Measure short tasks beside HyperQueue, Nomad and xargs (as root); CASE=one measures one row
 	@sh scripts/setup-bench-tasks $(abspath $(VENV))/peers $(BIN)/python
 	@$(BIN)/python -m scripts.bench.tasks --peers $(VENV)/peers $(CASE) $(ARGS)

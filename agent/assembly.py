@@ -78,7 +78,7 @@ from cluster.keys import uuid_of
 from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
-from journal.client import Journal
+from journal.client import ClientConfig, Journal
 from journal.program.process import leaves
 from journal.program.skeleton import Program
 from journal.program.watched import version
@@ -102,7 +102,7 @@ async def assemble(
         sockets, environments[name] = await listen_for_runtime(folder.path, name, host, log)
         metadata_sockets += sockets
     cluster = folder.identity.history or folder.identity.journal
-    journal = await stack.enter_async_context(program.connect(cluster))
+    journal = await stack.enter_async_context(program.connect(cluster, ClientConfig(is_quiet=True)))
     if options.task_subnet == AUTO:
         options = replace(options, task_subnet=await choose_subnet(journal, folder, has_collided, log))
     build = _Builder(program, options, folder, journal, engine, lambda: context)

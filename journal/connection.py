@@ -279,6 +279,15 @@ class CanForward(Protocol):
     forwards: bool
 
 
+@runtime_checkable
+class CanRenew(Protocol):
+    """A connection for a quiet client (``journal.client.quiet``). Its ``tail`` also takes ``is_quiet``."""
+
+    async def lease_renew(self, lease: int) -> int:
+        """As ``lease_keep_alive``, at any node. One of an earlier release raises ``WrongCluster``."""
+        ...
+
+
 class Connector(Protocol):
     """Makes connections. One per client; it owns whatever they share (a channel pool, a thread)."""
 

@@ -157,6 +157,7 @@ class LocalConnection:
         *,
         keys: Sequence[bytes] = (),
         progress_interval_s: float = 1.0,
+        is_quiet: bool = False,
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         node = self._node()
         wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
@@ -192,6 +193,11 @@ class LocalConnection:
     async def lease_keep_alive(self, lease: int) -> int:
         call: _Call[int] = _Call()
         self._node().keep_alive(lease, call.reply, forward=self.forwards)
+        return await call.wait()
+
+    async def lease_renew(self, lease: int) -> int:
+        call: _Call[int] = _Call()
+        self._node().renew(lease, call.reply)
         return await call.wait()
 
     async def outcome(self, client: bytes, sequence: int) -> Verdict | None:

@@ -144,7 +144,8 @@ class Limits:
     scan_bytes_max: int = 1024 * 1024
     """One page of a scan ends at whichever comes first."""
 
-    tails_max: int = 10_000
+    tails_max: int = 40_000
+    """Open tails at one node. An agent has five to seven."""
     tail_message_bytes_max: int = 1024 * 1024
     tail_recent_bytes_max: int = 32 * 1024 * 1024
     """Recent commits kept decoded for the tails that are up to date."""

@@ -5,21 +5,26 @@ when it first saw it. So a copy that starts anew waits the whole period again, w
 side of leaving tasks alone.
 
 Where nobody is connected, it is rather the way to the instances that is gone than all of them: nobody's
-time runs until one is back.
+time runs until one is back. Likewise while many are coming back: an outage or an overload is passing, the
+others will probably follow, and replacing their tasks would add to the load. So each return then restarts
+the grace of those that are still in it, for ``PUT_OFF_S_MAX`` at most. A lost zone is not waited for.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import NamedTuple
 
 from cluster.records import InstanceStatus
-from cluster.state import ClusterState
+from cluster.state import ClusterState, InstanceView
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
+RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
+"""Many are coming back: so many, and such a share of a cluster's instances, within so long."""
+PUT_OFF_S_MAX = 300.0
 
 
 class Absences(NamedTuple):
@@ -37,16 +42,32 @@ class Losses:
     def __init__(self, grace_s: float = GRACE_S_DEFAULT) -> None:
         self.grace_s = grace_s
         self._away: dict[tuple[str, str], float] = {}
+        """When the grace of each began."""
+        self._left_at: dict[tuple[str, str], float] = {}
+        self._back_at: dict[tuple[str, str], float] = {}
 
     def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> None:
         """Take note of who is away in ``state``."""
         away: dict[tuple[str, str], float] = {}
+        self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
         for cluster in clusters:
             views = state.instances(cluster)
             if any(view.connected for view in views):
                 absent = [(cluster, view.id) for view in views if not view.connected]
                 away.update({where: self._away.get(where, now) for where in absent})
-        self._away = away
+                if self._note_returns(cluster, views, now):
+                    in_grace = (where for where in absent if now < away[where] + self.grace_s)
+                    away |= {
+                        where: min(now, self._left_at.get(where, now) + PUT_OFF_S_MAX) for where in in_grace
+                    }
+        self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
+
+    def _note_returns(self, cluster: str, views: Sequence[InstanceView], now: float) -> bool:
+        """Say whether some instances have just come back, and many lately."""
+        back = [(cluster, view.id) for view in views if (cluster, view.id) in self._away and view.connected]
+        self._back_at |= dict.fromkeys(back, now)
+        lately = sum(name == cluster for name, _ in self._back_at) if back else 0
+        return lately >= max(RETURNS_MIN, RETURNS_SHARE * len(views))
 
     def wake_at(self, now: float, grace_s: float | None = None) -> float:
         """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""

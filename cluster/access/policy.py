@@ -32,7 +32,7 @@ from journal.security.identity import Identity, Role
 from journal.security.policy import Caller, Read
 from journal.text import printable
 
-RIGHTS_MAX: Final = 10_000
+RIGHTS_MAX: Final = 20_000
 """Identities whose rights are kept, so that they are not made anew for each offer."""
 TAKEN_IN_REVISION_MAX: Final = 1_000_000
 """The highest revision that an agent may enter: after the very last one, a family could get no other."""

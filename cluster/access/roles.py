@@ -8,7 +8,8 @@ unless the record ``identity/clusters/ROLE/NAME`` names some, with blanks betwee
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from cluster.kinds import PLACEHOLDER, Kind
@@ -93,7 +94,7 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     "Vault/Seal": OPENERS | {Role.SCHEDULER},  # for the messages of schedules
     "Vault/Open": OPENERS | {Role.BALANCER, Role.AGENT},
     **dict.fromkeys(("Journal/Submit", "Journal/SubmitOnce", "Journal/LeaseGrant"), _WRITERS),
-    **dict.fromkeys(("Journal/LeaseKeepAlive", "Journal/LeaseRevoke"), _WRITERS),
+    **dict.fromkeys(("Journal/LeaseKeepAlive", "Journal/LeaseRenew", "Journal/LeaseRevoke"), _WRITERS),
     "Admin/ReadSnapshot": OPERATORS | {Role.READER},
     **dict.fromkeys(("Admin/TransferLeadership", "Admin/Compact", "Admin/ChangeMembers"), OPERATORS),
     "Peer/Exchange": frozenset({Role.NODE}),
@@ -104,38 +105,55 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
 """Who may call what. A method that is not here is for operators and nodes."""
 
 _WITHIN: Final = "cluster/{cluster}/"
+_NAME: Final = r"(?P<name>[^\x00]*+)\x00"
 
 
 class Keys:
     """The keys that patterns mean for one caller. ``clusters``: those that it is bound to, None: to none."""
 
     def __init__(self, patterns: Iterable[str], name: str, clusters: tuple[str, ...] | None = None) -> None:
-        # Possessive: a name always ends at a slash, and backtracking into it would cost every offer.
-        of_clusters = "[^/]++" if clusters is None else f"(?:{'|'.join(map(re.escape, clusters)) or '(?!)'})"
-        meanings = {"{self}": re.escape(name), "{cluster}": of_clusters, "*": "[^/]++", "**": ".*"}
-
-        def meaning(pattern: str) -> str:
-            parts = re.split(r"(\{self\}|\{cluster\}|\*\*|\*)", pattern)
-            return "".join(meanings.get(part, re.escape(part)) for part in parts)
-
-        patterns = tuple(patterns)
-        # Most patterns begin alike: that part is matched once.
-        within = [each.removeprefix(_WITHIN) for each in patterns if each.startswith(_WITHIN)]
-        choices = [f"{meaning(_WITHIN)}(?:{'|'.join(map(meaning, within))})"] if within else []
-        choices += [meaning(each) for each in patterns if not each.startswith(_WITHIN)]
-        either = "|".join(choices) or "(?!)"
-        self.has = re.compile(either.encode(), re.DOTALL).fullmatch
+        self._name = name.encode() + b"\0"
+        either, self._heads = _compiled(tuple(patterns), clusters)
+        self.has: Callable[[bytes], object] = either.fullmatch
         """Whether a key is among them."""
-        heads = [pattern[:-2] for pattern in patterns if pattern.endswith("**")]
-        self._heads = [re.compile(meaning(head).encode()) for head in heads]
+        if either.groups:
+            self.has = lambda key: either.fullmatch(self._name + key)
 
     def have(self, start: bytes, end: bytes) -> bool:
         """Whether all keys from ``start`` up to ``end`` (empty: to the last one) are among them."""
         if end == start + b"\0":
             return self.has(start) is not None
         for head in self._heads:
-            if found := head.match(start):
-                last = prefix_range(found[0])[1]
+            if matched := head.match(self._name + start):
+                last = prefix_range(matched[0][len(self._name) :])[1]
                 if not last or b"" < end <= last:
                     return True
         return False
+
+
+@lru_cache(maxsize=4_096)
+def _compiled(
+    patterns: tuple[str, ...], clusters: tuple[str, ...] | None
+) -> tuple[re.Pattern[bytes], list[re.Pattern[bytes]]]:
+    """Return what matches the keys, and what matches the beginnings of those that end in ``**``.
+
+    The caller's name is no part of them: it goes before the key, and ``{self}`` refers back to it. Compiling
+    them for each of thousands of agents would hold up a new leader for minutes.
+    """
+    # Possessive: a name always ends at a slash, and backtracking into it would cost every offer.
+    of_clusters = "[^/]++" if clusters is None else f"(?:{'|'.join(map(re.escape, clusters)) or '(?!)'})"
+    meanings = {"{self}": "(?P=name)", "{cluster}": of_clusters, "*": "[^/]++", "**": ".*"}
+
+    def meaning(pattern: str) -> str:
+        parts = re.split(r"(\{self\}|\{cluster\}|\*\*|\*)", pattern)
+        return "".join(meanings.get(part, re.escape(part)) for part in parts)
+
+    # Most patterns begin alike: that part is matched once.
+    within = [each.removeprefix(_WITHIN) for each in patterns if each.startswith(_WITHIN)]
+    choices = [f"{meaning(_WITHIN)}(?:{'|'.join(map(meaning, within))})"] if within else []
+    choices += [meaning(each) for each in patterns if not each.startswith(_WITHIN)]
+    either = "|".join(choices) or "(?!)"
+    if any("{self}" in pattern for pattern in patterns):
+        either = f"{_NAME}(?:{either})"
+    heads = [_NAME + meaning(pattern[:-2]) for pattern in patterns if pattern.endswith("**")]
+    return re.compile(either.encode(), re.DOTALL), [re.compile(head.encode()) for head in heads]

@@ -54,12 +54,18 @@ class ClientConfig:
     renews_identity: bool = False
     """Renew the identity's certificate in the background, and follow a rotation of the CA. For long-running
     programs; they need write access to the identity's directory."""
+    is_quiet: bool = False
+    """For a program that runs on every machine: it reads, tails and renews its leases at a follower, and an
+    idle tail hears of the journal's progress only every two minutes."""
 
     def validate(self) -> None:
         """Raise ValueError that names the field that is wrong."""
         self.limits.validate()
         for item in fields(self):
-            if item.name not in ("limits", "renews_identity") and not getattr(self, item.name) > 0:
+            if (
+                item.name not in ("limits", "renews_identity", "is_quiet")
+                and not getattr(self, item.name) > 0
+            ):
                 raise ValueError(f"{item.name} must be positive, not {getattr(self, item.name)!r}")
         if self.backoff_min_s > self.backoff_max_s:
             raise ValueError("backoff_min_s must not exceed backoff_max_s")

@@ -16,6 +16,7 @@ import trio
 from structlog.processors import KeyValueRenderer
 from structlog.typing import FilteringBoundLogger
 
+from journal.client.router import Counters
 from journal.errors import JournalError
 from journal.security.credentials import Credentials
 from journal.security.life import RENEWED_AT
@@ -23,6 +24,8 @@ from journal.security.life import RENEWED_AT
 LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
 """So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
+LOOKS_PER_S = 10
+"""Of all agents together: each look is a TLS handshake."""
 SOON_S = 2.0
 """Until the first look, by which the journal learns of an identity that was made on a disk; and until the
 next one after a failure, twice as long each time."""
@@ -38,6 +41,7 @@ class Keeper:
         log: FilteringBoundLogger | None = None,
         rng: random.Random | None = None,
         news: Callable[[], object] | None = None,
+        counters: Counters | None = None,
     ) -> None:
         """``endpoints``: returns where the nodes are at present. ``news``: returns something else when the
         authorities have changed, for who knows that without asking."""
@@ -49,6 +53,7 @@ class Keeper:
         self._rng = rng or random.Random()
         self._trouble = ""
         self._news = news
+        self._counters = counters or Counters()
         self._heard: object = None
         self._life = credentials.life
 
@@ -57,7 +62,8 @@ class Keeper:
         share, pause_s, failures = self._rng.uniform(*RENEWED_AT), SOON_S, 0
         while True:
             try:
-                await self._rest(min(pause_s, LOOK_S_MAX, self._life.lasts_s / LOOKS_A_LIFE))
+                pause_s = self._counters.interval_s(min(pause_s, LOOK_S_MAX), LOOKS_PER_S)
+                await self._rest(min(pause_s, self._life.lasts_s / LOOKS_A_LIFE))
                 self._life = self._credentials.life
                 # At the last look before its time: the one after it could be past the alarm.
                 is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])

@@ -25,6 +25,7 @@ import trio
 
 from journal.client.background import Background
 from journal.client.errors import LeaseLost, OfferRejected
+from journal.client.quiet import renew_at_home
 from journal.client.router import Router
 from journal.connection import Connection
 from journal.errors import InvalidRequest, JournalError, LeaseNotFound, WrongCluster
@@ -35,6 +36,8 @@ from journal.offers import LeaseGrant, Offer, Reason
 log = logging.getLogger("journal.client")
 
 KEEP_ALIVES_PER_TERM = 3
+HOME_PATIENCE = 0.8
+"""Of the interval: so two nodes may hang, and the third is still asked in time."""
 GRANT_ATTEMPTS_MAX = 3
 
 CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
@@ -164,8 +167,11 @@ class Lease:
         async def keep_alive(connection: Connection) -> int:
             return await connection.lease_keep_alive(self.id)
 
-        asked = trio.current_time()
-        ttl_ms = await self._router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
+        asked, router, ttl_ms = trio.current_time(), self._router, None
+        if router.config.is_quiet:
+            ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
+        if ttl_ms is None:
+            ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
         self.sure_until = asked + ttl_ms / 1000
         self._renewed.unpark_all()
         if self._ends_in_doubt:

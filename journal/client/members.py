@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from journal.client.quiet import leave_the_leader
 from journal.client.router import Router
 from journal.connection import LINEARIZABLE, CanForward, Connection, NotSent
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Overloaded, Unavailable
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 FIRST_LOOK_S = 1.0
 """A client that is closed sooner, such as a command's, never asks."""
+LOOKS_PER_S = 25
+"""Of all quiet clients together."""
+FLEET_MAX, FLEET_DECAY = 5_000, 0.9
 
 
 def is_made(change: MemberChange, members: Iterable[NodeMember]) -> bool:
@@ -40,9 +44,11 @@ async def follow_members(router: Router) -> None:
     """Keep the router told of who the members are, once anybody was reached. Until cancelled."""
 
     async def ask(connection: Connection) -> NodeStatus:
+        if router.config.is_quiet and trio.current_time() > router.vouched_at + interval_s:
+            await connection.get([], at=None, consistency=LINEARIZABLE)  # fails if it is cut off or stuck
         return await connection.status()
 
-    interval_s = router.config.members_interval_s
+    interval_s, counters = router.config.members_interval_s, router.counters
     await router.reached.wait()
     await trio.sleep(min(FIRST_LOOK_S, interval_s))
     while True:
@@ -55,11 +61,17 @@ async def follow_members(router: Router) -> None:
         else:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
+            if router.config.is_quiet:
+                # Each has a lease and tails. An outage hides them just when their number matters.
+                counters.fleet = max(
+                    counters.fleet * FLEET_DECAY, min(status.leases, status.tails, FLEET_MAX)
+                )
+                await leave_the_leader(router, status)
         if doubtful := {*router.unheard(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:
                 for endpoint in sorted(doubtful):
                     nursery.start_soon(_look_at, router, endpoint)
-        with trio.move_on_after(interval_s):
+        with trio.move_on_after(counters.interval_s(interval_s, LOOKS_PER_S)):
             await router.began_forwarding.wait()
             await trio.sleep(FIRST_LOOK_S)
 

@@ -8,6 +8,7 @@ left for another one, is the journal asked for its revision. An election is no a
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import trio
@@ -20,6 +21,8 @@ LOOK_S = 1.0
 SILENCE_S = 8.0
 """Longer than an idle tail waits between two looks at the journal (``ClientConfig.tail_idle_check_s``)."""
 PATIENCE_S = 4.0
+ASKED_PER_S = 200
+"""By all quiet clients together."""
 
 
 class Reach:
@@ -49,8 +52,11 @@ class Reach:
         """Watch the journal until cancelled."""
         counters, troubles = journal.counters, -1
         while True:
-            is_silent = trio.current_time() > counters.answered_at + SILENCE_S
+            is_silent = trio.current_time() > counters.answered_at + counters.interval_s(
+                SILENCE_S, ASKED_PER_S
+            )
             if is_silent or counters.troubles != troubles or not self.is_known:
+                await trio.sleep(random.uniform(0, counters.interval_s(0, ASKED_PER_S)))
                 await self._ask(journal)
                 troubles = counters.troubles
             await trio.sleep(LOOK_S)
@@ -68,7 +74,7 @@ class Reach:
                     journal.counters.is_away = True
                     self._log.warning("journal.away", reason=str(error))
                 self.why = str(error)
-                await trio.sleep(LOOK_S)
+                await trio.sleep(journal.counters.interval_s(LOOK_S, ASKED_PER_S))
             else:
                 break
         if self.why:

@@ -28,7 +28,8 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
@@ -70,6 +71,8 @@ class NoAnswer(Unavailable):
 
 REDIAL_S = 1.0
 """The least time between two connections to a balancer."""
+MOVES_PER_S = 200
+"""Quiet clients that take their tails to another node in a second. Their leases go first."""
 ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
 """Errors that are about the node which was asked: another one may do better."""
 
@@ -100,6 +103,12 @@ class Counters:
     """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
     is_away: bool = False
     """Whether it was said that the journal is away (``journal.client.reach``)."""
+    fleet: float = 0.0
+    """If the client is quiet: about how many like it there are."""
+
+    def interval_s(self, usual_s: float, per_s: float) -> float:
+        """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""
+        return max(usual_s, self.fleet / per_s)
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
@@ -165,6 +174,9 @@ class Router:
         self.reached = trio.Event()
         """Set by the first answer of any node."""
         self._home = 0
+        self._at_home: dict[trio.CancelScope, str] = {}
+        self.vouched_at = -math.inf
+        """When a renewal last showed that the home is well."""
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -246,6 +258,8 @@ class Router:
             self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
             if endpoint == self._leader:
                 self._forwarder = None
+            for scope in [scope for scope, there in self._at_home.items() if there == endpoint]:
+                scope.cancel()  # the address stays, and the node behind it does not
 
     async def aclose(self) -> None:
         self.closed = True
@@ -278,7 +292,7 @@ class Router:
         if self._is_unheard(endpoint):
             self._out_of_reach.add(endpoint)
 
-    def _is_skipped(self, endpoint: str) -> bool:
+    def is_skipped(self, endpoint: str) -> bool:
         return endpoint in self._wrong or endpoint in self._out_of_reach
 
     def refuse_cluster(self, endpoint: str, error: WrongCluster) -> None:
@@ -300,7 +314,7 @@ class Router:
         is_over = now - self._silent_since >= self.config.replaced_after_s
         # A certificate says nothing of the other nodes: they may come back, and accept this client.
         replaced = {one for one, error in self._wrong.items() if not isinstance(error, NotTrusted)}
-        if all(map(self._is_skipped, self._ring)) or (is_over and self._ours & replaced):
+        if all(map(self.is_skipped, self._ring)) or (is_over and self._ours & replaced):
             endpoint, error = next(reversed(self._wrong.items()))
             if isinstance(error, NotTrusted):
                 raise NotTrusted(str(error)) from error
@@ -326,6 +340,7 @@ class Router:
         self._ring = ring
         self._home = ring.index(home) if home in ring else 0
         self._ring_next %= len(ring)
+        self._home_changed()
 
     # -- the leader -----------------------------------------------------------------
 
@@ -463,7 +478,7 @@ class Router:
         for _ in range(len(self._ring)):
             endpoint = self._ring[self._ring_next]
             self._ring_next = (self._ring_next + 1) % len(self._ring)
-            if endpoint != unlike and not self._is_skipped(endpoint):
+            if endpoint != unlike and not self.is_skipped(endpoint):
                 return endpoint
         return unlike
 
@@ -485,8 +500,34 @@ class Router:
         if self._ring[self._home] == endpoint:
             for _ in range(len(self._ring)):
                 self._home = (self._home + 1) % len(self._ring)
-                if not self._is_skipped(self._ring[self._home]):
+                if not self.is_skipped(self._ring[self._home]):
                     break
+            self._home_changed()
+
+    def move_home(self, endpoint: str) -> None:
+        if endpoint in self._ring:
+            self._home = self._ring.index(endpoint)
+            self._home_changed()
+
+    def stagger_s(self) -> float:
+        """Return a wait that keeps a fleet from moving all at once."""
+        return self.rng.uniform(0.0, self.counters.fleet / MOVES_PER_S) if self.counters.fleet else 0.0
+
+    @contextmanager
+    def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
+        """Cancel the block soon after a quiet client has left ``endpoint``."""
+        with trio.CancelScope() as scope:
+            if self.config.is_quiet:
+                self._at_home[scope] = endpoint
+            try:
+                yield scope
+            finally:
+                self._at_home.pop(scope, None)
+
+    def _home_changed(self) -> None:
+        due = trio.current_time() + self.stagger_s() if self._at_home else math.inf
+        for scope, endpoint in self._at_home.items():
+            scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 
     async def anywhere(
         self,
@@ -503,7 +544,7 @@ class Router:
         """
         error: JournalError | None = None
         backoff = self.backoff()
-        tries = 0
+        tries, leader_first = 0, leader_first and not self.config.is_quiet
         with trio.move_on_after(math.inf if timeout_s is None else timeout_s):
             while True:
                 if self.closed:

@@ -13,7 +13,7 @@ stream, and the tail resumes at another node after the last revision that it had
 Two kinds of node look alive and are not. One that sends nothing at all is left after
 ``tail_silence_max_s``. One that is cut off from the others sends progress for ever: so a tail
 that was idle for ``tail_idle_check_s`` asks the journal for its present revision, and leaves a
-node that does not get there.
+node that does not get there. A quiet client finds both kinds by other means (``journal.client.quiet``).
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
 
+from journal.client.quiet import PROGRESS_S
 from journal.client.reads import Reads
 from journal.client.router import ANOTHER_NODE, Router
 from journal.commits import interest
-from journal.connection import LINEARIZABLE, TailMessage, at_least
+from journal.connection import LINEARIZABLE, CanRenew, TailMessage, at_least
 from journal.errors import (
     JournalError,
     Overloaded,
@@ -202,7 +203,10 @@ class Tail(Generic[E]):
         before = self._position
         delay = 0.0
         try:
-            await self._stream(endpoint)
+            with self._router.while_home(endpoint) as at_home:
+                await self._stream(endpoint)
+            if at_home.cancelled_caught:
+                return
             error: JournalError = Unavailable(
                 f"{endpoint} sent nothing for {self._config.tail_silence_max_s:g} s"
             )
@@ -232,7 +236,7 @@ class Tail(Generic[E]):
         self._router.leave(endpoint, error)
         if self._position > before:
             self._backoff.reset()
-        await trio.sleep(max(delay, self._backoff.next_s()))
+        await trio.sleep(max(delay, self._backoff.next_s(), self._router.stagger_s()))
 
     async def _stream(self, endpoint: str) -> None:
         """Hand on what ``endpoint`` sends. Returns when it has been silent for too long."""
@@ -244,11 +248,14 @@ class Tail(Generic[E]):
         with trio.CancelScope(deadline=now + config.tail_silence_max_s) as silence:
             connection = await self._router.connection(endpoint)
             wanted = self.interest
+            is_quiet = config.is_quiet and isinstance(connection, CanRenew)
+            progress_s, silence_s = config.tail_progress_interval_s, config.tail_silence_max_s
+            # A connector may be older, too, and lack these arguments.
+            more: dict[str, Any] = {"keys": sorted(wanted.keys)} if wanted.keys else {}
+            if is_quiet:
+                progress_s, silence_s, more["is_quiet"] = PROGRESS_S, 2 * PROGRESS_S, True
             async with connection.tail(
-                self._position,
-                wanted.asked(),
-                progress_interval_s=config.tail_progress_interval_s,
-                **({"keys": sorted(wanted.keys)} if wanted.keys else {}),  # a connector may be older, too
+                self._position, wanted.asked(), progress_interval_s=progress_s, **more
             ) as messages:
                 async for message in messages:
                     silence.deadline = math.inf
@@ -261,9 +268,9 @@ class Tail(Generic[E]):
                         # After a pause of this process, ``silence`` may be over already, and cancel the send.
                         await self._send.send(message)
                         self._position = message.last
-                    else:
+                    elif not is_quiet:
                         await self._check_idle(endpoint)
-                    silence.deadline = trio.current_time() + config.tail_silence_max_s
+                    silence.deadline = trio.current_time() + silence_s
             raise Unavailable(f"{endpoint} ended the stream")
 
     def _prove(self, message: TailMessage, endpoint: str) -> None:

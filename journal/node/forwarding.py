@@ -122,6 +122,9 @@ class Forwarder:
         self._unsent.append(_Pending(call, argument, now, deadline, is_repeatable))
         self._count, self._bytes = self._count + 1, self._bytes + len(argument)
 
+    def awaits_renewals(self, number: int) -> bool:
+        return number in self._sent and self._sent[number].call.kind is Kind.KEEP_ALIVES
+
     def heard(self, heartbeat: Heartbeat) -> None:
         if heartbeat.ballot >= self._heard:
             self._heard, self._is_older = heartbeat.ballot, not heartbeat.takes_forwards

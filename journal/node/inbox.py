@@ -10,6 +10,7 @@ from typing import Protocol
 
 from journal.errors import ProtocolViolation
 from journal.node.forwarding import Serve
+from journal.node.leader_calls import Kind
 from journal.node.parts import Parts
 from journal.paxos.messages import (
     REPAIR_MESSAGES,
@@ -90,12 +91,18 @@ class Inbox:
             self._answers.append((self._clock.now(), envelope))
         elif len(self.messages) < INBOX_MESSAGES_MAX:
             self.messages.append(envelope)
-            if type(envelope.message) in IDLE_MESSAGES:
+            if type(envelope.message) in IDLE_MESSAGES or self._is_about_renewals(envelope.message):
                 self._driver.wake()
             else:
                 self._node.wake()
         else:
             self._counters.inbox_dropped += 1
+
+    def _is_about_renewals(self, message: object) -> bool:
+        """Such messages come all the time, and must not keep an idle node ticking fast."""
+        if type(message) is Forward:
+            return message.kind == Kind.KEEP_ALIVES
+        return type(message) is Forwarded and self._forwarder.awaits_renewals(message.number)
 
     def _step_answers(self) -> int:
         """Step the answers to heartbeats that had no turn of their own, each as of when it came; return how

@@ -30,10 +30,12 @@ class Kind(IntEnum):
     COMPACT = 5  # a revision, and whether to force; the journal's revision
     TRANSFER = 6  # a node or None; the new leader
     CHANGE_MEMBERS = 7  # a ``MemberChange``; the journal's revision
+    KEEP_ALIVES = 8  # leases; for each its term in ms, ``NOT_FOUND`` or ``EXPIRING``
 
 
+NOT_FOUND, EXPIRING = 0, -1
 SUBMITS = (Kind.SUBMIT, Kind.SUBMIT_COMPARED)
-ABOUT_LEASES = (Kind.KEEP_ALIVE, Kind.LEASE_LEFT)
+ABOUT_LEASES = (Kind.KEEP_ALIVE, Kind.KEEP_ALIVES, Kind.LEASE_LEFT)
 
 
 class Call(NamedTuple):
@@ -66,6 +68,8 @@ def _argument(kind: Kind, raw: Any) -> Any:
     match kind, raw:
         case (Kind.KEEP_ALIVE | Kind.LEASE_LEFT, int()) | (Kind.TRANSFER, int() | None):
             return raw
+        case Kind.KEEP_ALIVES, list() if all(isinstance(lease, int) for lease in raw):
+            return raw
         case Kind.COMPACT, [int(revision), bool(force)]:
             return revision, force
         case Kind.CHANGE_MEMBERS, [int(which), [int()] | [int(), str()] as fields]:
@@ -83,7 +87,8 @@ def unpack_result(kind: Kind, packed: bytes) -> Any:
     if kind in SUBMITS:
         return unpack_verdicts(packed)
     try:
-        return int(msgpack.unpackb(packed))
+        result = msgpack.unpackb(packed)
+        return list(map(int, result)) if kind is Kind.KEEP_ALIVES else int(result)
     except (ValueError, TypeError, OverflowError) as error:
         raise ProtocolViolation(f"the result of a forwarded call cannot be read: {error}") from None
 

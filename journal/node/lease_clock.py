@@ -29,6 +29,8 @@ from typing import Protocol
 
 STALL_S = 0.5
 """A tick that comes this much later than the last one shows that the process stood still."""
+ROUND_S, LOOKS_MIN = 1.0, 100
+"""Many leases are looked at once in about so long, however often a busy node ticks."""
 
 
 class LeaseTerm(Protocol):
@@ -102,11 +104,14 @@ class LeaseClock:
         if stalled > STALL_S:
             self._stood += stalled
         lived = now - self._stood
-        looks = self._look(leases, lived, self._looks_max)
-        if looks < self._looks_max:
+        looks_max = min(
+            self._looks_max, LOOKS_MIN + int((len(leases) + len(self._deadlines)) * stalled / ROUND_S)
+        )
+        looks = self._look(leases, lived, looks_max)
+        if looks < looks_max:
             # The next round: all that live, then all that are known, for those of them that are gone.
             self._round = chain(list(leases), list(self._deadlines))
-            self._look(leases, lived, self._looks_max - looks)
+            self._look(leases, lived, looks_max - looks)
 
     def _look(self, leases: Mapping[int, LeaseTerm], lived: float, looks_max: int) -> int:
         """Look at the next ones; return how many there were."""

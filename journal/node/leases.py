@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from journal.errors import JournalError, LeaseNotFound, Overloaded, Unavailable
 from journal.intake.admission import Admission
 from journal.intake.gate import unpack_batch
 from journal.intake.read_barriers import ReadReply
 from journal.node.config import Environment
+from journal.node.leader_calls import EXPIRING, NOT_FOUND
 from journal.node.lease_clock import LeaseClock
 from journal.node.standing import Standing
 from journal.offers import LeaseRevoke, Offer, Verdict, pack_nameless
@@ -89,6 +90,34 @@ class LeaseKeeper:
         read_barrier(confirmed)
         if renew:
             self._note_waiting(lease, 1)
+
+    def keep_all_alive(
+        self,
+        leases: Sequence[int],
+        read_barrier: Callable[[ReadReply], None],
+        reply: Callable[[list[int] | JournalError], None],
+    ) -> None:
+        """As ``keep_alive`` for each lease, with one barrier for all."""
+        waiting: list[ReadReply] = []
+        terms: list[int] = []
+
+        def note(result: int | JournalError) -> None:
+            failure = NOT_FOUND if isinstance(result, LeaseNotFound) else EXPIRING
+            terms.append(result if isinstance(result, int) else failure)
+
+        def confirmed(result: Revision | JournalError) -> None:
+            if not self._standing.leads:
+                result = self._standing.leader_error()
+            for confirm in waiting:
+                confirm(result)
+            reply(result if isinstance(result, JournalError) else terms)
+
+        for lease in leases:
+            self.keep_alive(lease, waiting.append, note)
+        try:
+            read_barrier(confirmed)
+        except JournalError as error:
+            confirmed(error)
 
     def _note_waiting(self, lease: int, more: int) -> None:
         self._renewing[lease] += more

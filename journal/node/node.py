@@ -227,12 +227,18 @@ class Node(Turns):
             case Kind.KEEP_ALIVE | Kind.LEASE_LEFT:
                 barrier = partial(self.read_barrier, may_skip=partial(self._folding.outlives, argument))
                 self._leases.keep_alive(argument, barrier, reply, renew=kind is Kind.KEEP_ALIVE)
+            case Kind.KEEP_ALIVES:
+                barrier = partial(self.read_barrier, may_skip=partial(self._all_outlive, argument))
+                self._leases.keep_all_alive(argument, barrier, reply)
             case Kind.COMPACT:
                 self.compact(argument[0], reply, force=argument[1])
             case Kind.TRANSFER:
                 self.transfer_leadership(argument, reply)
             case Kind.CHANGE_MEMBERS:
                 self.change_members(argument, reply)
+
+    def _all_outlive(self, leases: list[int], slot: Slot) -> bool:
+        return all(self._folding.outlives(lease, slot) for lease in leases)
 
     def _at_leader(self, call: Call, forward: bool) -> None:
         if self._standing.leads:
@@ -380,6 +386,18 @@ class Node(Turns):
         Raises ``NotLeader``, ``LeaseNotFound`` (if no later fold can bring it), ``Overloaded``.
         """
         self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
+
+    def renew(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
+        """As ``keep_alive`` at any node, but gathered with other clients' (``renewals``)."""
+        if self._stopping or self._identities.disowned:
+            raise Unavailable(self._identities.disowned or "the node is stopping")
+        try:
+            self.check_following()
+        except NotLeader as error:  # a client that is sent to the leader would leave its tails here
+            raise Unavailable(str(error)) from None
+        self._renewals.add(lease, reply)
+        if self._renewals.due_at <= self._clock.now():  # else a heartbeat or a tick brings the turn
+            self._driver.wake()
 
     def lease_left(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
         """``reply`` gets the ms that ``lease`` has left by the leader's clock. Errors as ``keep_alive``."""

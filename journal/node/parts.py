@@ -22,6 +22,7 @@ from journal.node.leases import LeaseKeeper
 from journal.node.members import Members
 from journal.node.on_trio import TrioDriver
 from journal.node.recovery import recover
+from journal.node.renewals import Renewals
 from journal.node.room import Room
 from journal.node.snapshots import SnapshotHost
 from journal.node.standing import Standing
@@ -65,6 +66,7 @@ class Parts:
     floor: FloorKeeper
     members: Members
     forwarder: Forwarder
+    renewals: Renewals
     receiver: Receiver
     """Of the calls that other nodes forward."""
     care: DiskCare
@@ -150,6 +152,7 @@ def build(
         floor=FloorKeeper(space, standing, admission, limits),
         members=Members(env, core, standing, node.command),
         forwarder=Forwarder(env, core, space, standing, run),
+        renewals=Renewals(core, space, clock.now),
         receiver=Receiver(env, core, space, standing),
         care=care,
         snapshots=host,

@@ -92,6 +92,7 @@ class Turns:
         self._history = parts.history
         self._room = parts.room
         self._forwarder, self._receiver, self._serve = parts.forwarder, parts.receiver, serve
+        self._renewals = parts.renewals
         self._inbox = Inbox(parts, self, serve)
         self._hung_up: list[NodeId] = []
         """Peers whose connection has ended."""
@@ -161,6 +162,8 @@ class Turns:
             else:
                 self._tick_due, self._late_turns = False, 0
                 self._tick(now)
+        if now >= self._renewals.due_at:
+            self._renewals.pass_on(self._serve if self._standing.leads else self._forwarder.add)
         if (number := self._reads.next_round()) is not None:
             self._core.read(number, now)
         if self._arrivals.work_done:
@@ -479,3 +482,4 @@ class Turns:
         self._commands.fail(error)
         self._reads.fail(error)
         self._forwarder.fail(error)
+        self._renewals.fail(error)

@@ -26,11 +26,17 @@ INTERVAL_S = 2.0
 """Between two heartbeats of a process that the nodes list."""
 UNLISTED_INTERVAL_S = 30.0
 """Between two comparisons by an agent or balancer whose clock is right and does not jump."""
+COMPARISONS_PER_S = 10
+"""Of all agents together."""
 TIMEOUT_S = 2.0
 TIMEOUT_MAX_S = 16.0
 """The timeout doubles up to this while no node answers. A reading is off by up to half its round trip."""
 FIRST_COMPARISON_S = 1.0
 """How long a process that must also start without the journal waits for ``Clock.compared``."""
+
+
+def unlisted_interval_s(journal: Journal) -> float:
+    return journal.counters.interval_s(UNLISTED_INTERVAL_S, COMPARISONS_PER_S)
 
 
 def _uptime() -> float:
@@ -101,7 +107,7 @@ class Clock:
                 journal, heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing)
             )
             self._log_change()
-            due = trio.current_time() + (INTERVAL_S if is_listed else UNLISTED_INTERVAL_S)
+            due = trio.current_time() + (INTERVAL_S if is_listed else unlisted_interval_s(journal))
             while True:  # nothing signals a jump of the clock
                 await trio.sleep(TICK_S)
                 if trio.current_time() >= due or not self.compared.is_set() or self.problem() != problem:

@@ -20,7 +20,7 @@ from typing import TypeVar
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from journal.client import Journal, connect
+from journal.client import ClientConfig, Journal, connect
 from journal.errors import JournalError
 from journal.http import Door
 from journal.open_files import raise_limit
@@ -119,12 +119,14 @@ class Program:
         self.on_stop()
 
     @asynccontextmanager
-    async def connect(self, cluster: str | None = None) -> AsyncIterator[Journal]:
+    async def connect(
+        self, cluster: str | None = None, config: ClientConfig | None = None
+    ) -> AsyncIterator[Journal]:
         """Connect to the journal, or to the one with the id ``cluster``. Meanwhile its reachability and the
         clock are watched, and the certificate is renewed."""
         cluster = cluster or self.options.journal
         async with (
-            connect(self.options.endpoints, cluster=cluster, **terms(self.access)) as journal,
+            connect(self.options.endpoints, cluster=cluster, config=config, **terms(self.access)) as journal,
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(self.watched.run, journal)

@@ -82,7 +82,9 @@ class Watched:
             if own is not None:
                 from journal.client.keeper import Keeper  # who has no identity need not wait for it
 
-                nursery.start_soon(Keeper(own, lambda: journal.endpoints, self._log).run)
+                nursery.start_soon(
+                    Keeper(own, lambda: journal.endpoints, self._log, counters=journal.counters).run
+                )
 
     async def serve(self, listen: str, door: Door | None = None) -> None:
         """Serve at ``host:port`` until cancelled. Where that cannot be had yet, the process does without.
@@ -149,7 +151,11 @@ class Watched:
         known = self.replica()
         seen = max(known, self._journal.seen if self._journal else 0)
         yield gauge("synod_replica_revision", "The last revision that the process received.", known)
-        yield gauge("synod_replica_lag_revisions", "Revisions by which the process lags.", seen - known)
+        yield gauge(
+            "synod_replica_lag_revisions",
+            "Revisions by which the process lags. An agent hears of other machines' every two minutes.",
+            seen - known,
+        )
         yield gauge_by(
             "synod_loop_silence_seconds",
             "Time since a control loop last completed a pass.",

@@ -73,6 +73,9 @@ LEASE_KEEP_ALIVE = Method(
     True,
     True,
 )
+LEASE_RENEW = Method(
+    JOURNAL, "LeaseRenew", journal_pb2.LeaseKeepAliveRequest, journal_pb2.LeaseKeepAliveReply
+)
 LEASE_REVOKE = Method(JOURNAL, "LeaseRevoke", journal_pb2.LeaseRevokeRequest, journal_pb2.LeaseRevokeReply)
 LEASE_INFO = Method(JOURNAL, "LeaseInfo", journal_pb2.LeaseInfoRequest, journal_pb2.LeaseInfoReply)
 OUTCOME = Method(JOURNAL, "Outcome", journal_pb2.OutcomeRequest, journal_pb2.OutcomeReply)
@@ -114,6 +117,7 @@ ALL = (
     TAIL,
     LEASE_GRANT,
     LEASE_KEEP_ALIVE,
+    LEASE_RENEW,
     LEASE_REVOKE,
     LEASE_INFO,
     OUTCOME,

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from pathlib import Path
 
 from journal.errors import InvalidRequest
@@ -22,6 +23,10 @@ TOKENS = "tokens"
 ISSUED = "issued"
 OPERATOR = "operator"
 """Where the first operator's identity is, within the first node's."""
+
+
+_unpacked = lru_cache(maxsize=8)(Authority.unpack)
+"""Every agent asks for the CAs now and then, and parsing a key is slow."""
 
 
 class Keyring:
@@ -38,7 +43,7 @@ class Keyring:
         """Return the authorities by their fingerprints, the newest last. There is one at least."""
         folder = self._folder / AUTHORITIES
         try:
-            read = [Authority.unpack(file.read_bytes()) for file in folder.glob("*.pem")]
+            read = [_unpacked(file.read_bytes()) for file in folder.glob("*.pem")]
         except (OSError, ValueError) as error:
             raise CredentialsUnusable(f"{folder} cannot be read: {error}") from None
         if not read:

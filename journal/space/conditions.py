@@ -224,6 +224,14 @@ class Conditions:
                 return Rejected(Reason.RANGE, f"ranges[{index}]", changed, self._modified(changed))
         return None
 
+    def is_unchanged(self, at: int, start: bytes, end: bytes) -> bool:
+        """Say whether one step shows that a range has not changed after ``at``."""
+        try:
+            next(self._recent.changed_after(at, start, end, self._modified))
+        except StopIteration as over:
+            return over.value is None
+        return False
+
 
 def bad_at(at: int, compacted: int, revision: int) -> Rejected:
     if at < compacted:

@@ -515,6 +515,12 @@ class Space:
         self.versions.trim()
         return self.conditions.doomed(offer, self.compacted, self.revision)
 
+    def is_unchanged(self, ranges: Sequence[tuple[bytes, bytes]], after: int) -> bool:
+        """Say whether it is quickly certain that no key in ``ranges`` has changed after a revision."""
+        if self._is_broken or not max(self._recent.floor, self.compacted) <= after <= self.revision:
+            return False
+        return all(self.conditions.is_unchanged(after, start, end) for start, end in ranges)
+
     # -- reads ----------------------------------------------------------------------
 
     @property

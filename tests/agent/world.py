@@ -19,7 +19,7 @@ from agent.task_hooks import HookRunner
 from cluster.feed import ClusterFeed, follow
 from cluster.records import ContainerDefinition, ContainerInstance, TaskDefinition, attributes, resources
 from cluster.state import ClusterState, InstanceView, TaskView
-from journal.client import Journal, connect
+from journal.client import ClientConfig, Journal, connect
 from journal.connection_local import LocalConnector
 from journal.node.turns import IDLE_TICK_S
 from journal.program.logs import get_logger
@@ -70,11 +70,11 @@ class World:
         self.feed: ClusterFeed
 
     @asynccontextmanager
-    async def client(self) -> AsyncIterator[Journal]:
+    async def client(self, config: ClientConfig | None = None) -> AsyncIterator[Journal]:
         self.clients += 1
         connector = LocalConnector(ByEndpoint(self.nodes), "test")
         rng = random.Random(self.clients)
-        async with connect(self.nodes.endpoints, connector=connector, rng=rng) as journal:
+        async with connect(self.nodes.endpoints, connector=connector, rng=rng, config=config) as journal:
             yield journal
 
     async def start_agent(
@@ -97,7 +97,7 @@ class World:
 
         async def run() -> None:
             try:
-                async with self.client() as journal:
+                async with self.client(ClientConfig(is_quiet=True)) as journal:
                     agent = make(
                         journal,
                         folder,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from cluster.controller import Context
 from journal.offers import Offer, Rejected
 from schedulers.losses import Losses
@@ -89,3 +91,16 @@ def test_the_grace_period_begins_only_when_some_agent_is_connected() -> None:
     here.connect("a")
     losses.look(here.truth, [CLUSTER], 59.0)
     assert [losses.lost(here.truth, CLUSTER, "b", now) for now in (118.0, 119.0)] == [False, True]
+
+
+@pytest.mark.parametrize(("returns", "lost_at"), [(0, 60), (4, 60), (5, 110), (10, 160), (39, 360)])
+def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(returns, lost_at) -> None:
+    here, losses, names = world(), Losses(60.0), [f"i{number}" for number in range(40)]
+    for name in names:
+        here.add_instance(name)
+        here.disconnect(name)
+    for step in range(50):
+        if 0 < step <= returns:
+            here.connect(names[step])
+        losses.look(here.truth, [CLUSTER], 10.0 * step)
+        assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)

@@ -128,12 +128,14 @@ class Requests(ABC):
         *,
         keys: Sequence[bytes] = (),
         progress_interval_s: float = 1.0,
+        is_quiet: bool = False,
     ) -> AbstractAsyncContextManager[AsyncIterator[TailMessage]]:
         request = pb.TailRequest(
             after=after,
             prefixes=prefixes,
             keys=keys,
             packed=True,
+            quiet=is_quiet,
             knows_heartbeats=True,
             progress_ms=max(1, int(progress_interval_s * 1000)),
         )
@@ -151,6 +153,11 @@ class Requests(ABC):
         reply: pb.LeaseKeepAliveReply = await self._call_stream(methods.LEASE_KEEP_ALIVE, request)
         if reply.HasField("error"):
             raise unpack_error(reply.error)
+        return reply.ttl_ms
+
+    async def lease_renew(self, lease: int) -> int:
+        request = pb.LeaseKeepAliveRequest(lease=lease)
+        reply: pb.LeaseKeepAliveReply = await self._call(methods.LEASE_RENEW, request)
         return reply.ttl_ms
 
     # -- secrets --------------------------------------------------------------------------

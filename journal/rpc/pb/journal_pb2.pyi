@@ -431,7 +431,7 @@ class ScanReply(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., next: _Optional[bytes] = ..., columns: _Optional[bytes] = ..., history: _Optional[str] = ...) -> None: ...
 
 class TailRequest(_message.Message):
-    __slots__ = ("after", "prefixes", "snapshot", "consistency", "at_least", "progress_ms", "packed", "keys", "history", "knows_heartbeats", "in_parts")
+    __slots__ = ("after", "prefixes", "snapshot", "consistency", "at_least", "progress_ms", "packed", "keys", "history", "knows_heartbeats", "in_parts", "quiet")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     PREFIXES_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
@@ -443,6 +443,7 @@ class TailRequest(_message.Message):
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     KNOWS_HEARTBEATS_FIELD_NUMBER: _ClassVar[int]
     IN_PARTS_FIELD_NUMBER: _ClassVar[int]
+    QUIET_FIELD_NUMBER: _ClassVar[int]
     after: int
     prefixes: _containers.RepeatedScalarFieldContainer[bytes]
     snapshot: SnapshotMode
@@ -454,7 +455,8 @@ class TailRequest(_message.Message):
     history: str
     knows_heartbeats: bool
     in_parts: bool
-    def __init__(self, after: _Optional[int] = ..., prefixes: _Optional[_Iterable[bytes]] = ..., snapshot: _Optional[_Union[SnapshotMode, str]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., progress_ms: _Optional[int] = ..., packed: _Optional[bool] = ..., keys: _Optional[_Iterable[bytes]] = ..., history: _Optional[str] = ..., knows_heartbeats: _Optional[bool] = ..., in_parts: _Optional[bool] = ...) -> None: ...
+    quiet: bool
+    def __init__(self, after: _Optional[int] = ..., prefixes: _Optional[_Iterable[bytes]] = ..., snapshot: _Optional[_Union[SnapshotMode, str]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., progress_ms: _Optional[int] = ..., packed: _Optional[bool] = ..., keys: _Optional[_Iterable[bytes]] = ..., history: _Optional[str] = ..., knows_heartbeats: _Optional[bool] = ..., in_parts: _Optional[bool] = ..., quiet: _Optional[bool] = ...) -> None: ...
 
 class TailMessage(_message.Message):
     __slots__ = ("first", "last", "commits", "packed", "current", "snapshot", "history", "part")

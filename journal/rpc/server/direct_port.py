@@ -25,6 +25,7 @@ from journal.rpc.http2.conversation import DirectConversation, Replies
 from journal.rpc.http2.packing import ENCODINGS, PLAIN, Unpacker
 from journal.rpc.http2.server import LAST_WORDS_S, Connection
 from journal.rpc.methods import Method
+from journal.rpc.pb.journal_pb2 import LeaseKeepAliveReply
 from journal.rpc.server.connections import LIMIT, Connections
 from journal.rpc.server.dialect import Bridged, Http1
 from journal.rpc.server.door import Door, Entering
@@ -33,6 +34,7 @@ from journal.rpc.server.generic import HEALTH_CHECK
 from journal.rpc.server.peers import Peers
 from journal.rpc.server.strangers import Strangers
 from journal.rpc.server.submissions import Answer, Submissions
+from journal.security.identity import Role
 from journal.security.policy import Caller
 
 RETRY_AFTER_MS = 50
@@ -66,10 +68,20 @@ class _Route(NamedTuple):
     is_of_peers: bool = False
     is_for_operators: bool = False
     """It is short, and served also on a connection past the limit."""
+    has_priority: bool = False
+    """It is served up to twice the limit of calls."""
 
 
 def _refused(status: int, text: str, *trailers: tuple[str, str]) -> _Route:
     return _Route(begin=lambda call: call.fail(status, text, trailers))
+
+
+def _has_priority(call: Call) -> bool:
+    """Whatever else clients ask for, they keep their leases, and nodes reach each other."""
+    who = call.caller.identity
+    return bool(
+        call.route.has_priority or (call.route.is_of_peers and (who is None or who.role is Role.NODE))
+    )
 
 
 class Listener:
@@ -96,6 +108,7 @@ class Listener:
         self._submissions = submissions
         self._routes = {
             methods.SUBMIT_ONCE.path: _Route(self._submit),
+            methods.LEASE_RENEW.path: _Route(self._renew, has_priority=True),
             HEALTH_CHECK.path: _Route(self._check_health, is_for_operators=True),
         }
         for method, handler in handlers.items():
@@ -117,6 +130,7 @@ class Listener:
         self._counted = Connections(edge.limits.connections_max)
         self._servers: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
+        self._plain: set[Connection] = set()  # those of them that are served without TLS
         edge.unsent_bytes = self._unsent_bytes
         self._calls: set[Call] = set()  # that the node works on, also where nobody waits any more
         self._waiting = 0  # calls that somebody waits for
@@ -205,7 +219,7 @@ class Listener:
     @property
     def plain_callers(self) -> int:
         """How many connections there are that are plain, and heard."""
-        by_http2 = sum(not (each.caller.is_secret or each in self._strangers) for each in self._connections)
+        by_http2 = len(self._plain)
         if self._http1 is None:
             return by_http2
         callers = [each.caller for each in self._http1.connections]
@@ -241,11 +255,14 @@ class Listener:
                 return True
         if not self._counted.opened(connection):
             self._edge.counters.limits_hit[LIMIT] += 1
+        if not connection.caller.is_secret:
+            self._plain.add(connection)
         self._connections.add(connection)
         return True
 
     def closed(self, connection: Connection) -> None:
         self._connections.discard(connection)
+        self._plain.discard(connection)
         self._strangers.closed(connection)
         self._counted.closed(connection)
 
@@ -266,7 +283,9 @@ class Listener:
             self._fail(call, (WrongCluster if call.route.is_of_peers else PermissionDenied)(refusal))
         elif self._counted.overflow and not self._has_place(call):
             self._fail(call, Overloaded(LIMIT, self._counted.clients_max, CONNECT_AFTER_MS))
-        elif self._waiting > most or len(self._calls) >= most:
+        elif (self._waiting > most or len(self._calls) >= most) and not (
+            _has_priority(call) and self._waiting <= 2 * most
+        ):
             self._fail(call, Overloaded("direct_calls_max", most, RETRY_AFTER_MS))
         elif begin is not None:
             begin(call)
@@ -399,6 +418,22 @@ class Listener:
                     call.reply(self._submissions.result(answer).SerializeToString())
             except Exception:
                 self._bug(call)
+
+    def _renew(self, call: Call, message: bytes) -> None:
+        lease = self._request(methods.LEASE_RENEW, call, message).lease
+
+        def answer(result: int | JournalError) -> None:
+            if call.is_over:
+                return
+            if isinstance(result, JournalError):
+                self._fail(call, result)
+            else:
+                call.reply(LeaseKeepAliveReply(lease=lease, ttl_ms=result).SerializeToString())
+
+        def reply(result: int | JournalError) -> None:
+            self._edge.loop.call_soon(answer, result)  # after the node's turn
+
+        self._edge.node.renew(lease, reply)
 
     def _request(self, method: Method, call: Call, message: bytes) -> Any:
         """Return a request that may be served. Raises ``InvalidRequest``, ``PermissionDenied``."""

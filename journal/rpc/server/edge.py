@@ -96,7 +96,7 @@ class EdgeLimits:
     direct_connections_max: int = CONNECTIONS_MAX
     """Connections to the main port and the direct port together. A further one replaces an idle one; if all
     are busy its calls are refused. Peers and operators have places of their own."""
-    direct_calls_max: int = 16_384
+    direct_calls_max: int = 49_152
     """Open calls on all those connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
     """Partly received requests on all those connections."""

@@ -92,7 +92,7 @@ class Guard:
                 yield policy.may_read(caller, start, end)
         elif method is methods.READ_SNAPSHOT:
             yield policy.may_read(caller, *EVERYTHING)
-        elif method is methods.LEASE_KEEP_ALIVE:
+        elif method in (methods.LEASE_KEEP_ALIVE, methods.LEASE_RENEW):
             yield policy.may_hold(caller, request.lease)
         elif method is methods.LEASE_INFO:  # whoever reads everything sees the keys of a lease anyhow
             yield policy.may_hold(caller, request.lease) and policy.may_read(caller, *EVERYTHING)

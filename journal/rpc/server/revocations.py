@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 
 from journal.errors import JournalError, Unavailable
+from journal.offers import prefix_range
 from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
@@ -30,6 +31,7 @@ class Revocations:
         self._disconnect = disconnect
         self._due: asyncio.TimerHandle | None = None
         self._not_before = 0.0
+        self._looked_at = edge.node.space.revision
         edge.node.tails.mentions[REVOKED] = self._noted
         transport.exclude(self.concern)
 
@@ -52,6 +54,10 @@ class Revocations:
 
     def _end(self) -> None:
         self._due, self._not_before = None, self._edge.loop.time() + PAUSE_S
+        space = self._edge.node.space
+        since, self._looked_at = self._looked_at, space.revision
+        if space.is_unchanged([prefix_range(REVOKED)], since):  # each renewal has a condition on such a key
+            return
         self._transport.exclude(self.concern)
         # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
         self._disconnect(self.concern, Unavailable("the certificate of this connection was revoked"))

@@ -7,7 +7,7 @@ import os
 import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
+from dataclasses import fields
 from itertools import accumulate
 
 from journal.errors import (
@@ -42,6 +42,7 @@ from journal.rpc.server.duplex import Duplex
 from journal.rpc.server.edge import Conversation, Edge, Writer
 from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
+from journal.status import PeerStatus
 from journal.types import NodeId, Revision, Slot
 
 _SCAN_STEP_KEYS = 1_000
@@ -50,6 +51,7 @@ _TURNS_BETWEEN_PARTS = 5
 """How often it does between two parts of a scan: as often as an offer needs on its way through a node. So one
 that comes during a scan waits for one part, not for all of them."""
 
+_OF_PEERS = [field.name for field in fields(PeerStatus)]
 _RANDOM = random.SystemRandom()
 
 
@@ -278,7 +280,9 @@ class Service:
             members=[pb.MemberStatus(**member._asdict()) for member in status.members],
             health=status.health,
             pid=os.getpid(),
-            peers=[pb.PeerStatus(**asdict(peer)) for peer in status.peers],
+            peers=[
+                pb.PeerStatus(**{name: getattr(peer, name) for name in _OF_PEERS}) for peer in status.peers
+            ],
             disk_free_bytes=status.disk_free_bytes,
             direct_port=self._edge.direct_port,
             http_port=status.http_port,

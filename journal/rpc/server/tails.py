@@ -98,7 +98,10 @@ class Tails:
         progress_s = max(PROGRESS_MS_MIN, request.progress_ms or edge.limits.progress_ms) / 1000
         bell = _Bell(edge.loop, after)
         watch = node.tails.watch(wanted, bell.ring, after)
-        self._round.join(bell)
+        if request.quiet and wanted and node.space.is_unchanged(wanted.ranges(), after):
+            watch.take()  # thousands resume together, minutes behind: they cannot each read what they missed
+            watch.delivered()
+        self._round.join(bell, is_quiet=request.quiet)
         try:
             await self._follow(request, watch, bell, progress_s, writer)
         finally:
@@ -345,24 +348,26 @@ class _Round:
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
         self._bells: OrderedDict[_Bell, None] = OrderedDict()  # whose reader was told last is last
+        self._quiet: dict[_Bell, None] = {}  # the round passes them by
         self._has_begun = False
 
-    def join(self, bell: _Bell) -> None:
-        self._bells[bell] = None
+    def join(self, bell: _Bell, *, is_quiet: bool) -> None:
+        (self._quiet if is_quiet else self._bells)[bell] = None
         if not self._has_begun:
             self._has_begun = True
             self._rest()
 
     def leave(self, bell: _Bell) -> None:
-        del self._bells[bell]
+        del (self._quiet if bell in self._quiet else self._bells)[bell]
 
     def told(self, bell: _Bell, last: Revision) -> None:
         """The reader is told now that it has everything up to ``last``."""
         bell.tell(last)
-        self._bells.move_to_end(bell)
+        if bell in self._bells:
+            self._bells.move_to_end(bell)
 
     def ring_all(self) -> None:
-        for bell in list(self._bells):
+        for bell in [*self._bells, *self._quiet]:
             bell.ring()
 
     def patience_s(self, progress_s: float) -> float:
@@ -379,6 +384,9 @@ class _Round:
 
     def _go(self) -> None:
         revision = self._edge.node.tails.revision
+        if not self._bells:
+            self._rest()
+            return
         for _ in range(min(len(self._bells), max(1, int(TOLD_PER_S * UNTOLD_S)))):
             bell = next(iter(self._bells))
             if bell.told >= revision:  # and so do those behind it, or they have something to send

@@ -10,10 +10,8 @@ import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -23,9 +21,9 @@ import psutil
 import trio
 
 from agent.net.network import run
+from scripts.bench.enclosure import enter, measure_inside
 from scripts.bench.swarm.sides import MACHINE, SIDES, Engine, Side
 from scripts.bench.swarm.watch import STEP_S_MAX, Answers
-from synod.chaos.network import enclosed
 from tests.dockerd import Dockerd
 
 KILLS = 3
@@ -108,13 +106,10 @@ def idle(side: Side, seconds: float) -> dict[str, float]:
 
 def inside(name: str, folder: Path, tasks: int, idle_s: float) -> dict[str, float]:
     """Measure one side. The engine and its containers end with the namespace."""
-    if len(run("ip", "-o", "link").splitlines()) != 1 or os.getppid() != 1:
-        raise RuntimeError("--inside is for the namespaces that the benchmark makes")
-    run("mount", "-t", "tmpfs", "none", "/run")  # the machine's own engine and containerd are out of reach
+    enter()
     run("mount", "-t", "sysfs", "none", str(_made(folder / "sys")))
     for path in ("class/net", "devices/virtual/net"):  # the engine configures its links there
         run("mount", "--bind", str(folder / "sys" / path), f"/sys/{path}")
-    run("ip", "link", "set", "lo", "up")
     run("ip", "link", "add", "lan", "up", "type", "bridge")
     run("ip", "addr", "add", f"{MACHINE}/24", "dev", "lan")
     dockerd = Dockerd(_made(folder / "docker"))
@@ -133,17 +128,7 @@ def _made(folder: Path) -> Path:
 
 
 def measure(name: str, tasks: int, idle_s: float) -> dict[str, float]:
-    folder = Path(tempfile.mkdtemp(prefix="synod-bench-", dir="/tmp"))  # short: it holds sockets
-    own = [sys.executable, "-m", "scripts.bench.swarm", f"--only={name}", f"--inside={folder}"]
-    reaped = ["sh", "-c", '"$@"; exit $?', "-", *own, f"--tasks={tasks}", f"--idle={idle_s}"]
-    try:
-        return dict(json.loads(subprocess.run(enclosed(reaped), stdout=subprocess.PIPE, check=True).stdout))
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-        groups = [each for at in ("", "*/") for each in Path("/sys/fs/cgroup").glob(f"{at}{folder.name}/**/")]
-        for group in sorted(groups, reverse=True):
-            with suppress(OSError):
-                group.rmdir()
+    return measure_inside("scripts.bench.swarm", f"--only={name}", f"--tasks={tasks}", f"--idle={idle_s}")
 
 
 def main() -> int:

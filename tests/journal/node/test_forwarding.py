@@ -1,6 +1,5 @@
 """Calls at nodes that do not lead: whole nodes on virtual time."""
 
-from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import msgpack
@@ -24,66 +23,14 @@ from journal.node import forwarding, leader_calls
 from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put, Rejected, pack_batch, pack_offer
 from journal.paxos.changes import AddLearner, Remove
 from journal.paxos.messages import Accept, Envelope, Forward, Forwarded, Heartbeat, Learned
-from journal.rpc.peers.codec import pack_message, unpack_message
 from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from tests.journal.node.cluster import put, running, submit
 from tests.journal.node.test_snapshots import SMALL, compact, load
+from tests.support.journal.forwarding import World, forwarded
 
 AGENT = Caller(identity("test", "agent", "a1"), "10.0.0.9:5", True, 1 << 100)
-
-
-class World:
-    """``change`` turns each envelope into those that are delivered. All pass through their wire form."""
-
-    def __init__(self, cluster, leader):
-        self.cluster, self.leader, self.sent = cluster, leader, []
-        self.follower, self.other = (node for node in cluster.nodes.values() if node is not leader)
-        self.change, self.post = lambda envelope: [envelope], cluster.network.post
-        cluster.network.post = self._post
-
-    def _post(self, envelopes):
-        envelopes = [unpack_message(pack_message(message), sender, to) for sender, to, message in envelopes]
-        self.sent += [envelope for envelope in envelopes if isinstance(envelope.message, Forward)]
-        self.post([each for envelope in envelopes for each in self.change(envelope)])
-
-    def lose(self, *kinds, to=None):
-        def change(envelope):
-            is_lost = isinstance(envelope.message, kinds) and (to is None or envelope.to == to.config.node)
-            return [] if is_lost else [envelope]
-
-        self.change = change
-
-    def begin(self, *offers, client=b"", first=1, caller=None, node=None, compare=False):
-        data = pack_batch(
-            client, 0, 0, [pack_offer(first + index, each) for index, each in enumerate(offers)]
-        )
-        results = []
-        (node or self.follower).submit(data, results.append, caller, forward=True, compare=compare)
-        return results
-
-    async def result(self, results):
-        await self.cluster.until(lambda: results)
-        [result] = results
-        return result
-
-    async def offer(self, *offers, **options):
-        return await self.result(self.begin(*offers, **options))
-
-    async def call(self, method, *arguments, **more):
-        results = []
-        method(*arguments, results.append, forward=True, **more)
-        return await self.result(results)
-
-
-@asynccontextmanager
-async def forwarded():
-    async with running(3) as cluster:
-        leader = await cluster.leader()
-        await trio.sleep(1)
-        yield World(cluster, leader)
-        assert not any(len(node.parts.forwarder) for node in cluster.nodes.values())
 
 
 async def test_a_follower_takes_offers_and_has_folded_them_when_it_answers(autojump_clock):

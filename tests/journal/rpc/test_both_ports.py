@@ -36,6 +36,7 @@ REQUESTS: dict[Method, Any] = {
     methods.LEASE_GRANT: pb.LeaseGrantRequest(ttl_ms=1),
     methods.LEASE_KEEP_ALIVE: pb.LeaseKeepAliveRequest(lease=7),
     methods.LEASE_REVOKE: pb.LeaseRevokeRequest(lease=7),
+    methods.LEASE_RENEW: pb.LeaseKeepAliveRequest(lease=7),
     methods.LEASE_INFO: pb.LeaseInfoRequest(lease=7),
     methods.OUTCOME: pb.OutcomeRequest(client=b"c", sequence=1),
     methods.STATUS: pb.StatusRequest(),

@@ -174,6 +174,7 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
         methods.LEASE_GRANT: pb.LeaseGrantRequest(ttl_ms=60_000),
         methods.LEASE_KEEP_ALIVE: pb.LeaseKeepAliveRequest(lease=lease),
         methods.LEASE_REVOKE: pb.LeaseRevokeRequest(lease=lease),
+        methods.LEASE_RENEW: pb.LeaseKeepAliveRequest(lease=lease),
         methods.LEASE_INFO: pb.LeaseInfoRequest(lease=lease),
         methods.OUTCOME: pb.OutcomeRequest(client=own, sequence=1),
         methods.STATUS: pb.StatusRequest(),
@@ -221,6 +222,7 @@ BEYOND: list[tuple[Method, Message]] = [
     (methods.OUTCOME, pb.OutcomeRequest(client=OTHERS.new_client(Random(1)), sequence=1)),
     (methods.LEASE_INFO, pb.LeaseInfoRequest(lease=OTHERS.new_lease(Random(1)))),
     (methods.OPEN, vault_pb2.OpenRequest(name=b"secret/value/x/y", reason=b"cluster/prod/task/a2/t")),
+    (methods.LEASE_RENEW, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
     (methods.LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(lease=OTHERS.new_lease(Random(1)))),
 ]
 """What agent/a1 may not ask for."""

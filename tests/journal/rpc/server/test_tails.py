@@ -21,6 +21,7 @@ from journal.rpc.client.connection import TAIL_MESSAGES_AHEAD_MAX
 from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import tails
+from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from tests.journal.rpc.harness import Served, batch, guest, served, way
 from tests.support.waiting import eventually
@@ -458,3 +459,35 @@ async def test_a_tail_does_not_begin_on_a_closed_server() -> None:
         with pytest.raises(grpc.aio.AioRpcError) as ended:
             await bridge.host().run(read_all)
         assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
+
+
+@guest
+async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_own(monkeypatch) -> None:
+    async with served() as here:
+        for key in (b"own/1", b"other", b"other"):
+            await here.put(key)
+        read, original = [], here.node.tails.read
+        monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
+        quiet = {"progress_interval_s": 600, "is_quiet": True}
+        async with here.connection.tail(1, [b"own/"], **quiet) as tail:
+            assert await read_to(tail, 3, after=1) == [] and not read
+            async with here.connection.tail(3, [b"own/"], progress_interval_s=600) as usual:
+                await anext(usual)
+                await here.put(b"other")
+                await read_to(usual, 4, after=3)
+            await here.offer(Delete(b"own/1"))
+            assert (await anext(tail))[:2] == (4, 5)
+        async with here.connection.tail(4, [b"a", b"own/"], **quiet) as tail:
+            assert [commit.revision for commit in await read_to(tail, 5, after=4)] == [5]
+
+
+@guest
+async def test_a_lease_is_renewed_while_tails_take_all_calls() -> None:
+    async with served(edge=EdgeLimits(direct_calls_max=2)) as here:
+        await here.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(lease=7, ttl_ms=60_000))
+        async with here.connection.tail(ZERO, []) as tail, here.connection.tail(ZERO, []) as second:
+            await anext(tail)
+            await anext(second)
+            with pytest.raises(Overloaded, match="direct_calls_max"):
+                await here.connection.outcome(b"me", 1)
+            assert await here.connection.lease_renew(7) == 60_000

@@ -1,0 +1,113 @@
+"""Gathers the lease renewals of many clients, so that the leader handles a few calls a second. PURE.
+
+A renewal is answered only after the leader has confirmed it, like any keep-alive, so gathering costs its
+client some of the term and no safety. The answer also vouches for this node: it is in touch with a leader,
+and its fold is not stuck. That is why a quiet client (``ClientConfig.is_quiet``) needs no other sign of life.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from journal.errors import JournalError, LeaseNotFound, NotLeader, Overloaded, Unavailable
+from journal.node.forwarding import Serve
+from journal.node.leader_calls import EXPIRING, NOT_FOUND, Call, Kind
+from journal.paxos.config import Role
+from journal.paxos.core import Paxos
+from journal.space import Space
+from journal.types import Slot
+
+GATHER_S = 0.5
+GATHERED_TTL_MS_MIN = 9_000
+"""A shorter lease has no time to spare."""
+ELECTION_S = 2.0
+"""How long a renewal waits for a leader. Refused at once, all clients would change nodes in each election."""
+RETRY_S = 0.1
+STUCK_S = 5.0
+BATCH_MAX, WAITING_MAX = 2_000, 65_536
+
+Reply = Callable[[int | JournalError], None]
+
+
+class _Renewal(NamedTuple):
+    lease: int
+    reply: Reply
+    taken_at: float
+
+
+class Renewals:
+    """Of one node. Every reply is called exactly once."""
+
+    def __init__(self, core: Paxos, space: Space, now: Callable[[], float]) -> None:
+        self.due_at = inf
+        """When ``pass_on`` has work."""
+        self._core, self._space, self._now = core, space, now
+        self._gathered: list[_Renewal] = []
+        self._unanswered = 0
+        self._behind: tuple[Slot, float] | None = None
+        """Where the fold stood, and since when, while more was chosen."""
+
+    def add(self, lease: int, reply: Reply) -> None:
+        """Raises ``Overloaded``, or ``Unavailable`` if this node's tails would miss commits."""
+        now = self._now()
+        if self._unanswered >= WAITING_MAX:
+            raise Overloaded("renewals_max", WAITING_MAX, 1_000)
+        if self._is_stuck(now):
+            raise Unavailable(f"this node has been stuck at slot {self._space.applied} for {STUCK_S:g} s")
+        term = self._space.leases.get(lease)
+        may_wait = term is not None and term.ttl_ms >= GATHERED_TTL_MS_MIN
+        self.due_at = min(self.due_at, now + GATHER_S if may_wait else now)
+        self._gathered.append(_Renewal(lease, reply, now))
+        self._unanswered += 1
+
+    def _is_stuck(self, now: float) -> bool:
+        core, applied = self._core, self._space.applied
+        if core.role is Role.LEADER or applied >= core.known_chosen:
+            self._behind = None
+        elif self._behind is None or self._behind[0] != applied:
+            self._behind = applied, now
+        return self._behind is not None and now - self._behind[1] >= STUCK_S
+
+    def pass_on(self, at_leader: Serve) -> None:
+        gathered, self._gathered, self.due_at = self._gathered, [], inf
+        for start in range(0, len(gathered), BATCH_MAX):
+            batch = gathered[start : start + BATCH_MAX]
+            leases = [renewal.lease for renewal in batch]
+            try:
+                at_leader(Call(Kind.KEEP_ALIVES, leases, partial(self._answer, batch)))
+            except JournalError as error:
+                self._answer(batch, error)
+
+    def _answer(self, batch: list[_Renewal], result: list[int] | JournalError) -> None:
+        if isinstance(result, list) and len(result) != len(batch):
+            result = Unavailable(f"the leader answered {len(batch)} renewals with {len(result)} results")
+        if isinstance(result, list):
+            for renewal, ttl_ms in zip(batch, result, strict=True):
+                self._finish(renewal, _outcome(renewal.lease, ttl_ms))
+            return
+        now, is_election = self._now(), isinstance(result, NotLeader) and result.endpoint is None
+        for renewal in batch:
+            if is_election and now < renewal.taken_at + ELECTION_S:
+                self._gathered.append(renewal)
+                self.due_at = min(self.due_at, now + RETRY_S)
+            else:
+                self._finish(renewal, result)
+
+    def fail(self, error: JournalError) -> None:
+        """Answer all that were not passed on, because this node stops."""
+        gathered, self._gathered, self.due_at = self._gathered, [], inf
+        for renewal in gathered:
+            self._finish(renewal, error)
+
+    def _finish(self, renewal: _Renewal, result: int | JournalError) -> None:
+        self._unanswered -= 1
+        renewal.reply(result)
+
+
+def _outcome(lease: int, ttl_ms: int) -> int | JournalError:
+    if ttl_ms == NOT_FOUND:
+        return LeaseNotFound(lease)
+    return Unavailable(f"lease {lease} is expiring") if ttl_ms == EXPIRING else ttl_ms

@@ -1,0 +1,139 @@
+"""Quiet clients on three whole nodes, on virtual time."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from random import Random
+
+import pytest
+import trio
+
+from journal.client import ClientConfig, connect
+from journal.connection_local import LocalConnection, LocalConnector
+from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
+from journal.node import renewals
+from journal.offers import LeaseGrant, Offer
+from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
+from journal.status import LinkStatus
+from tests.journal.node.cluster import ByEndpoint, put, submit
+from tests.support.journal.forwarding import forwarded
+
+
+@asynccontextmanager
+async def fleet(count, *, at=None):
+    """Yield the nodes, and for each client its lease and a replica. ``at`` picks the node that all know."""
+    async with forwarded() as world, AsyncExitStack() as stack:
+        nodes, clients = world.cluster.nodes, []
+        for node in nodes.values():
+            node._report._links = lambda: dict.fromkeys(nodes, LinkStatus(True, 0.0, 0.0))
+        for seed in range(count):
+            endpoints = [getattr(world, at).config.endpoint] if at else world.cluster.endpoints
+            connector, config = LocalConnector(ByEndpoint(world.cluster), "test"), ClientConfig(is_quiet=True)
+            opening = connect(endpoints, connector=connector, config=config, rng=Random(seed))
+            journal = await stack.enter_async_context(opening)
+            lease = await stack.enter_async_context(journal.lease(10, revoke=False))
+            clients.append((lease, await stack.enter_async_context(journal.replica(b"a"))))
+        await trio.sleep(5)
+        yield world, clients
+        await stack.aclose()
+        await world.cluster.until(lambda: not any(len(node.parts.forwarder) for node in nodes.values()))
+
+
+def all_have(clients, key):
+    return all(replica.get(key) and lease.sure for lease, replica in clients)
+
+
+async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autojump_clock):
+    async with fleet(40) as (world, clients):
+        sent = []
+        world.change = lambda envelope: sent.append(type(envelope.message)) or [envelope]
+        await trio.sleep(20)
+        assert 0 < sent.count(Forward) <= 2 * 20 / renewals.GATHER_S and ReadIndex not in sent
+        assert world.leader.tails.open == 0 and min(world.follower.tails.open, world.other.tails.open) > 10
+        await submit(world.leader, put("a"))
+        await world.cluster.until(lambda: all_have(clients, b"a"), 1)
+
+
+async def test_a_failover_moves_no_client_and_costs_no_lease(autojump_clock):
+    async with fleet(10) as (world, clients):
+        before = world.follower.tails.open, world.other.tails.open
+        await world.cluster.kill(world.leader.config.node)
+        await trio.sleep(30)
+        assert (world.follower.tails.open, world.other.tails.open) == before
+        assert all(lease.sure for lease, _ in clients)
+
+
+@pytest.mark.parametrize("fault", ["killed", "cut off", "stuck", "unheard"])
+async def test_leases_and_tails_leave_a_bad_follower(autojump_clock, fault):
+    async with fleet(3, at="follower") as (world, clients):
+        number = world.follower.config.node
+        if fault == "killed":
+            await world.cluster.kill(number)
+        elif fault == "cut off":
+            world.cluster.isolate(world.follower)
+        elif fault == "stuck":
+            world.lose(Accept, Learned, to=world.follower)
+        else:
+            world.cluster.network.cut.add((number, world.leader.config.node))
+        await submit(world.leader, put("a"))
+        await world.cluster.until(lambda: all_have(clients, b"a"), 12)
+        await trio.sleep(20)
+        assert all_have(clients, b"a") and not world.follower.tails.open
+
+
+@pytest.mark.parametrize("older", ["leader", "all"])
+async def test_with_nodes_of_an_earlier_release_the_leader_renews_and_a_stuck_home_is_left(
+    autojump_clock, older, monkeypatch
+):
+    async def unknown(_self, _lease):
+        raise WrongCluster("this node has no method LeaseRenew")
+
+    def change(envelope):
+        if isinstance(envelope.message, Heartbeat):
+            return [envelope._replace(message=replace(envelope.message, takes_forwards=False))]
+        is_lost = isinstance(envelope.message, Accept | Learned) and envelope.to == world.follower.config.node
+        return [] if is_lost else [envelope]
+
+    async with fleet(2, at="follower") as (world, clients):
+        if older == "all":
+            monkeypatch.setattr(LocalConnection, "lease_renew", unknown)
+        world.change = change
+        await submit(world.leader, put("a"))
+        await trio.sleep(30)
+        assert all_have(clients, b"a")
+
+
+async def test_each_lease_of_a_batch_has_its_own_answer_and_an_unrenewed_one_expires(autojump_clock):
+    async with forwarded() as world:
+        await world.offer(*(Offer((LeaseGrant(lease, 10_000 + lease),)) for lease in (1, 2, 3)))
+        await trio.sleep(8)
+        results, world.sent = [], []
+        for lease in (1, 9, 2):
+            world.follower.renew(lease, results.append)
+        await trio.sleep(8)
+        assert results[::2] == [10_001, 10_002] and isinstance(results[1], LeaseNotFound)
+        assert len(world.sent) == 1 and set(world.leader.space.leases) == {1, 2}
+
+
+async def test_a_leader_that_no_majority_confirms_promises_no_term(autojump_clock):
+    async with forwarded() as world:
+        await world.offer(Offer((LeaseGrant(1, 2_000),)))
+        world.lose(HeartbeatReply)
+        world.follower.renew(1, (results := []).append)
+        await trio.sleep(0.5)
+        assert not results
+        world.lose()
+        assert await world.result(results) == 2_000
+
+
+async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeypatch):
+    monkeypatch.setattr(renewals, "WAITING_MAX", 1)
+    async with forwarded() as world:
+        await world.offer(Offer((LeaseGrant(1, 60_000),)))
+        world.cluster.isolate(world.follower)
+        world.follower.renew(1, (results := []).append)
+        with pytest.raises(Overloaded, match="renewals_max"):
+            world.follower.renew(1, results.append)
+        assert isinstance(await world.result(results), NotLeader)
+        world.follower.renew(1, (results := []).append)
+        await world.cluster.kill(world.follower.config.node)
+        assert type(await world.result(results)) is Unavailable
