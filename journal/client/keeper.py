@@ -24,7 +24,7 @@ from journal.security.life import RENEWED_AT
 LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
 """So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
-LOOKS_PER_S = 10
+LOOKS_PER_S = 3
 """Of all agents together: each look is a TLS handshake."""
 SOON_S = 2.0
 """Until the first look, by which the journal learns of an identity that was made on a disk; and until the

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 FIRST_LOOK_S = 1.0
 """A client that is closed sooner, such as a command's, never asks."""
-LOOKS_PER_S = 25
+LOOKS_PER_S = 10
 """Of all quiet clients together."""
 FLEET_MAX, FLEET_DECAY = 5_000, 0.9
 

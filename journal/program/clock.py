@@ -26,7 +26,7 @@ INTERVAL_S = 2.0
 """Between two heartbeats of a process that the nodes list."""
 UNLISTED_INTERVAL_S = 30.0
 """Between two comparisons by an agent or balancer whose clock is right and does not jump."""
-COMPARISONS_PER_S = 10
+COMPARISONS_PER_S = 2
 """Of all agents together."""
 TIMEOUT_S = 2.0
 TIMEOUT_MAX_S = 16.0

@@ -67,12 +67,12 @@ class Credentials:
     def expires_at(self) -> float:
         """When the certificate ends, in seconds since 1970."""
         self._refresh()
-        return ssl.cert_time_to_seconds(self._certificate["notAfter"])
+        return self._life.ends_at
 
     @property
     def life(self) -> Life:
         self._refresh()
-        return Life(issued_at(int(self._certificate["serialNumber"], 16)), self.expires_at)
+        return self._life
 
     def server_context(self) -> ssl.SSLContext:
         """Return what a port speaks TLS by: it asks for a certificate, and serves who has none as nobody."""
@@ -125,6 +125,8 @@ class Credentials:
         if found is None:
             raise self._unusable(f"the certificate in {OWN} names no identity")
         self._certificate, self._seen = certificate, seen
+        made_at = issued_at(int(certificate["serialNumber"], 16))
+        self._life = Life(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()
         return found
 
