@@ -56,11 +56,11 @@ class BuildWithStubs(build_py):
         super().run()
         root = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
         for old, new in run_path("journal/moved.py")["NEW_PATHS"].items():
-            package, module = old.split(".")
+            package, *inner, module = old.split(".")
             stubs = Path(root, f"{package}-stubs")
-            stubs.mkdir(parents=True, exist_ok=True)
+            stubs.joinpath(*inner).mkdir(parents=True, exist_ok=True)
             (stubs / "py.typed").write_text("partial\n")
-            (stubs / f"{module}.pyi").write_text(f"from {new} import *\n")
+            stubs.joinpath(*inner, f"{module}.pyi").write_text(f"from {new} import *\n")
 
 
 setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted, "build_py": BuildWithStubs})

@@ -37,7 +37,7 @@ NEW_PATHS = {
     f"{package.partition('.')[0]}.{module}": f"{package}.{module}"
     for package, modules in _MOVED_INTO.items()
     for module in modules.split()
-}
+} | {"synod.admin.volume_rows": "cluster.status.volume_rows"}
 """By old path."""
 
 

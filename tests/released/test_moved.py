@@ -33,6 +33,7 @@ def test_every_released_path_is_a_file_or_in_the_table(
     """So type checkers find it, too. Of ``cluster`` every loose module is kept, public or not."""
     paths = {path for release in (released, second, third) for path in release.promises["doors"]}
     paths |= {path for path, _ in sources(third.source()) if path.rpartition(".")[0] == "cluster"}
+    paths.add("synod.admin.volume_rows")
     files = dict(sources(ROOT)).keys()
     assert paths - files - NEW_PATHS.keys() == set()
     assert files & NEW_PATHS.keys() == set()
@@ -40,7 +41,7 @@ def test_every_released_path_is_a_file_or_in_the_table(
 
 def test_an_old_path_gives_the_module_itself() -> None:
     for old, new in NEW_PATHS.items():
-        package, name = old.split(".")
+        package, name = old.rsplit(".", 1)
         module = getattr(__import__(package, fromlist=[name]), name)
         assert module is import_module(old) is import_module(new)
         assert module.__name__ == module.__spec__.name == new
@@ -56,14 +57,14 @@ def test_patches_and_pickles_go_by_old_paths(monkeypatch: pytest.MonkeyPatch) ->
     assert pickle.loads(b"ccluster.dns_names\nname_problem\n.") is name_problem
 
 
-@pytest.mark.parametrize("package", sorted({old.partition(".")[0] for old in NEW_PATHS}))
+@pytest.mark.parametrize("package", sorted({old.rpartition(".")[0] for old in NEW_PATHS}))
 def test_a_package_alone_finds_its_old_paths_and_loads_none(package: str) -> None:
     old = next(old for old in NEW_PATHS if old.startswith(package))
     loaded = python(
         "-c", f"import importlib.util, sys; assert importlib.util.find_spec({old!r}); print(*sys.modules)"
     )
     ours = {name for name in loaded.split() if name.partition(".")[0] in PACKAGES}
-    assert ours == {package, "journal", "journal.moved"}
+    assert ours == {package, package.partition(".")[0], "journal", "journal.moved"}
 
 
 def test_an_old_path_runs_as_a_program() -> None:
@@ -93,13 +94,15 @@ def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) 
     source, environment = tmp_path / "source", tmp_path / "environment"
     program = ["from typing import assert_type"]
     for old, new in NEW_PATHS.items():
-        package, name = old.split(".")
+        package, name = old.rsplit(".", 1)
         file = source / f"{new.replace('.', '/')}.py"
         file.parent.mkdir(parents=True, exist_ok=True)
         file.with_name("__init__.py").touch()
         file.write_text("class Moved: ...\n")
-        for marker in ("__init__.py", "py.typed"):
-            shutil.copy(ROOT / package / marker, source / package)
+        top, directory = old.partition(".")[0], package.replace(".", "/")
+        (source / directory).mkdir(parents=True, exist_ok=True)
+        for marker in (f"{directory}/__init__.py", f"{top}/__init__.py", f"{top}/py.typed"):
+            shutil.copy(ROOT / marker, source / marker)
         program += [f"import {old}, {new}", f"assert_type({old}.Moved(), {new}.Moved)"]
         program += [f"from {package} import {name}", f"assert_type({name}.Moved(), {new}.Moved)"]
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE", "journal/moved.py"):
