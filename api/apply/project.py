@@ -541,6 +541,8 @@ class _Planning:
             elif ran != before.earlier:
                 before = replace(before, before_pull=ran)
         record = replace(before, members=tuple(members), team=self._team, updated_at=now)
+        if self._wishes.take_over and self._taken:
+            record = replace(record, is_taken_over=True)
         revision = self._record.revision if self._record else 0
         read = {*self._members, *(view.name for view in self._views)}
         unchanged = Offer(

@@ -271,8 +271,7 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
     call = await session.context()
     if any(view.service.load_balancers for view in members):
         # On the way back, Docker Compose needs the ports that a route for a host would keep.
-        inventories = call.state.inventories(cluster).values()
-        goes_back = any(container.project == name for at in inventories for container in at.record.of_compose)
+        goes_back = _goes_back(call.state, cluster, name)
         for view in [await permitted_service(session, cluster, it.name, "DeleteService") for it in members]:
             await close_routes(session, view, hosts_too=goes_back and not call.api.teams.names())
 
@@ -298,6 +297,13 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
     if wait:
         await wait_showing(session, has_stopped, lambda it: progress_lines(it, cluster, removed))
     return {"cluster": cluster, "project": name, "services": removed}
+
+
+def _goes_back(state: ClusterState, cluster: str, name: str) -> bool:
+    """Say whether a project was taken over, and Docker Compose still has its containers."""
+    project = projects_of(state, cluster).get(name)
+    containers = (container for at in state.inventories(cluster).values() for container in at.record.of_compose)
+    return bool(project and project.record.is_taken_over) and any(it.project == name for it in containers)
 
 
 def _visible(session: Session, state: ClusterState, cluster: str, name: str = "") -> list[Project]:

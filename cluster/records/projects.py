@@ -36,6 +36,8 @@ class Project(Record):
     """The release to roll back to."""
     before_pull: tuple[ProjectMember, ...] = ()
     """What ran when an apply last only looked for newer images. If it found one, this is ``earlier``."""
+    is_taken_over: bool = False
+    """Whether ``apply --take-over`` has replaced containers of Docker Compose."""
     team: str = ""
     created_at: float = 0.0
     updated_at: float = 0.0

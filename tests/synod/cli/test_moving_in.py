@@ -121,6 +121,16 @@ def test_a_running_project_is_taken_over_with_its_data_or_left_alone(shop):
     assert again.code and "/own of container books-db-1 cannot be taken over" in again.err, again
 
 
+def test_a_project_that_was_not_taken_over_keeps_its_hosts_beside_a_namesake_of_composes(shop):
+    route = ("expose", "twin-web", "--port", str(free_ports(1)[0]), "--host", "twin.example")
+    assert shop.applied("twin", {"web": {"ports": ["80"]}}).code == 0
+    shop.must(*route)
+    shop.compose_up("twin", "web")
+    shop.must("project", "down")
+    assert "twin.example" in shop.must("lb", "list").out
+    shop.must(*route, "--remove")
+
+
 def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
     with registry() as images:
         images.push(volumes=("/data",))
