@@ -101,6 +101,11 @@ def digest_of(image: Image, found: Mapping[str, Any]) -> str:
     return next((digest for name, _, digest in known if name == short), known[0][2] if known else "")
 
 
+def data_directory(volume: Mapping[str, Any]) -> str:
+    """Return where the engine keeps a volume's data; "" if a driver mounts it."""
+    return str(volume["Mountpoint"]) if volume.get("Driver") == "local" and not volume.get("Options") else ""
+
+
 def image_volumes(found: Mapping[str, Any]) -> list[str]:
     """Return the paths at which the engine gave a container an unnamed volume, for its image's ``VOLUME``."""
     mounts = found.get("Mounts") or ()

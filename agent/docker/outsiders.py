@@ -14,7 +14,7 @@ from agent.decide.model import LocalTask
 from agent.decide.outsiders import shared_with, written_by
 from agent.decide.volumes import Unfit
 from agent.docker import spec
-from agent.docker.answers import UNNAMED_VOLUME, digest_of
+from agent.docker.answers import UNNAMED_VOLUME, data_directory, digest_of
 from agent.docker.api import DockerApi
 from cluster.records.pins import COMPOSE_PROJECT, SHARES_DATA
 from cluster.records.volumes import ComposeContainer
@@ -71,6 +71,8 @@ async def _writers(
     api: DockerApi, written: set[str], directories: Collection[str]
 ) -> list[tuple[dict[str, Any], str]]:
     """Return each with what it writes to. See ``shared_with``."""
+    volumes = [await api.volume(data) or {} for data in sorted(written) if not data.startswith("/")]
+    directories = [*directories, *filter(None, map(data_directory, volumes))]
     if directories or any(data.startswith("/") for data in written):
         listed = await api.containers([])  # the engine cannot filter by a bind's source
     else:

@@ -116,8 +116,6 @@ class BothStores:
             if self._of(name) is self._directories:
                 written.remove(name)  # a namesake at the engine is other data
                 directories |= self._paths(name)
-            elif directory := await self._engine.directory(name):
-                directories.add(directory)
         return await outsiders.writer_of(self._api, written, but, directories)
 
     def _paths(self, name: str) -> set[str]:

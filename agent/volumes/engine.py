@@ -23,6 +23,7 @@ from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.docker import outsiders, pause, spec
 from agent.docker.answers import UNNAMED_VOLUME
+from agent.docker.answers import data_directory
 from agent.docker.api import CALL_S_MAX, DockerApi, DockerError, DockerRefused
 from agent.volumes.archive import TOP
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
@@ -102,16 +103,12 @@ class EngineStore:
     async def directory(self, name: str) -> str:
         """Return where the engine keeps a volume's data; "" if a driver mounts it, or it does not exist."""
         with _as_volume_error():
-            volume = await self._api.volume(name) or {}
-        return (
-            str(volume["Mountpoint"]) if volume.get("Driver") == "local" and not volume.get("Options") else ""
-        )
+            return data_directory(await self._api.volume(name) or {})
 
     async def users(self, name: str) -> list[str]:
-        directory = await self.directory(name)
         with _as_volume_error():
             mounting = await self._api.containers_with_volume(name)
-            writers = await outsiders.writer_names(self._api, {name}, [directory] if directory else [])
+            writers = await outsiders.writer_names(self._api, {name}, ())
         running = (container for container in mounting if container["State"] not in _IDLE)
         return sorted({*writers, *(container["Names"][0].lstrip("/") for container in running)})
 

@@ -152,14 +152,16 @@ def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
         assert shop.docker("inspect", "-f", "{{.Author}}", image) == ""
 
 
-@pytest.mark.parametrize("source", ["shared", "host-path"])
+@pytest.mark.parametrize("source", ["shared", "host-path", "bound"])
 def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_path):
-    data = source if source == "shared" else str(tmp_path / "data")
+    data = mounted = str(tmp_path / "data") if source == "host-path" else source
+    if source == "bound":
+        mounted = shop.docker("volume", "inspect", "-f", "{{.Mountpoint}}", shop.docker("volume", "create", data))
     shop.docker(
-        "run", "-d", "--name", source, "--restart", "always", "-v", f"{data}:/d", IMAGE, "sh", "-c", STAYS
+        "run", "-d", "--name", source, "--restart", "always", "-v", f"{mounted}:/d", IMAGE, "sh", "-c", STAYS
     )
     shop.docker("stop", source)  # it would start again with its engine
-    top = {"volumes": {"shared": {"name": "shared"}}}
+    top = {"volumes": {source: {"name": source}}}
     assert shop.applied(source, {"app": {"volumes": [f"{data}:/d"]}}, **top).code == 0
     until(lambda: f"waits for container {source}" in shop.synod("service", "show", f"{source}-app").out)
     shop.docker("update", "--restart", "no", source)
