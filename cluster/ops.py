@@ -25,6 +25,7 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
+from cluster.records.instances import MACHINE_NAME_ATTRIBUTE
 from cluster.records.transitions import INSTANCE, check
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.status.health import Health, State, task_health, tasks_health
@@ -205,8 +206,15 @@ def find_cluster(state: ClusterState, name: str) -> str:
     return name
 
 
+def machine_name(view: InstanceView) -> str:
+    """Return the name that `synod machine list` shows for an instance; "" if it has none."""
+    # An agent chooses its attributes. A machine's name ends with the start of its instance's id.
+    name = view.attributes.get(MACHINE_NAME_ATTRIBUTE) or ""
+    return name if name.endswith(f"-{view.id[:4]}") else ""
+
+
 def find_instance(state: ClusterState, cluster: str, text: str) -> InstanceView:
-    """Return the one instance whose id is or begins with ``text``, or whose machine has that name.
+    """Return the one instance whose id is or begins with ``text``, or with that host or machine name.
 
     Removed ones are found by their whole id only. Raises ``InstanceNotFound`` or ``InstanceAmbiguous``.
     """
@@ -215,6 +223,7 @@ def find_instance(state: ClusterState, cluster: str, text: str) -> InstanceView:
         return exact
     there = [view for view in state.instances(cluster) if view.status is not InstanceStatus.INACTIVE]
     found = [view for view in there if text and (view.id.startswith(text) or view.record.host == text)]
+    found = found or [view for view in there if text and machine_name(view) == text]
     if len(found) == 1:
         return found[0]
     if found:

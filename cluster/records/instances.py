@@ -15,6 +15,8 @@ NOT_NAMED = frozenset({"CPU", "MEMORY", "PORTS", "PORTS_UDP"})
 
 HOST_ATTRIBUTE, ADDRESS_ATTRIBUTE = "synod.host", "synod.address"
 """For placement constraints: an instance's ``host`` and ``address``."""
+MACHINE_NAME_ATTRIBUTE = "machine"
+"""The name of an instance's machine, as `synod machine list` shows it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

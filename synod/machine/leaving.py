@@ -11,7 +11,7 @@ from pathlib import Path
 from balancer.haproxy import Haproxy
 from balancer.main import release
 from cluster.feed import follow
-from cluster.ops import near
+from cluster.ops import machine_name, near
 from cluster.state import InstanceView
 from cluster.status.health import Health, State, instance_health, process_health
 from journal.client import Journal
@@ -29,7 +29,7 @@ from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.host import DOCKER_SOCKET
 from synod.machine.managers import TEND, Manager
-from synod.machine.plan import EDGE, MACHINE_ATTRIBUTE, SERVER, WORKER, Machine
+from synod.machine.plan import EDGE, SERVER, WORKER, Machine
 
 ASK_S = 5.0
 
@@ -95,9 +95,7 @@ async def machines(journal: Journal) -> dict[str, Known]:
     async with follow(journal) as feed:
         state = feed.state
     for view in (view for cluster in state.clusters for view in state.instances(cluster)):
-        # An agent chooses its attributes. A machine's name ends with the start of its instance's id.
-        name = dict(view.attributes).get(MACHINE_ATTRIBUTE)
-        if name and name.endswith(f"-{view.id[:4]}") and f"agent/{view.id}" in valid:
+        if (name := machine_name(view)) and f"agent/{view.id}" in valid:
             found.setdefault(name, Known(name)).instance = view
     for role, _, name in (who.partition("/") for who in valid):
         if role == "balancer":
