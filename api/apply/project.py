@@ -83,6 +83,8 @@ class Plan:
     runs_jobs: bool = False
     hands_over: bool = False
     """Whether a member must wait for another writer of its data to stop."""
+    givers: set[str] = field(default_factory=set)
+    """Those other writers."""
     trials: list[Trial] = field(default_factory=list)
     """What must succeed before the offer is made."""
 
@@ -155,6 +157,7 @@ class _Planning:
         pinned = self._take_over()
         moves = handover(self._state, self._views, self._wanted)
         self._plan.hands_over = bool(moves.awaited)
+        self._plan.givers.update(*moves.awaited.values())
         self._plan.notes += adoption.image_data_notes(self._state, self._views, self._wanted)
         for name, member in self._members.items():
             with _about(name):

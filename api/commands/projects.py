@@ -141,12 +141,13 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         wishes._replace(is_administrator=session.permissions.allows(Need("*"))),
     )
 
-    async def decide(_state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
+    async def decide(state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
         with validating(hint=UNCHANGED):
             plan = await plan_project(rehearsal, spec, wishes)
         plan.notes += rehearsal.warnings
+        plan.notes += https_routes.check_moves(state, cluster, spec, plan, is_rollback=bool(wishes.releases))
         for name in {
             it.content
             for one in plan.definitions

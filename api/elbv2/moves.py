@@ -36,7 +36,7 @@ def destinations_of(rule: Rule) -> list[str]:
 def towards(state: ClusterState, rule: Rule, group: str) -> Rule:
     """Return a rule that forwards to a group, or is moving there if only its present group can answer."""
     present, tags = next(iter(groups_of(rule)), group), tuple(tag for tag in rule.tags if tag != MOVING)
-    if present == group or "healthy" in _health(state, group) or not _may_answer(state, present):
+    if present == group or "healthy" in _health(state, group) or not may_answer(state, present):
         return replace(rule, actions=(Action(forward=(ForwardTo(group=group),)),), tags=tags)
     forward = ForwardTo(group=present, weight=1), ForwardTo(group=group, weight=0)
     return replace(rule, actions=(Action(forward=forward),), tags=(*tags, MOVING))
@@ -46,7 +46,7 @@ def _health(state: ClusterState, group: str) -> set[str]:
     return {health["State"] for health in health_in(state, group).values()}
 
 
-def _may_answer(state: ClusterState, group: str) -> bool:
+def may_answer(state: ClusterState, group: str) -> bool:
     """Targets that serve are ``initial`` again while a new balancer checks them."""
     services = balanced_services(state).get(group, ())
     is_active = any(view.service.status is ServiceStatus.ACTIVE for view in services)
