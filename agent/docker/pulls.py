@@ -45,6 +45,7 @@ _MAY_PASS = re.compile(
     re.IGNORECASE,
 )
 """In the engine's words: it passes no status of the registry on."""
+_NO_REPOSITORY = "repository does not exist"
 
 
 def may_pass(error: DockerError) -> bool:
@@ -180,7 +181,8 @@ class Pulls:
                 raise Failed(
                     f"CannotPullContainerError: {image} is not on this machine, and pull_policy is never"
                 )
-            note(isLocalImage=not digest)  # each machine may have a build of its own
+            # Each machine may have a build of its own.
+            note(isLocalImage=not digest or await self._may_be_built_here(wanted))
             return str(image)
         queue.watchers.append(show)
         try:
@@ -221,8 +223,10 @@ class Pulls:
         if await self._has_stand_in(wanted, image):
             self.log.warning("image.cached_used", image=str(image), reason=str(failed))
             # Built or tagged here: no other machine could pull the digest that the engine may have for it.
-            is_local = "@" not in str(image) and str(image) not in self._pulled()
-            wanted.note(isLocalImage=is_local)
+            is_local = "@" not in str(image) or (
+                _NO_REPOSITORY in str(failed) and await self._may_be_built_here(wanted)
+            )
+            wanted.note(isLocalImage=is_local and str(image) not in self._pulled())
             return
         if isinstance(failed, DockerTimeout):
             raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
@@ -254,6 +258,11 @@ class Pulls:
         if login is None and self.link.cluster_login is not None:
             login = await self.link.cluster_login(wanted.local, wanted.container.image)
         return login and {**login, "serveraddress": image.registry}
+
+    async def _may_be_built_here(self, wanted: _Wanted) -> bool:
+        """With containerd's image store, a pinned digest proves no pull: every image has its id as one."""
+        tagged = await self.api.image(wanted.container.image)
+        return tagged is not None and tagged["Id"] == wanted.local.task.image_digests.get(wanted.container.name)
 
     async def _has_stand_in(self, wanted: _Wanted, image: Image) -> bool:
         return wanted.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None

@@ -37,6 +37,12 @@ def take_answers(state: ClusterState, view: ServiceView, progress: Progress) -> 
             progress.failed_tasks(primary, 1, f"{NOT_PREPARED}: {answer.failure}")
         else:
             asked[instance] = answer.is_ready
+            if answer.is_ready and view.service.takes_over:
+                # Compose's digest is missing from the answer if no registry has that image.
+                pinned = progress.primary.image_digests
+                progress.change_primary(
+                    image_digests={name: pinned[name] for name in pinned if name in answer.image_digests}
+                )
             if answer.image_digests and progress.current.pins_images:
                 progress.pin(primary, answer.image_digests)
     return asked

@@ -5,19 +5,21 @@ from __future__ import annotations
 import gc
 import uuid
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from structlog.testing import capture_logs
 
 from agent.docker import Pull
-from agent.docker.api import DockerApi
+from agent.docker.api import DockerApi, DockerRefused
 from agent.docker.images import NOTE_USE_S, UNUSED_S_MIN, ImageLimits, Images, Pulled, removable
 from cluster.records import MountPoint, Volume
+from cluster.records.container_options import OPTIONS_LABEL, ContainerOptions
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE, Dockerd
@@ -26,6 +28,8 @@ from tests.support.agent.docker import Host, ended, host, started
 
 DAY_S = 86400.0
 BY_AGE = ImageLimits(keep_s=DAY_S, disk_percent=100)
+NEVER_PULLS = {OPTIONS_LABEL: ContainerOptions(never_pulls=True).label()}
+NO_REPOSITORY = "pull access denied for app, repository does not exist or may require 'docker login'"
 
 
 class Machine:
@@ -198,6 +202,39 @@ async def test_a_container_runs_the_digest_that_it_reports_although_its_tag_move
         state = await started(it.here.agent(), local)
         runs = (await it.here.found(local))["Image"]
         assert runs == (first if is_pinned else second) and state.image_digest == digests[runs]
+
+
+async def test_an_image_that_is_never_pulled_is_not_pinned(docker: Dockerd, tmp_path: Path) -> None:
+    async with machine(docker, tmp_path) as it, AsyncExitStack() as held:
+        await it.run("app")  # so the engine has a digest for it
+        local = it.here.task("sleep", "600", image=it.source.image("app"), docker_labels=NEVER_PULLS)
+        assert await it.runtime.pulls.prepare(local, local.container("main"), held, print, False) == ""
+        assert not (await started(it.runtime, local)).image_digest
+
+
+@pytest.mark.parametrize(
+    ("has_containerd", "labels", "refusal", "stays"),
+    [
+        (True, {}, NO_REPOSITORY, False),
+        (True, NEVER_PULLS, "", False),
+        (True, {}, "503 Service Unavailable", True),
+        (False, {}, NO_REPOSITORY, True),
+        (False, NEVER_PULLS, "", True),
+    ],
+)
+async def test_a_preparation_does_not_confirm_the_digest_of_a_local_build(
+    docker, tmp_path, monkeypatch, has_containerd, labels, refusal, stays
+):
+    """The engine's responses are stand-ins: Debian's has no containerd image store."""
+    digest = "sha256:" + "1" * 64
+    image = {"Id": digest if has_containerd else "sha256:" + "2" * 64, "RepoDigests": [f"app@{digest}"]}
+    async with host(docker, tmp_path) as here, AsyncExitStack() as held:
+        monkeypatch.setattr(here.api, "image", AsyncMock(return_value=image))
+        monkeypatch.setattr(here.api, "pull", AsyncMock(side_effect=DockerRefused(500, refusal)))
+        local = here.task("true", image="app:1", docker_labels=labels)
+        local = replace(local, task=replace(local.task, image_digests={"main": digest}))
+        confirmed = await here.agent(Pull.DEFAULT).pulls.prepare(local, local.container("main"), held, print, False)
+        assert confirmed == (digest if stays else "")
 
 
 async def test_an_images_volume_that_a_service_does_not_mount_is_named(

@@ -209,6 +209,15 @@ def test_the_command_of_a_release_that_was_replaced_does_not_start():
     assert world.truth.job(CLUSTER, job).job.cancellation
 
 
+@pytest.mark.parametrize("digests", [{}, {"main": OLD}])
+def test_a_takeover_keeps_only_the_digests_that_its_machine_confirms(digests):
+    world = taking_over()
+    change(world, deployments=(replace(world.service().primary, image_digests={"main": OLD}),))
+    keep_answering(world, services=("web", "db"), is_ready=True, image_digests=digests)
+    world.run_until(world.tasks, 60)
+    assert world.tasks()[0].task.image_digests == digests
+
+
 def test_a_deleted_service_leaves_no_request():
     world = taking_over()
     world.delete()
