@@ -392,7 +392,8 @@ class _Planning:
                 pulls and present.image_digests and new.task_definition != before.task_definition
             )
             new = await self._deploying(new, member, digests, present.id if asks else "")
-            new = new if pulls or new.takes_over else resumed(self._state, view, new)
+            if not (pulls or new.takes_over or self._deployed.keys() & member.restarts_with):
+                new = resumed(self._state, view, new)
             found += changes(self._sources(before), self._sources(new))
         new = self._without(self._as_member(new, member, moves), moves)
         found += changes(_rules(before), _rules(new))

@@ -603,3 +603,16 @@ async def test_taking_back_a_release_that_still_waits_for_another_restarts_nothi
         )
         await it.apply(member("web"))
         assert it.running("shop-web") == running and (await it.row())["state"] == "up"
+
+
+async def test_a_restart_that_still_waits_survives_another_update_of_its_cause(tmp_path, autojump_clock):
+    web = member("web", after={"seed": "SUCCEEDED"}, restarts_with=["seed"])
+    async with site(tmp_path) as it:
+        await it.apply(member("seed", restart=ONCE), web)
+        await it.end("seed", 0)
+        [first] = it.running("shop-web")
+        for command in ("mistyped", "corrected"):
+            await it.apply(member("seed", restart=ONCE, command=[command]), web)
+        await it.end("seed", 0)
+        [second] = it.running("shop-web")
+        assert second.id != first.id
