@@ -262,7 +262,9 @@ class Pulls:
     async def _may_be_built_here(self, wanted: _Wanted) -> bool:
         """With containerd's image store, a pinned digest proves no pull: every image has its id as one."""
         tagged = await self.api.image(wanted.container.image)
-        return tagged is not None and tagged["Id"] == wanted.local.task.image_digests.get(wanted.container.name)
+        return tagged is not None and tagged["Id"] == wanted.local.task.image_digests.get(
+            wanted.container.name
+        )
 
     async def _has_stand_in(self, wanted: _Wanted, image: Image) -> bool:
         return wanted.behaviour is not Pull.ALWAYS and await self.api.image(str(image)) is not None

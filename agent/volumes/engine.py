@@ -22,8 +22,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.docker import outsiders, pause, spec
-from agent.docker.answers import UNNAMED_VOLUME
-from agent.docker.answers import data_directory
+from agent.docker.answers import UNNAMED_VOLUME, data_directory
 from agent.docker.api import CALL_S_MAX, DockerApi, DockerError, DockerRefused
 from agent.volumes.archive import TOP
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points

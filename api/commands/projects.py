@@ -303,7 +303,9 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
 def _goes_back(state: ClusterState, cluster: str, name: str) -> bool:
     """Say whether a project was taken over, and Docker Compose still has its containers."""
     project = projects_of(state, cluster).get(name)
-    containers = (container for at in state.inventories(cluster).values() for container in at.record.of_compose)
+    containers = (
+        container for at in state.inventories(cluster).values() for container in at.record.of_compose
+    )
     return bool(project and project.record.is_taken_over) and any(it.project == name for it in containers)
 
 

@@ -233,7 +233,9 @@ async def test_a_preparation_does_not_confirm_the_digest_of_a_local_build(
         monkeypatch.setattr(here.api, "pull", AsyncMock(side_effect=DockerRefused(500, refusal)))
         local = here.task("true", image="app:1", docker_labels=labels)
         local = replace(local, task=replace(local.task, image_digests={"main": digest}))
-        confirmed = await here.agent(Pull.DEFAULT).pulls.prepare(local, local.container("main"), held, print, False)
+        confirmed = await here.agent(Pull.DEFAULT).pulls.prepare(
+            local, local.container("main"), held, print, False
+        )
         assert confirmed == (digest if stays else "")
 
 

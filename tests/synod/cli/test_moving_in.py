@@ -156,7 +156,9 @@ def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
 def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_path):
     data = mounted = str(tmp_path / "data") if source == "host-path" else source
     if source == "bound":
-        mounted = shop.docker("volume", "inspect", "-f", "{{.Mountpoint}}", shop.docker("volume", "create", data))
+        mounted = shop.docker(
+            "volume", "inspect", "-f", "{{.Mountpoint}}", shop.docker("volume", "create", data)
+        )
     shop.docker(
         "run", "-d", "--name", source, "--restart", "always", "-v", f"{mounted}:/d", IMAGE, "sh", "-c", STAYS
     )
