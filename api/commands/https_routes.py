@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from api.apply.project import Plan
+from api.apply.plan import Plan
 from api.apply.steps import CREATE, REMOVE, UPDATE, Step
 from api.commands import expose
 from api.commands.expose import PROJECT_TAG, Exposure

@@ -10,7 +10,8 @@ import trio
 from api.apply.adoption import earlier_services, runs_as_processes
 from api.apply.difference import without_secrets
 from api.apply.history import earlier_spec
-from api.apply.project import MEMBERS_MAX, Plan, Wishes, check_spec, plan_project
+from api.apply.plan import Plan, Wishes
+from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need

@@ -1,0 +1,64 @@
+"""What an apply of a Compose project asks for, what it results in, and what its stages share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import NamedTuple
+
+from api.apply import takeover
+from api.apply.rehearsal import Rehearsal
+from api.apply.steps import Step
+from api.apply.trials import Trial
+from api.compose.project import ProjectSpec
+from cluster.deployments.projects import projects_of, service_name
+from cluster.records import Deployment, Service, TaskDefinition
+from cluster.state import ServiceView
+from journal.offers import Offer
+
+
+@dataclass(slots=True)
+class Plan:
+    offer: Offer | None = None
+    steps: list[Step] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    definitions: list[TaskDefinition] = field(default_factory=list)
+    runs_jobs: bool = False
+    hands_over: bool = False
+    """Whether a member must wait for another writer of its data to stop."""
+    givers: set[str] = field(default_factory=set)
+    """Those other writers."""
+    trials: list[Trial] = field(default_factory=list)
+    """What must succeed before the offer is made."""
+
+
+class Wishes(NamedTuple):
+    """What an apply asks for beyond its file."""
+
+    team: str = ""
+    pull: bool = False
+    take_over: bool = False
+    is_administrator: bool = False
+    """Only such a caller may have containers from outside stopped, and their data copied."""
+    releases: Mapping[str, Deployment] = MappingProxyType({})
+    """Of a rollback: by service, what it is to run again."""
+
+
+class Draft:
+    """A plan in progress, with what is known about its project so far."""
+
+    def __init__(self, rehearsal: Rehearsal, spec: ProjectSpec, wishes: Wishes) -> None:
+        self.rehearsal, self.spec, self.wishes, self.team = rehearsal, spec, wishes, wishes.team
+        self.taken: dict[str, takeover.Predecessor] = {}
+        """By service, what it takes over from Docker Compose."""
+        self.state, self.cluster = rehearsal.state, rehearsal.cluster
+        self.members = {service_name(spec.name, member.name): member for member in spec.members}
+        self.record = projects_of(self.state, self.cluster).get(spec.name)
+        self.plan = Plan()
+        self.wanted: dict[str, TaskDefinition] = {}
+        self.views: list[ServiceView] = []
+        """The services that the file replaces, also deleted ones."""
+        self.idle: list[ServiceView] = []
+        """Those of profiles that are not active."""
+        self.deployed: dict[str, Service] = {}
