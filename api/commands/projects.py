@@ -10,7 +10,8 @@ import trio
 from api.apply.adoption import earlier_services, runs_as_processes
 from api.apply.difference import without_secrets
 from api.apply.history import earlier_spec
-from api.apply.project import MEMBERS_MAX, Plan, Wishes, check_spec, plan_project
+from api.apply.plan import Plan, Wishes
+from api.apply.project import MEMBERS_MAX, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.apply.steps import REMOVE, PlanInvalid
 from api.auth.policy.needs import Need
@@ -141,12 +142,13 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, wishes: Wish
         wishes._replace(is_administrator=session.permissions.allows(Need("*"))),
     )
 
-    async def decide(_state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
+    async def decide(state: ClusterState, is_tried: bool = False) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
         _refuse_renaming(session, rehearsal.state, cluster, spec)
         with validating(hint=UNCHANGED):
             plan = await plan_project(rehearsal, spec, wishes)
         plan.notes += rehearsal.warnings
+        plan.notes += https_routes.check_moves(state, cluster, spec, plan, is_rollback=bool(wishes.releases))
         for name in {
             it.content
             for one in plan.definitions
@@ -271,8 +273,7 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
     call = await session.context()
     if any(view.service.load_balancers for view in members):
         # On the way back, Docker Compose needs the ports that a route for a host would keep.
-        inventories = call.state.inventories(cluster).values()
-        goes_back = any(container.project == name for at in inventories for container in at.record.of_compose)
+        goes_back = _goes_back(call.state, cluster, name)
         for view in [await permitted_service(session, cluster, it.name, "DeleteService") for it in members]:
             await close_routes(session, view, hosts_too=goes_back and not call.api.teams.names())
 
@@ -298,6 +299,15 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
     if wait:
         await wait_showing(session, has_stopped, lambda it: progress_lines(it, cluster, removed))
     return {"cluster": cluster, "project": name, "services": removed}
+
+
+def _goes_back(state: ClusterState, cluster: str, name: str) -> bool:
+    """Say whether a project was taken over, and Docker Compose still has its containers."""
+    project = projects_of(state, cluster).get(name)
+    containers = (
+        container for at in state.inventories(cluster).values() for container in at.record.of_compose
+    )
+    return bool(project and project.record.is_taken_over) and any(it.project == name for it in containers)
 
 
 def _visible(session: Session, state: ClusterState, cluster: str, name: str = "") -> list[Project]:

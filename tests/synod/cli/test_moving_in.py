@@ -121,6 +121,16 @@ def test_a_running_project_is_taken_over_with_its_data_or_left_alone(shop):
     assert again.code and "/own of container books-db-1 cannot be taken over" in again.err, again
 
 
+def test_a_project_that_was_not_taken_over_keeps_its_hosts_beside_a_namesake_of_composes(shop):
+    route = ("expose", "twin-web", "--port", str(free_ports(1)[0]), "--host", "twin.example")
+    assert shop.applied("twin", {"web": {"ports": ["80"]}}).code == 0
+    shop.must(*route)
+    shop.compose_up("twin", "web")
+    shop.must("project", "down")
+    assert "twin.example" in shop.must("lb", "list").out
+    shop.must(*route, "--remove")
+
+
 def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
     with registry() as images:
         images.push(volumes=("/data",))
@@ -142,14 +152,18 @@ def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
         assert shop.docker("inspect", "-f", "{{.Author}}", image) == ""
 
 
-@pytest.mark.parametrize("source", ["shared", "host-path"])
+@pytest.mark.parametrize("source", ["shared", "host-path", "bound"])
 def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_path):
-    data = source if source == "shared" else str(tmp_path / "data")
+    data = mounted = str(tmp_path / "data") if source == "host-path" else source
+    if source == "bound":
+        mounted = shop.docker(
+            "volume", "inspect", "-f", "{{.Mountpoint}}", shop.docker("volume", "create", data)
+        )
     shop.docker(
-        "run", "-d", "--name", source, "--restart", "always", "-v", f"{data}:/d", IMAGE, "sh", "-c", STAYS
+        "run", "-d", "--name", source, "--restart", "always", "-v", f"{mounted}:/d", IMAGE, "sh", "-c", STAYS
     )
     shop.docker("stop", source)  # it would start again with its engine
-    top = {"volumes": {"shared": {"name": "shared"}}}
+    top = {"volumes": {source: {"name": source}}}
     assert shop.applied(source, {"app": {"volumes": [f"{data}:/d"]}}, **top).code == 0
     until(lambda: f"waits for container {source}" in shop.synod("service", "show", f"{source}-app").out)
     shop.docker("update", "--restart", "no", source)
