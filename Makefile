@@ -77,12 +77,12 @@ test-hosts: needs-root ## Run the tests of whole machines, which are too slow fo
 	@$(BIN)/python -m tests.hosts.debian.images
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
-conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/clients.md
+conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/guides/integrations.md
 	@sh scripts/setup-tests $(STAMP) conformance
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
-	  $(or $(ARGS),--client-table=docs/clients.md)
+	  $(or $(ARGS),--client-table=docs/guides/integrations.md)
 	@$(if $(ARGS),,$(MAKE) -s --no-print-directory test-providers)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
@@ -103,7 +103,7 @@ soak: $(STAMP) ## Churn tasks, deployments, messages and secrets on a small disk
 
 .PHONY: replay
 replay: $(STAMP) ## Replay a cluster's trace through the job scheduler, beside two plain ones: TRACE=path SEED=
-	@[ -n "$(TRACE)" ] || { echo "make replay needs TRACE=path: see docs/trace-replay.md" >&2; exit 2; }
+	@[ -n "$(TRACE)" ] || { echo "make replay needs TRACE=path: see docs/concepts/trace-replay.md" >&2; exit 2; }
 	@$(BIN)/python -m scripts.replay "$(TRACE)" $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 .PHONY: omega
@@ -144,7 +144,7 @@ format: $(STAMP) ## Format, and mend what the linter can mend
 proto: $(STAMP) ## Generate the stubs from protos/ again
 	@$(BIN)/python scripts/proto
 
-reference: $(STAMP) ## Write docs/reference.md and docs/client-reference.md again, from the code
+reference: $(STAMP) ## Write docs/reference/options.md and docs/reference/python-client.md again, from the code
 	@$(BIN)/python scripts/reference
 
 bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row

@@ -1,7 +1,7 @@
 """Every kind of record, declared once. PURE.
 
 From these follow ``cluster.keys.parse``, the tables of ``ClusterState``, the permissions in
-``cluster.access.roles``, what the API's reset deletes, and the tables in ``docs/reference.md``.
+``cluster.access.roles``, what the API's reset deletes, and the tables in ``docs/reference/options.md``.
 """
 
 from __future__ import annotations

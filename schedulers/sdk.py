@@ -1,4 +1,4 @@
-"""Write a scheduler of your own: ``open_scheduler``. See ``docs/write-a-scheduler.md``.
+"""Write a scheduler of your own: ``open_scheduler``. See ``docs/tutorials/write-a-scheduler.md``.
 
 A scheduler looks at the cluster's state after every change and fills *slots*: places with names of
 its own choosing, each of which holds one task at a time. A slot is a record in the journal, and

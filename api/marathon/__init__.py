@@ -1,4 +1,4 @@
-"""Marathon's REST API v2 over ordinary services: see ``docs/mesos.md``.
+"""Marathon's REST API v2 over ordinary services: see ``docs/guides/mesos.md``.
 
 * ``ids`` PURE: ids of apps and groups, versions, and the names of their services.
 * ``fields``, ``spec``, ``containers`` PURE: read an app's JSON, and refuse what would have no effect.

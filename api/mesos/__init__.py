@@ -1,4 +1,4 @@
-"""A Mesos master: the v1 scheduler API in JSON, and the state that tools read. See ``docs/mesos.md``.
+"""A Mesos master: the v1 scheduler API in JSON, and the state that tools read. See ``docs/guides/mesos.md``.
 
 It holds nothing that the journal lacks, so any number may run. The scheduler makes the resource offers.
 

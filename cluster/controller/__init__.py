@@ -10,7 +10,7 @@ are conditional, so any number of copies may run.
 * ``runner``: the I/O of a controller, key by key, with limits and backoff.
 * ``scan``: a base class for deleting expired records that nobody follows.
 
-See ``docs/write-a-scheduler.md``.
+See ``docs/tutorials/write-a-scheduler.md``.
 """
 
 from __future__ import annotations

@@ -73,5 +73,5 @@ def way_to_machines(state: ClusterState, cluster: str) -> str:
     return (
         "unless the schedulers have a provider for FARGATE, give them one with `synod machine provider"
         f" FARGATE=PROGRAM`, or add a host with `synod join TOKEN --cluster-name {cluster} --pool FARGATE`"
-        " (docs/pools.md)"
+        " (docs/guides/pools.md)"
     )

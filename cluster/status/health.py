@@ -29,7 +29,7 @@ from cluster.status.preparations import preparing
 
 
 class State(StrEnum):
-    """``docs/console.md`` defines each."""
+    """``docs/guides/console.md`` defines each."""
 
     PENDING = "pending"
     STARTING = "starting"

@@ -35,5 +35,5 @@ async def signing_fingerprint(journal: Journal) -> str:
     ):
         authority = authorities.trusted[authorities.signs].encode()
     if authority is None:
-        raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/security.md")
+        raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/guides/security.md")
     return fingerprint_of(authority)

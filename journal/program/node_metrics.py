@@ -2,7 +2,7 @@
 
 Nothing here runs between two scrapes. A metric's name is ``synod_``, what it counts, and its
 unit last (``_total`` behind that for what only grows). ``make reference`` writes the table of all
-of them in ``docs/reference.md``, and a test compares it with what is served.
+of them in ``docs/reference/options.md``, and a test compares it with what is served.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 IDENTITY = "identity"
 """The folder within a process's own one that is looked for where none is named."""
 OPEN_TO_ALL = "it serves plaintext: anyone who reaches its ports may read, change and delete everything"
-GIVE_IDENTITY = "give it an identity: docs/security.md"
+GIVE_IDENTITY = "give it an identity: docs/guides/security.md"
 
 
 def find_identity(named: Path | None, folder: Path) -> Path | None:

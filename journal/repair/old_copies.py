@@ -18,7 +18,7 @@ copy, and keeps still for good.
 
 Who opens a stream is told what the other end knows of it before it may say anything (``rpc.peers``): no vote
 is counted by anybody who knows better. Those who never hear a node know how far it is from the leader, whose
-heartbeats tell it of each member, and keep it on their disks. ``docs/safety.md`` says what is left.
+heartbeats tell it of each member, and keep it on their disks. ``docs/concepts/safety.md`` says what is left.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ a recent slot        the keys that it changed
 
 So what can vanish unnoticed is the current version of a key that has not changed since the last compaction,
 nor in the last ``FOLD_RECENT_BYTES_MAX`` of changes, and that no lease is bound to; and both records of a
-slot that is accepted here and not folded yet. ``docs/safety.md`` says what notices these.
+slot that is accepted here and not folded yet. ``docs/concepts/safety.md`` says what notices these.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ EXPERIMENTS = "GRPC_EXPERIMENTS"
 POLLERS_OWN_IO = "-event_engine_client,-event_engine_listener"
 """Sockets are read and written by the thread that polls them, as in gRPC up to 1.7x. The event engine hands
 each readable socket to a pool of threads: a lone message over a stream and back took 0.31 ms with it and
-0.15 ms without, and twice the processor time (grpcio 1.85.1, docs/decisions.md)."""
+0.15 ms without, and twice the processor time (grpcio 1.85.1, docs/concepts/decisions.md)."""
 
 KNOWN_FROM, KNOWN_BELOW = (1, 80), (1, 86)
 """Releases in which those names were tried. The core complains of names that it does not know."""

@@ -3,7 +3,7 @@
 gRPC's handlers run in the loop that hosts trio. A turn is a callback of that loop, run when the handlers that
 are ready have had theirs; a batch goes to one thread of this driver's own and comes back as a callback.
 As trio tasks, the two would wake trio's scheduler eight times for a lone offer on three nodes, and each
-batch would pass through two threads' queues more (docs/decisions.md has what that costs).
+batch would pass through two threads' queues more (docs/concepts/decisions.md has what that costs).
 """
 
 from __future__ import annotations

@@ -12,5 +12,5 @@ promises and acceptances are a node's own, and stay where they are.
 * ``format``, ``file``: the same records in a file. ``restore``, ``verify``, ``offline``, ``survivors``:
   offline work on files and folders. ``origin``: which cluster a restored folder came from.
 
-``docs/snapshot-format.md`` has the bytes.
+``docs/reference/snapshot-format.md`` has the bytes.
 """

@@ -1,6 +1,6 @@
 """The bytes of a snapshot file: a magic word, then blocks, each under a checksum. PURE.
 
-``docs/snapshot-format.md`` says the same for readers without Python::
+``docs/reference/snapshot-format.md`` says the same for readers without Python::
 
     "SYNODSNP"
     block header:  what it is a snapshot of (``Header``)

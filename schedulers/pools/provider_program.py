@@ -1,4 +1,4 @@
-"""Runs a provider program, and reads its output. ``docs/pools.md`` has the contract.
+"""Runs a provider program, and reads its output. ``docs/guides/pools.md`` has the contract.
 
 The command line is the operator's plus one verb. Names from records and the join token go into the
 environment, so that no shell parses them, no name is taken for an option, and ``ps`` shows no token.

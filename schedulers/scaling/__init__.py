@@ -1,4 +1,4 @@
-"""Changes the desired count of services with their load. See ``docs/autoscaling.md``.
+"""Changes the desired count of services with their load. See ``docs/guides/autoscaling.md``.
 
 * ``tracking``, ``steps``, ``timetable`` PURE: what each kind of policy, and the scheduled actions, want.
 * ``decide`` PURE: the count that follows from all of them, with its reason.

@@ -68,7 +68,7 @@ class Site:
         return path
 
     def spark_up(self, *options: object) -> None:
-        """Do what docs/spark.md says."""
+        """Do what docs/guides/integrations.md says."""
         self.synod("user", "create", f"{SPARK_TEAM}-spark", "--role", "--team", SPARK_TEAM)
         ports = ("--port", self.spark_port, "--ui-port", self.spark_ui_port)
         self._python(

@@ -28,7 +28,7 @@ INTRODUCTION = """# The client's classes and functions
 
 What `journal.client`, `journal.aio`, `journal.sync` and `journal.recipes` offer, in the words of their
 docstrings, from which `make reference` writes this page. How it all belongs together:
-[write-a-client.md](write-a-client.md).
+[write-a-client.md](../tutorials/write-a-client.md).
 """
 
 

@@ -1,4 +1,4 @@
-"""``docs/aws-services.md``: the services, their calls, and the parameters that take no effect."""
+"""``docs/reference/aws-services.md``: the services, their calls, and the parameters that take no effect."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ table below says otherwise:
 
 A parameter that AWS has added since this version of Synod is refused by name, whichever botocore is
 installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
-[ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](names.md),
-[secrets](secrets.md), [queues](queues.md), [events](events.md) and [schedules](schedules.md).
+[ECS and Logs](ecs-api.md), [load balancers](../guides/load-balancers.md), [service discovery](../guides/service-discovery.md),
+[secrets](../guides/secrets.md), [queues](../guides/events.md), [events](../guides/events.md) and [schedules](../guides/schedules.md).
 
 Some values are refused too. In ECS: a lifecycle hook whose `targetType` is not `PAUSE`, a
 `deploymentController` other than `ECS`, and the `launchType` `MANAGED_INSTANCES`. In SSM: a `DataType` other
@@ -44,7 +44,7 @@ NOT_ENFORCED = """
 **These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
 A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
 header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
-[settings of load balancers](load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
+[settings of load balancers](../guides/load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
 sent as false. `RoleArn` never warns, because AWS requires it in most calls.
 
 | service | calls | parameters | why, and what to do instead |

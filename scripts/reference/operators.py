@@ -1,4 +1,4 @@
-"""Make ``docs/reference.md``: all options, metrics, limits and keys, as the code has them.
+"""Make ``docs/reference/options.md``: all options, metrics, limits and keys, as the code has them.
 
 Commands are asked for their options. Metrics and limits are read from the source, without running it: a
 metric is whatever is made with a name that begins with ``synod_``. Tests compare the metrics with what
@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parents[2]
 INTRODUCTION = """# Reference: options, metrics, limits, keys
 
 `make reference` writes this page from the code. What to do about what you see:
-[troubleshooting.md](troubleshooting.md).
+[troubleshooting.md](../guides/troubleshooting.md).
 """
 
 SHARED_MIN = 4
@@ -75,7 +75,7 @@ def _keys() -> Iterator[str]:
         return f"`{declared.pattern}`", record + declared.holds, ", ".join(writers), reset
 
     yield "## Keys\n"
-    yield "Operators may write every key; [security.md](security.md) says what the other roles may do."
+    yield "Operators may write every key; [security.md](../guides/security.md) says what the other roles may do."
     yield "The last column is about the API's `POST /_synod/reset`.\n"
     for title, replicated in (("Replicated in `ClusterState`", True), ("Read on demand", False)):
         yield f"### {title}\n"
@@ -94,7 +94,7 @@ def _options() -> Iterator[str]:
     yield "## Options\n"
     yield (
         "A duration is `500ms`, `90s`, `10m`, `1h30m` or `2d`, and a size `64K`, `512M` or `1.5G` (powers of"
-        " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
+        " 1024), as in [job files](../guides/jobs.md). A bare number is in the unit that the option shows. A size is"
         " rounded to the nearest MiB (in jobs and quotas: up). An option that counts whole seconds or days"
         " refuses a fraction; one that counts hours or days refuses `6M`, which could mean months.\n"
     )

@@ -1,4 +1,4 @@
-"""``make replay``: a real workload through the job scheduler, on virtual time. See ``docs/trace-replay.md``.
+"""``make replay``: a real workload through the job scheduler, on virtual time. See ``docs/concepts/trace-replay.md``.
 
 * ``trace`` reads and samples the file. ``scenario`` gives it machines and teams.
 * ``simulation`` keeps the clock and its own account of every machine and team. A policy decides in it:

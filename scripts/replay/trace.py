@@ -1,4 +1,4 @@
-"""Reads a trace: CSV with a header, gzipped or not. ``docs/trace-replay.md`` has its columns."""
+"""Reads a trace: CSV with a header, gzipped or not. ``docs/concepts/trace-replay.md`` has its columns."""
 
 from __future__ import annotations
 

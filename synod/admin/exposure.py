@@ -40,7 +40,7 @@ class Exposure:
         if not self.tasks:
             return (
                 f"tasks on {where} can read {keys_of}, on the same machine: restart its agent with --confine"
-                " (docs/security.md)"
+                " (docs/guides/security.md)"
             )
         more = f" and {len(self.tasks) - 3} more" if len(self.tasks) > 3 else ""
         return (

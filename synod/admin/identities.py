@@ -147,7 +147,7 @@ def _check_majority(status: NodeStatus, who: str, revoked: Set[str]) -> None:
         )
         raise MajorityNeeded(
             f"{out}without {who}, {len(left)} of {len(voters)} voters are not a majority: the cluster would"
-            " stop. Change the members first (docs/members.md), or use --force"
+            " stop. Change the members first (docs/guides/members.md), or use --force"
         )
 
 

@@ -80,7 +80,7 @@ def machine_identity(here: MachineFolder) -> Path:
 
     machine = here.read()
     if os.geteuid() and not os.access(here.speaker(machine), os.R_OK):
-        hint = "Run it with sudo, or get an identity or an access key of your own: docs/deploy.md."
+        hint = "Run it with sudo, or get an identity or an access key of your own: docs/guides/deploy.md."
         raise MachineError(f"only root may use this machine's identity in cluster {machine.cluster}", hint)
     return here.speaker(machine)
 

@@ -126,7 +126,7 @@ def _require_gone(it: Machine, nodes: Sequence[NodeStatus], *, force: bool, is_h
         hint = "Without FILE a server rejoins it. To replace it by the backup, stop its nodes first."
         raise MachineError(f"cluster {it.cluster} has a leader, node {leading.leader}", hint)
     if nodes and not force:
-        hint = "Its data may be newer: docs/backup-and-recovery.md. --force restores the file anyway."
+        hint = "Its data may be newer: docs/guides/backup-and-recovery.md. --force restores the file anyway."
         raise MachineError(f"node {nodes[0].node} still runs, at revision {nodes[0].revision}", hint)
 
 

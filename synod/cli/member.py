@@ -149,7 +149,7 @@ def promote(target: Target, node: int, patience_s: float) -> None:
         "synod member move 2 10.0.0.9:7401",
         "",
         "Then stop node 2, move its data directory, and start it at the new address. If the cluster is",
-        "down because all addresses changed, run `synod node --moved` on each node (docs/members.md).",
+        "down because all addresses changed, run `synod node --moved` on each node (docs/guides/members.md).",
     )
 )
 @target_options

@@ -117,7 +117,7 @@ def failed(verdict: Verdict | JournalError) -> CommandFailed:
     if isinstance(verdict, Rejected):
         advice = "Read the current values and retry."
         if verdict.reason is Reason.LIMIT:
-            advice = "Do less at once: docs/reference.md has the limits."
+            advice = "Do less at once: docs/reference/options.md has the limits."
         return rejected(f"rejected: {verdict}", f"Nothing was changed. {advice}")
     if isinstance(verdict, InvalidRequest):
         return misuse(str(verdict))

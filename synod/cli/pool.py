@@ -69,7 +69,7 @@ def pool() -> None:
     """Grow and shrink pools of machines with the work.
 
     A pool is ECS's capacity provider. Its machines are started and stopped by the program that is named in
-    `synod scheduler --provider`; `synod up` has one built in. See docs/pools.md.
+    `synod scheduler --provider`; `synod up` has one built in. See docs/guides/pools.md.
     """
 
 

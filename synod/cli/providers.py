@@ -39,7 +39,7 @@ providers_option = option(
     multiple=True,
     metavar="POOL=PROGRAM",
     callback=lambda _context, _option, given: parse_providers(given),
-    help="Program that starts and stops a pool's machines (docs/pools.md); * stands for all other pools; "
+    help="Program that starts and stops a pool's machines (docs/guides/pools.md); * stands for all other pools; "
     "repeatable.",
 )
 

@@ -204,7 +204,7 @@ def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
         yield (
             f"alarm: anyone who reaches {('node' if len(is_open) == 1 else 'nodes')} "
             f"{', '.join(is_open)} may read, change and delete everything: no identity is required "
-            "(docs/security.md)"
+            "(docs/guides/security.md)"
         )
     for status in said:
         if status.plain_callers:

@@ -237,6 +237,6 @@ def revoke(target: Target, name: str, unlisted: bool, force: bool) -> None:
             f" `synod token create node --name {node}`.\n"
             "It has the CA's key, and can sign itself a new certificate. If it is compromised,"
             f" disconnect it from the network, then run `synod member remove {node}`,"
-            " `synod ca rotate --now` and `synod secret rotate-key` (docs/security.md)."
+            " `synod ca rotate --now` and `synod secret rotate-key` (docs/guides/security.md)."
         )
     emit(target.as_json, {"revoked": who, "was_revoked": was_revoked, "tokens_cancelled": tokens}, *lines)

@@ -2,7 +2,7 @@
 
 ``Recorder`` writes what clients saw, ``load`` reads it back, ``check`` judges it;
 ``python -m synod.history FILE...`` does both from the command line. The format is in
-``docs/history-format.md``. The judge shares no code with the journal it judges.
+``docs/reference/history-format.md``. The judge shares no code with the journal it judges.
 
 * ``record``, ``format``, ``client``: what is written, read back, and the client that writes it.
 * ``load``, ``kinds``, ``etcd``: clients that do what is worth checking. ``invariants``, ``placements``: what

@@ -1,6 +1,6 @@
 """What a recorded history is made of, and how it is read from JSON lines.
 
-The format is described in ``docs/history-format.md``. Keys and values are bytes; in
+The format is described in ``docs/reference/history-format.md``. Keys and values are bytes; in
 JSON, and everywhere in this package, they are strings whose characters are the
 bytes' own numbers (latin-1): readable for plain text, reversible for the rest, and
 ordered as the bytes are. Client ids are hexadecimal. Times are nanoseconds of the

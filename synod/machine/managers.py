@@ -125,7 +125,7 @@ class Systemd:
         units = self._units_of(program, options, self._folder)
         for name, text in units.items():
             if (UNITS / name).exists() and not self._is_ours(UNITS / name):
-                hint = "Disable and remove that unit, or go on by hand: docs/deploy-by-hand.md."
+                hint = "Disable and remove that unit, or go on by hand: docs/guides/deploy-by-hand.md."
                 raise MachineError(f"{UNITS / name} exists, and was not written by this command", hint)
             replace_file(UNITS / name, f"{_MARK}\n{text}\n")
         unit = list(units)[-1]

@@ -1,4 +1,4 @@
-"""Unmodified Spark on the pool of docs/spark.md, as a tenant."""
+"""Unmodified Spark on the pool of docs/guides/integrations.md, as a tenant."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.client("opentofu"), pytest.mark.timeout(1800)]
 
-MANUAL = Path(__file__).parents[2] / "docs" / "from-aws.md"
+MANUAL = Path(__file__).parents[2] / "docs/guides/from-aws.md"
 MODULES = os.environ.get("TERRAFORM", "").split() or sorted(
     it.name for it in SOURCES.iterdir() if it.is_dir()
 )

@@ -17,7 +17,7 @@ TESTS = (
 
 
 def test_only_a_whole_run_writes_it(tmp_path):
-    page, before = tmp_path / "clients.md", (ROOT / "docs" / "clients.md").read_text()
+    page, before = tmp_path / "clients.md", (ROOT / "docs/guides/integrations.md").read_text()
     page.write_text(before)
     (tmp_path / "test_it.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conformance.clients", f"--client-table={page}"]

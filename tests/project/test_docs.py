@@ -11,7 +11,7 @@ import pytest
 from tests.journal.paxos.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
-SAFETY = (ROOT / "docs" / "safety.md").read_text()
+SAFETY = (ROOT / "docs/concepts/safety.md").read_text()
 
 
 def _names(path: Path) -> set[str]:

@@ -1,4 +1,4 @@
-"""What the release ran plain becomes secure, by the steps of docs/security.md."""
+"""What the release ran plain becomes secure, by the steps of docs/guides/security.md."""
 
 from __future__ import annotations
 

@@ -185,7 +185,7 @@ async def test_many_slots_are_filled_in_one_round_trip_and_each_fails_alone(
 
 def test_the_page_shows_the_example_as_it_is() -> None:
     text = EXAMPLE.read_text()
-    assert text in (ROOT / "docs" / "write-a-scheduler.md").read_text()
+    assert text in (ROOT / "docs/tutorials/write-a-scheduler.md").read_text()
     assert len(text.splitlines()) <= 40
 
 

@@ -1,6 +1,6 @@
 """The deterministic simulator: whole clusters of production code, from one seed, in one thread.
 
-See ``docs/simulation.md``. ``python -m tests.sim --help`` runs it; the modules:
+See ``docs/concepts/simulation.md``. ``python -m tests.sim --help`` runs it; the modules:
 
 * ``determinism``  what makes trio replay; the only place that knows its private names
 * ``options``      what is drawn for a run: cluster, limits, faults and their rates

@@ -1,4 +1,4 @@
-"""docs/from-image-to-url.md works as it stands, with the tests' own engine, image and ports."""
+"""docs/tutorials/from-image-to-url.md works as it stands, with the tests' own engine, image and ports."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.dockerd import IMAGE
 
-PAGE = Path(__file__).parents[2] / "docs" / "from-image-to-url.md"
+PAGE = Path(__file__).parents[2] / "docs/tutorials/from-image-to-url.md"
 
 
 def test_from_an_image_to_a_url(docker, tmp_path):

@@ -59,7 +59,7 @@ def refusal(name: str) -> CallFailed:
     """Return what is said of ``Service/Method``, which is not served."""
     if name == "Auth/Authenticate":  # a client that has a password goes on without it after this error
         return Error.NO_AUTH.failure()
-    instead = _INSTEAD.get(name) or _INSTEAD.get(name.partition("/")[0], "see docs/etcd.md")
+    instead = _INSTEAD.get(name) or _INSTEAD.get(name.partition("/")[0], "see docs/reference/etcd.md")
     return CallFailed(Status.UNIMPLEMENTED, f"synod: etcd's {name[:100]} is not served; {instead}")
 
 

@@ -67,7 +67,7 @@ class IdentityService:
     @property
     def _registrar(self) -> Registrar:
         if self._signs is None:
-            raise ChangeRefused("this node has no identity, so it cannot issue one: docs/security.md")
+            raise ChangeRefused("this node has no identity, so it cannot issue one: docs/guides/security.md")
         return self._signs
 
     @property

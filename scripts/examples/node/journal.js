@@ -1,7 +1,7 @@
 // A client of the journal for Node. Copy it; take protos/journal.proto along.
 //
 // Any node may die at any moment: no offer is lost or made twice, and a tail has no gap. What that takes is said
-// where it is done; docs/any-language.md says what a program keeps. It never gives up: what the journal does not
+// where it is done; docs/tutorials/any-language.md says what a program keeps. It never gives up: what the journal does not
 // answer is asked again until it does.
 import { randomBytes } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'

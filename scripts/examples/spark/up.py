@@ -1,4 +1,4 @@
-"""Bring up a Spark master and an elastic pool of workers, as two services of a team. See docs/spark.md.
+"""Bring up a Spark master and an elastic pool of workers, as two services of a team. See docs/guides/integrations.md.
 
 It runs ``synod apply`` and ``synod service autoscale``, which find the cluster and your key as usual.
 Run it again to change the pool.

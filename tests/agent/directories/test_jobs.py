@@ -81,7 +81,7 @@ def outcomes(synod, job):
 
 
 def test_the_example_of_the_docs(submit, synod):
-    page = (Path(__file__).parents[3] / "docs/job-directories.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guides/job-files.md").read_text()
     done = synod("job", "run", "-", "--wait", stdin=re.search("```yaml\n(.*?)```", page, re.S)[1])
     assert done.code == 0, done
     assert synod("job", "fetch", "squares", "join", "--to", "results").code == 0

@@ -90,7 +90,7 @@ def stream(cluster, aws, query):
 
 
 def test_the_page_shows_the_example():
-    assert EXAMPLE.read_text() in (ROOT / "docs/events.md").read_text()
+    assert EXAMPLE.read_text() in (ROOT / "docs/guides/events.md").read_text()
 
 
 def test_a_failed_deployment_reaches_a_chat_a_queue_a_task_and_all_readers(cluster, synod, aws, tmp_path):

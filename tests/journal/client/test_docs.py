@@ -1,4 +1,4 @@
-"""docs/write-a-client.md names things that exist."""
+"""docs/tutorials/write-a-client.md names things that exist."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import journal.client
 from journal.client import ClientConfig, Counters, Journal
 
 ROOT = Path(__file__).parents[3]
-TEXT = (ROOT / "docs" / "write-a-client.md").read_text()
+TEXT = (ROOT / "docs/tutorials/write-a-client.md").read_text()
 
 
 def test_links_lead_somewhere() -> None:
@@ -41,4 +41,4 @@ def test_numbers_are_the_real_ones() -> None:
 def test_code_blocks_compile() -> None:
     for block in re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL):
         wrapped = "async def _():\n" + "".join(f"    {line}\n" for line in block.splitlines())
-        compile(wrapped, "docs/write-a-client.md", "exec")
+        compile(wrapped, "docs/tutorials/write-a-client.md", "exec")

@@ -72,7 +72,7 @@ def test_no_offer_is_lost_or_doubled_when_the_leader_is_killed(
 
 
 def test_its_page_names_it_and_links_to_what_exists() -> None:
-    page = ROOT / "docs" / "any-language.md"
+    page = ROOT / "docs/tutorials/any-language.md"
     targets = {(page.parent / target).resolve() for target in re.findall(r"\]\(([^)#]+)\)", page.read_text())}
     assert set(FOLDER.glob("*.js")) <= targets
     assert [target for target in targets if not target.exists()] == []

@@ -72,7 +72,7 @@ def test_a_cluster_with_other_machines_does_not_have_it() -> None:
 @pytest.mark.parametrize(
     ("provider", "said"),
     [
-        (None, f"`synod join TOKEN --cluster-name {C} --pool FARGATE` (docs/pools.md)."),
+        (None, f"`synod join TOKEN --cluster-name {C} --pool FARGATE` (docs/guides/pools.md)."),
         (Provider(), "pool FARGATE has no room and can grow"),
         (Provider(error="describe exited with code 1"), "its provider fails: describe exited with code 1."),
         (

@@ -1,4 +1,4 @@
-"""A small checker of recorded histories, written from ``docs/history-format.md`` and nothing else.
+"""A small checker of recorded histories, written from ``docs/reference/history-format.md`` and nothing else.
 
 It shows that the page is enough: it imports nothing of the project. ``judge(paths)`` returns what is
 wrong, ``judge_keys`` what is wrong with the keys of the load, both in words. It is simple, not fast.

@@ -1,4 +1,4 @@
-"""docs/history-format.md is enough to write a checker from.
+"""docs/reference/history-format.md is enough to write a checker from.
 
 ``the_page_is_enough`` shows it on a recorded run of real nodes, which ``test_run.py`` has.
 """

@@ -63,7 +63,7 @@ def test_a_denied_queue_is_listed_and_holds_up_no_other(cluster: LocalCluster, s
 
 def test_the_manuals_controller_stops_a_task_at_its_time_limit(cluster: LocalCluster, synod: Synod) -> None:
     text = EXAMPLE.read_text()
-    assert text in (ROOT / "docs/write-a-scheduler.md").read_text() and len(text.splitlines()) <= 30
+    assert text in (ROOT / "docs/tutorials/write-a-scheduler.md").read_text() and len(text.splitlines()) <= 30
     assert synod("run", "--", "sleep", "300").code == 0
     with subprocess.Popen([sys.executable, EXAMPLE, ",".join(cluster.endpoints), "2"]) as controller:
         try:

@@ -14,7 +14,7 @@ from synod.local import LocalCluster
 pytestmark = pytest.mark.slow
 
 
-PAGE = Path(__file__).parents[3] / "docs" / "getting-started.md"
+PAGE = Path(__file__).parents[3] / "docs/tutorials/getting-started.md"
 
 
 def test_what_the_manual_says_to_type_first_works_as_it_stands(here: LocalCluster) -> None:

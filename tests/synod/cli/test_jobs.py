@@ -28,7 +28,7 @@ from tests.synod.cli.conftest import FAST, synod_process
 pytestmark = pytest.mark.slow
 
 
-PAGE = Path(__file__).parents[3] / "docs/jobs.md"
+PAGE = Path(__file__).parents[3] / "docs/guides/jobs.md"
 DENIED = "is not authorized to perform"
 
 

@@ -40,8 +40,8 @@ def served(synod: Synod, here: LocalCluster) -> list[dict[str, Metric]]:
 
 
 def documented() -> dict[str, tuple[str, set[str]]]:
-    """Metric to (kind, labels), of the table in docs/reference.md."""
-    text = (ROOT / "docs/reference.md").read_text()
+    """Metric to (kind, labels), of the table in docs/reference/options.md."""
+    text = (ROOT / "docs/reference/options.md").read_text()
     rows = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| ([^|]*) \| .+ \|$", text, re.MULTILINE)
     return {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows}
 
@@ -59,7 +59,7 @@ def test_the_table_in_the_documents_is_what_is_served(served: list[dict[str, Met
 
 
 def test_every_alarm_is_documented_in_its_order() -> None:
-    text = (ROOT / "docs/troubleshooting.md").read_text()
+    text = (ROOT / "docs/guides/troubleshooting.md").read_text()
     section = text[text.index("## Alarms") : text.index("## Exit codes")]
     assert tuple(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)) == ALARMS
 

@@ -90,8 +90,8 @@ def test_each_program_says_once_that_the_journal_is_away_and_once_that_it_is_bac
 
 
 def documented() -> dict[str, tuple[set[str], str, set[str]]]:
-    """Metric to (served by, kind, labels), of the table in docs/reference.md."""
-    text = (ROOT / "docs/reference.md").read_text()
+    """Metric to (served by, kind, labels), of the table in docs/reference/options.md."""
+    text = (ROOT / "docs/reference/options.md").read_text()
     row = r"^\| `(\w+)` \| ([a-z, ]+) \| (gauge|counter|histogram) \| ([^|]*) \| .+ \|$"
     rows = re.findall(row, text, re.MULTILINE)
     return {

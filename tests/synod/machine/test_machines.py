@@ -1,4 +1,4 @@
-"""The life of a cluster of machines, from `make dist` on, by the commands of docs/deploy.md.
+"""The life of a cluster of machines, from `make dist` on, by the commands of docs/guides/deploy.md.
 
 The tests are the chapters of one story, and run in this order. Machine 3 has the stand-in for systemd.
 The journal's directory is a mount point on machine 2, and a link on machine 3.
@@ -63,7 +63,7 @@ class Site(NamedTuple):
 
 def manual(start: str, **words: object) -> str:
     """Return the manual's command that begins so, without sudo, and with ``words`` for its placeholders."""
-    line = re.search(rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/deploy.md").read_text(), re.M)
+    line = re.search(rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/guides/deploy.md").read_text(), re.M)
     assert line, start
     return re.sub(r"synod-\S*…\S*", lambda _: str(words["it"]), line[1].strip())
 
