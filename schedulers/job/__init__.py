@@ -1,4 +1,6 @@
-"""The job scheduler: one queue for everything that waits for room. ``docs/guides/scheduling.md`` has its rules.
+"""The job scheduler: one queue for everything that waits for room.
+
+``docs/reference/scheduling.md`` has its rules.
 
 A round decides for a whole cluster, and makes one offer for each job that moves on: the outcomes of its
 attempts together with the tasks that start next. That offer is conditional on the job's status record, so any

@@ -1,7 +1,9 @@
-"""Runs a provider program, and reads its output. ``docs/guides/pools.md`` has the contract.
+"""Runs a provider program, and reads its output. ``docs/reference/pools.md`` has the contract.
 
 The command line is the operator's plus one verb. Names from records and the join token go into the
 environment, so that no shell parses them, no name is taken for an option, and ``ps`` shows no token.
+
+The program is not named in a pool's record, so that no caller of the API can run code as a scheduler.
 """
 
 from __future__ import annotations

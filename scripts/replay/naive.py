@@ -1,6 +1,7 @@
 """What the scheduler is compared with. Neither policy preempts, or holds room; both respect maxima.
 
-The twin is written from ``docs/guides/scheduling.md`` alone, and works the whole order out again for every task.
+The twin is written from ``docs/reference/scheduling.md`` alone, and works the whole order out again for
+every task.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         result = f"{'ok' if all(passed) else 'FAILED'}, {sum(passed)} of {len(passed)}"
         terminalreporter.write_line(f"{client:<36}{version:<14}{result}")
         files = sorted({Path(test.partition("::")[0]) for test in tests})
-        links = ", ".join(f"[{file.name}](../{file})" for file in files)
+        links = ", ".join(f"[{file.name}](../../{file})" for file in files)
         rows.append(f"| `{client}` | {version} | {result} | {links} |\n")
     page = config.getoption("--client-table")
     if page and rows and _clients.keys() <= _passed.keys():

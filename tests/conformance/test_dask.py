@@ -16,6 +16,6 @@ def test_it_adapts_from_no_workers_and_back(tmp_path):
     with shell.cluster():
         said = shell.run("python", DOCS / "examples" / "dask_sum.py")
         tasks = json.loads(shell.synod("ps", "--all", "--json"))["tasks"]
-    assert f"dask_sum.py\n{said}```" in (DOCS / "dask.md").read_text()
+    assert f"dask_sum.py\n{said}```" in (DOCS / "guides/integrations.md").read_text()
     assert f"sum: {sum(number * number for number in range(200))}\n" in said
     assert len(tasks) >= 3 and {task["last_status"] for task in tasks} == {"STOPPED"}

@@ -25,5 +25,5 @@ def test_only_a_whole_run_writes_it(tmp_path):
     subprocess.run([*command, "--exitfirst"], cwd=tmp_path, env=environment, check=False)
     assert page.read_text() == before
     subprocess.run(command, cwd=tmp_path, env=environment, check=False)
-    row = f"| `pytest` | {pytest.__version__} | FAILED, 1 of 2 | [test_it.py](../test_it.py) |\n"
+    row = f"| `pytest` | {pytest.__version__} | FAILED, 1 of 2 | [test_it.py](../../test_it.py) |\n"
     assert page.read_text() == before.partition("| `")[0] + row
