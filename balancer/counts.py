@@ -1,4 +1,8 @@
-"""What HAProxy's counters and its log of latencies come to, by target group. PURE."""
+"""What HAProxy's counters and its log of latencies come to, by target group. PURE.
+
+That log is a ring, which costs the same to read at any rate. HAProxy's ``rtime`` is of no use: it averages
+1,024 requests, however old they are.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Archives in a directory: ``<job>/<step>/<index>.<attempt>.<content>.tar``. Only coroutines do not block."""
+"""Archives in a directory: ``<job>/<step>/<index>.<attempt>.<content>.tar``. Only coroutines do not block.
+
+Hard links take the place of an index: deleting needs no free byte, and a damaged file loses nothing else.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Each is a ``Parcel``, and has a row in one SQLite file. It is a link to a blob of the store, unless it is
 smaller than a block: an array leaves a hundred thousand of those, which are in their rows.
+
+There is no second copy: it would cost a transfer for each task, and nothing is computed from a log.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Its services start on that machine, with its data and the very images that its containers have. The service
 scheduler has those stopped: see ``schedulers.service.preparing``.
+
+They cannot be adopted, since an engine cannot change a container's labels or network. They are kept as the
+way back.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """What a document gives to a role, and whether the caller may give it. PURE.
 
 All functions raise ``DocumentInvalid`` if a policy cannot be read.
+
+An excess is refused, not capped, so that the apply fails with the reason rather than a task much later. Only
+writing to all log groups is narrowed instead, since every execution role asks for it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 It has no such permission until an operator grants it. Then it may admit new agents, each bound to one of
 its own clusters, and revoke those. It cannot touch any other identity: the name of a pool's agent ends in a
 checksum over its cluster, which a name that was drawn at random does not have.
+
+An operator's identity would be too much: it could create a node's token, and so obtain the CA's key.
 """
 
 from __future__ import annotations

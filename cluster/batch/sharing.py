@@ -3,6 +3,8 @@
 Between teams: guarantees first, then priority, then the smallest weighted dominant share (Ghodsi et al.,
 Dominant Resource Fairness), then age. A priority counts against other teams only up to the ceiling that the
 operator gave the team. Work without a team is the operator's, who has weight 1 and no ceiling.
+
+Shares count present use, not decayed past use as in Slurm, so all copies agree on the order without a clock.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ n-th beyond a pool's base has n / weight, and the earliest goes next. So the pro
 and follow from the tasks that are there: nothing is remembered. A pool of weight 0 comes after all others.
 
 ``placed`` is always how many tasks of that service, run or step each pool has.
+
+ECS never uses a pool of weight 0, which leaves no way to say "spot, else on demand". It also copies the
+default strategy into a service; here it is read at each placement, since a copy shows in Terraform's plans.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A value is added to one bucket at each resolution, so nothing has to be rolled up later. A record holds a few
 consecutive buckets of one metric. Its key begins with the time at which it expires: readers compute their
 keys, and the sweep looks only at what is due. So ``TIERS`` is a part of the format.
+
+Buckets have no sketches for percentiles: scaling needs only count, sum, minimum and maximum.
 """
 
 from __future__ import annotations

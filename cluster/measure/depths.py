@@ -1,4 +1,7 @@
-"""How many messages a queue has held, as one process has seen it. PURE."""
+"""How many messages a queue has held, as one process has seen it. PURE.
+
+Samples stay in memory, so that an idle queue writes nothing to the journal.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Where a provider serves it, it exists in every cluster without other machines. It has a record only once an
 operator has changed its settings.
+
+Another cluster's machines cannot be borrowed: an agent's identity and capacity belong to one cluster.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A pool is *full* for a task if it has no room for it now and ``why_full`` gives a reason. Then the task's
 strategy goes on to its next pool.
+
+If tasks fell back or preempted at once, a pool that scales to 0 would never get its share.
 """
 
 from __future__ import annotations

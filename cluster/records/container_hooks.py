@@ -2,6 +2,9 @@
 
 They are Docker labels, because ECS's definitions have no field for them. Both runtimes act on them, and only
 an agent that knows them gets such a task (``cluster.fit.demands``).
+
+A longer ``stopTimeout`` is no substitute for a drain step: SIGTERM goes to the whole process group, and some
+programs, such as Spark's worker, do not exit once they have drained.
 """
 
 from __future__ import annotations

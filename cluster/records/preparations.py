@@ -1,4 +1,7 @@
-"""What a machine is asked to have before a service's old task is stopped, and how far it is. PURE."""
+"""What a machine is asked to have before a service's old task is stopped, and how far it is. PURE.
+
+Unlike a pending task it claims no room, port or volume, so it works where the two tasks cannot coexist.
+"""
 
 from __future__ import annotations
 

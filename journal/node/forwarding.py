@@ -10,6 +10,8 @@ The network may lose, repeat, delay and reorder messages, and leaders change. Fo
 
 A result is held back until this node has folded as far as the leader had, so its caller reads its own writes
 here, as it would there. A node that lags for longer than a read may take answers all the same.
+
+Calls travel in the peers' own messages, not by gRPC, so they are simulated and share the peers' connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Quota that a task waits for is lent to its team's later work, until taking it back is enough. PURE."""
+"""Quota that a task waits for is lent to its team's later work, until taking it back is enough. PURE.
+
+If it were kept idle, team-mates would wait for hours beside idle machines.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ offer. So offers are cut to fair shares by the order of turns alone.
 
 All are made by one offer to the journal, conditional on no other having been made since: two copies of the
 scheduler never offer the same ports, or more than the limits allow.
+
+An allocator outside the round would race with it for all room that becomes free, and shares would not hold.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Without them a slot idles for two commits between tasks. The first task of a rel
 Its followers are placed beside it with no claim of their own (``JobTask.claim_of``), so capacities and quotas
 count a relay once. ``agent.decide.relays`` has the agent's side: it starts followers for ``RELAY_S``, and
 hands the others back. A follower that outlasts its relay gets the claim, and is then an ordinary task.
+
+Unlike a queue at the agent, this keeps claims exact and leaves no task stuck behind a long one. Followers are
+ordinary records, so logs, secrets and stops need no second path, and no agent can charge a team.
 """
 
 from __future__ import annotations

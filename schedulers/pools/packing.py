@@ -2,6 +2,9 @@
 
 The work grows with the number of machines and of different requests, never with the length of an array: a
 machine takes all the tasks that it has room for at once, and those beyond the maximum are divided out.
+
+It uses placement's own rules. Dividing CPU and memory by a machine's would miscount ports, constraints and
+gangs, and a task that fits no machine would grow the pool for ever.
 """
 
 from __future__ import annotations

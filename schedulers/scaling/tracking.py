@@ -6,6 +6,9 @@ total does not change when tasks come or go, so a count that is still being reac
 Tasks are added only for a load that exceeds what the present ones should carry, and removed only as far as no
 load of the whole waiting time would add them again. If a load does add them again soon, the wait was too
 short for it, and the next one is longer.
+
+Recent load is only in memory: losing it merely delays a scale-in. Saturated tasks are doubled, because their
+100 % understates the load: with a target of 90 %, each round would add only 11 %.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ If one is in ALARM when the deployment begins, none is watched: that deployment 
 a rollback watched. Otherwise they are until the bake time is over, which begins when all tasks are replaced.
 Unlike in ECS, it goes on until each has been evaluated near its end: a frozen state proves nothing.
 A composite alarm bakes as the metric alarms below it do, and must have caught up with them.
+
+A rollback waits for quota rather than stop the failed tasks first: they may serve most requests, and other
+work could take the quota that they free.
 """
 
 from __future__ import annotations
