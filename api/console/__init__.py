@@ -26,4 +26,8 @@ any API process can answer it. Changes go through the ECS API or ``api.commands`
 =============  ==============================================================
 
 ``definitions`` and ``deployments`` serve task definitions and a service's history.
+
+``static/`` has plain ES modules with JSDoc types, no build step and no third-party code. Restart the API to
+see a change. ``make check-console`` checks types and format, ``npm --prefix tests/api/console/node run
+format`` formats, and ``make screenshots`` renews the manual's pictures.
 """

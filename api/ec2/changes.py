@@ -44,7 +44,9 @@ def changes(decide: Callable[[Call[Any], Network], Change]) -> Handler[Any]:
     async def handler(call: Call[Any]) -> Answer:
         for name, how in (declared_by(handler) or {}).items():
             if how == Exemption("refused") and call.get(name) and call.get(name) != {"Value": False}:
-                raise unsupported(f"{call.operation} with {name} is not supported; see docs/guides/networking.md.")
+                raise unsupported(
+                    f"{call.operation} with {name} is not supported; see docs/reference/networking.md."
+                )
 
         def offer(state: ClusterState) -> tuple[Offer, Answer]:
             call.who.require(rights.needs(call), call.arns.account)  # by now a name may be another team's

@@ -26,7 +26,7 @@ _ONE_GROUP = {"NetworkBorderGroup": "there is one network"}
 def _require_default(call: Call[Any], name: str, usual: str) -> None:
     if call.get(name, usual) != usual:
         raise unsupported(
-            f"{call.operation} is supported only with the {name} {usual}; see docs/guides/networking.md."
+            f"{call.operation} is supported only with the {name} {usual}; see docs/reference/networking.md."
         )
 
 

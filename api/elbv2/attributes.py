@@ -1,4 +1,4 @@
-"""Attributes, with ELBv2's defaults. docs/guides/load-balancers.md says which are acted on; the rest is kept."""
+"""Attributes, with ELBv2's defaults. docs/reference/load-balancers.md says which take effect."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ from cluster.status.preparations import preparing
 
 
 class State(StrEnum):
-    """``docs/guides/console.md`` defines each."""
+    """``docs/reference/console.md`` defines those that ECS does not have."""
 
     PENDING = "pending"
     STARTING = "starting"
