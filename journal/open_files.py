@@ -2,7 +2,7 @@
 
 Every connection is an open file. A process that lets clients take all of them cannot open a table, a log or a
 connection to a peer. So a part of the limit is reserved for the process itself, and each listener gets a
-fixed share of the rest. The shares of one process add up to no more than 1 (docs/guides/deploy.md has the table).
+fixed share of the rest. The shares of one process add up to no more than 1 (docs/reference/operations.md).
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class IdentityInvalid(ValueError):
 
 
 class Role(StrEnum):
-    """What an identity is for; ``docs/guides/security.md`` has what each may do."""
+    """What an identity is for; ``docs/reference/security.md`` has what each may do."""
 
     NODE = "node"
     OPERATOR = "operator"

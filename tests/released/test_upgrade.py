@@ -1,7 +1,7 @@
 """A secure cluster of the second release is upgraded under load, one process after the other.
 
 The release's own commands create the cluster and everything in it. Each process then gets SIGTERM and is
-started again from today's source, as docs/guides/deploy.md describes.
+started again from today's source, as docs/guides/upgrading.md describes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The tables of docs/guides/security.md, read as people read them: what tests compare the rules with."""
+"""The tables of docs/reference/security.md, read as people read them: what tests compare the rules with."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from journal.security.identity import Role
 
-PAGE = Path(__file__).parents[3] / "docs/guides/security.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/security.md"
 
 
 class Line(NamedTuple):

@@ -59,7 +59,7 @@ def test_the_table_in_the_documents_is_what_is_served(served: list[dict[str, Met
 
 
 def test_every_alarm_is_documented_in_its_order() -> None:
-    text = (ROOT / "docs/guides/troubleshooting.md").read_text()
+    text = (ROOT / "docs/reference/operations.md").read_text()
     section = text[text.index("## Alarms") : text.index("## Exit codes")]
     assert tuple(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)) == ALARMS
 
