@@ -1,8 +1,6 @@
 """What each role may do. Its permissions on keys follow from ``cluster.kinds``. PURE.
 
-``docs/reference/security.md`` has the same tables for people; a test compares them.
-
-In keys ``*`` is one
+``docs/reference/security.md`` has the same tables for people; a test compares them. In keys ``*`` is one
 name, ``**`` all that follows, ``{self}`` the caller's own name, and ``{cluster}`` a cluster that it may work
 in: any, unless the record ``identity/clusters/ROLE/NAME`` names some, with blanks between them.
 """
