@@ -3,6 +3,8 @@
 A reload starts a new worker, whose counters begin at 0, and the old one exits with its last request. But a
 worker does not exit while a command-line session is open. So the meter keeps one to each worker, and closes
 it once it has read the final counts. What it last read is also in a file, for the next balancer.
+That one spreads what HAProxy counted meanwhile over the gap, unless the gap is over a day. What a worker from
+before a reload served in the gap is lost.
 """
 
 from __future__ import annotations

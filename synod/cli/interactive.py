@@ -1,4 +1,8 @@
-"""``synod run -i``: this terminal, or these pipes, as a new container's input and output."""
+"""``synod run -i``: this terminal, or these pipes, as a new container's input and output.
+
+The task stops with the command, even if the terminal is closed. The exception is SIGKILL of a command that
+runs on the task's machine and uses the nodes' endpoints.
+"""
 
 from __future__ import annotations
 

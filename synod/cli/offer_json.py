@@ -16,6 +16,7 @@ An offer is an object. There may be a list of them, or one after the other, as i
         {"lease_revoke": 98}]}
 
 A commit, as ``synod tail --json`` prints it, is an offer too: its changes once more, without a condition.
+It keeps its label and its keys' lease numbers, so it is rejected if such a lease does not exist.
 
 Keys and values are as in ``synod.cli.values``. Whatever is wrong is named by its place, such as
 ``offers[0].mutations[2].deltas.cpu``: nothing is guessed and nothing is ignored.
