@@ -2,6 +2,8 @@
 
 Where a provider serves it, it exists in every cluster without other machines. It has a record only once an
 operator has changed its settings.
+
+Another cluster's machines cannot be borrowed: an agent's identity and capacity belong to one cluster.
 """
 
 from __future__ import annotations
@@ -73,5 +75,5 @@ def way_to_machines(state: ClusterState, cluster: str) -> str:
     return (
         "unless the schedulers have a provider for FARGATE, give them one with `synod machine provider"
         f" FARGATE=PROGRAM`, or add a host with `synod join TOKEN --cluster-name {cluster} --pool FARGATE`"
-        " (docs/pools.md)"
+        " (docs/guides/pools.md)"
     )

@@ -17,7 +17,7 @@ TESTS = (
 
 
 def test_only_a_whole_run_writes_it(tmp_path):
-    page, before = tmp_path / "clients.md", (ROOT / "docs" / "clients.md").read_text()
+    page, before = tmp_path / "clients.md", (ROOT / "docs/guides/integrations.md").read_text()
     page.write_text(before)
     (tmp_path / "test_it.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conformance.clients", f"--client-table={page}"]
@@ -25,5 +25,5 @@ def test_only_a_whole_run_writes_it(tmp_path):
     subprocess.run([*command, "--exitfirst"], cwd=tmp_path, env=environment, check=False)
     assert page.read_text() == before
     subprocess.run(command, cwd=tmp_path, env=environment, check=False)
-    row = f"| `pytest` | {pytest.__version__} | FAILED, 1 of 2 | [test_it.py](../test_it.py) |\n"
+    row = f"| `pytest` | {pytest.__version__} | FAILED, 1 of 2 | [test_it.py](../../test_it.py) |\n"
     assert page.read_text() == before.partition("| `")[0] + row
