@@ -60,7 +60,6 @@ class Credentials:
         self.folder = Path(folder)
         self._seen: tuple[tuple[int, int], ...] = ()
         self._contexts: dict[str, ssl.SSLContext] = {}
-        self._certificate: dict[str, Any] = {}
         self.identity = self._read()
 
     @property
@@ -124,7 +123,7 @@ class Credentials:
         found = identity_of(certificate)
         if found is None:
             raise self._unusable(f"the certificate in {OWN} names no identity")
-        self._certificate, self._seen = certificate, seen
+        self._seen = seen
         made_at = issued_at(int(certificate["serialNumber"], 16))
         self._life = Life(made_at, ssl.cert_time_to_seconds(certificate["notAfter"]))
         self._contexts.clear()
