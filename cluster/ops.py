@@ -222,8 +222,11 @@ def find_instance(state: ClusterState, cluster: str, text: str) -> InstanceView:
     if exact:
         return exact
     there = [view for view in state.instances(cluster) if view.status is not InstanceStatus.INACTIVE]
-    found = [view for view in there if text and (view.id.startswith(text) or view.record.host == text)]
-    found = found or [view for view in there if text and machine_name(view) == text]
+    found = [
+        view
+        for view in there
+        if text and (view.id.startswith(text) or text in (view.record.host, machine_name(view)))
+    ]
     if len(found) == 1:
         return found[0]
     if found:

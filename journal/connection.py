@@ -283,8 +283,11 @@ class CanForward(Protocol):
 class CanRenew(Protocol):
     """A connection for a quiet client (``journal.client.quiet``). Its ``tail`` also takes ``is_quiet``."""
 
-    async def lease_renew(self, lease: int) -> int:
-        """As ``lease_keep_alive``, at any node. One of an earlier release raises ``WrongCluster``."""
+    async def lease_renew(self, lease: int) -> tuple[int, int]:
+        """As ``lease_keep_alive``, at any node; return the term and ``Node.generation``.
+
+        A node of an earlier release raises ``WrongCluster``.
+        """
         ...
 
 

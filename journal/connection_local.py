@@ -195,10 +195,11 @@ class LocalConnection:
         self._node().keep_alive(lease, call.reply, forward=self.forwards)
         return await call.wait()
 
-    async def lease_renew(self, lease: int) -> int:
+    async def lease_renew(self, lease: int) -> tuple[int, int]:
         call: _Call[int] = _Call()
-        self._node().renew(lease, call.reply)
-        return await call.wait()
+        node = self._node()
+        node.renew(lease, call.reply)
+        return await call.wait(), node.generation
 
     async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
         node = self._node()

@@ -71,7 +71,7 @@ class Losses:
 
     def wake_at(self, now: float, grace_s: float | None = None) -> float:
         """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""
-        due = (since + self._grace(grace_s) for since in self._away.values())
+        due = (since + self._grace(grace_s) for since in self._counted_from(grace_s).values())
         return min((at for at in due if at > now), default=inf)
 
     def away_s(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:
@@ -83,14 +83,20 @@ class Losses:
         self, state: ClusterState, cluster: str, instance: str, now: float, grace_s: float | None = None
     ) -> bool:
         """Say whether the tasks of an instance are to be replaced."""
-        since = self._since(state, cluster, instance)
+        since = self._since(state, cluster, instance, grace_s)
         return since is not None and now >= since + self._grace(grace_s)
 
-    def _since(self, state: ClusterState, cluster: str, instance: str) -> float | None:
+    def _since(
+        self, state: ClusterState, cluster: str, instance: str, grace_s: float | None = None
+    ) -> float | None:
         view = state.instance(cluster, instance)
         if view is None or view.status is InstanceStatus.INACTIVE:
             return -inf
-        return None if view.connected else self._away.get((cluster, instance))
+        return None if view.connected else self._counted_from(grace_s).get((cluster, instance))
+
+    def _counted_from(self, own_s: float | None) -> dict[tuple[str, str], float]:
+        """A service that asks for a quick failover gets it."""
+        return self._left_at if self._grace(own_s) < self.grace_s else self._away
 
     def _grace(self, own_s: float | None) -> float:
         return self.grace_s if own_s is None else own_s

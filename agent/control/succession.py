@@ -32,6 +32,8 @@ from journal.witness import mark_of
 
 LOOK_S = 2.0
 """How often an agent that waits looks whether its journal has a successor."""
+LOOKS_PER_S = 50
+"""Of all agents together: an overloaded journal disconnects them all."""
 SAY_S = 60.0
 """How often it says that it waits."""
 
@@ -143,7 +145,7 @@ async def until_adopted(
     """
     say_at = trio.current_time()
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(journal.counters.interval_s(LOOK_S, LOOKS_PER_S))
         followed = folder.identity.journal
         if is_connected() or not followed:
             continue

@@ -57,7 +57,7 @@ class EngineRules:
         """Those of Docker's that are on this machine, when it last answered."""
         self.default_bridge = ""
         self.guards_ports = True
-        """Whether dynamic ports are closed to outsiders, as of the last repair."""
+        """Whether dynamic ports are to be closed to outsiders, as of the last repair."""
         self._api = api
         self._note = folder / NOTE
         self._name = name
@@ -90,9 +90,9 @@ class EngineRules:
             wanted = replace(wanted, peers=peers_in(self._name, present))
         if not has_dockers_chains(self._remembered.rules):  # it was told to leave the firewall alone
             wanted = replace(wanted, ports=())
-        if not (has_firewall or drops_input(present)):  # the proxy would hide clients' addresses for nothing
+        self.guards_ports = has_firewall or drops_input(present)
+        if not self.guards_ports:  # the proxy would hide clients' addresses for nothing
             wanted = replace(wanted, peers=None)
-        self.guards_ports = wanted.peers is not None
         if script := mending(wanted, present):
             if not self._note.exists():  # by which ``synod down`` knows that there are chains
                 self._remember(self._remembered)

@@ -25,7 +25,7 @@ LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
 """So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
 LOOKS_PER_S = 3
-"""Of all agents together: each look is a TLS handshake."""
+"""Of all agents together, while the CAs stay the same: each look is a TLS handshake."""
 SOON_S = 2.0
 """Until the first look, by which the journal learns of an identity that was made on a disk; and until the
 next one after a failure, twice as long each time."""
@@ -60,10 +60,13 @@ class Keeper:
     async def run(self) -> None:
         """Keep it until cancelled."""
         share, pause_s, failures = self._rng.uniform(*RENEWED_AT), SOON_S, 0
+        looked_for, skips_until = 0, 0.0
         while True:
             try:
-                pause_s = self._counters.interval_s(min(pause_s, LOOK_S_MAX), LOOKS_PER_S)
-                await self._rest(min(pause_s, self._life.lasts_s / LOOKS_A_LIFE))
+                await self._rest(min(pause_s, LOOK_S_MAX, self._life.lasts_s / LOOKS_A_LIFE))
+                generation, now = self._counters.generation, trio.current_time()
+                if generation and generation == looked_for and now < skips_until:
+                    continue
                 self._life = self._credentials.life
                 # At the last look before its time: the one after it could be past the alarm.
                 is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])
@@ -78,6 +81,10 @@ class Keeper:
                         until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
                     )
                 self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
+                skips_s = min(
+                    self._counters.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
+                )
+                looked_for, skips_until = generation, now + skips_s
             except (JournalError, OSError) as error:
                 self._say(error)
                 pause_s, failures = SOON_S * 2 ** min(failures, 8), failures + 1

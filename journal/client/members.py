@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client.quiet import leave_the_leader
-from journal.client.router import Router
+from journal.client.router import MOVES_PER_S, Router
 from journal.connection import LINEARIZABLE, CanForward, Connection, NotSent
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Overloaded, Unavailable
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
@@ -53,11 +53,11 @@ async def follow_members(router: Router) -> None:
     await trio.sleep(min(FIRST_LOOK_S, interval_s))
     while True:
         await router.close_retired()
-        router.began_forwarding, leader = trio.Event(), None
+        router.began_forwarding, leader, generation = trio.Event(), None, counters.generation
         try:
             status = await router.anywhere(ask, interval_s, leader_first=True)
         except JournalError:
-            pass  # whoever uses the client is told; here it is asked again
+            generation = 0  # whoever uses the client is told; here it is asked again
         else:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
@@ -71,9 +71,21 @@ async def follow_members(router: Router) -> None:
             async with trio.open_nursery() as nursery:
                 for endpoint in sorted(doubtful):
                     nursery.start_soon(_look_at, router, endpoint)
-        with trio.move_on_after(counters.interval_s(interval_s, LOOKS_PER_S)):
+        await _until_next_look(router, generation)
+
+
+async def _until_next_look(router: Router, generation: int) -> None:
+    """In a large fleet, skip looks for as long as renewals show that one would find nothing new."""
+    counters, home, interval_s = router.counters, router.home, router.config.members_interval_s
+    due = trio.current_time() + counters.interval_s(0, LOOKS_PER_S)
+    while True:
+        with trio.move_on_after(counters.interval_s(interval_s, MOVES_PER_S)):
             await router.began_forwarding.wait()
             await trio.sleep(FIRST_LOOK_S)
+            return
+        is_same = (counters.generation, router.home) == (generation, home)
+        if not is_same or trio.current_time() >= min(due, router.vouched_at + interval_s):
+            return
 
 
 async def _look_at(router: Router, endpoint: str) -> None:

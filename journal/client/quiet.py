@@ -4,7 +4,10 @@ Only its offers go to the leader. All else goes to its *home*, a follower where 
 is idle it sends nothing but its lease's renewals, which that node passes on in batches
 (``journal.node.renewals``). Their answers show that the node is well, so tails need no progress messages:
 they move when the client leaves its home. Whatever else it does now and then, it does the more rarely the
-larger the fleet is, so that the nodes' load from it has a bound.
+larger the fleet is, so that the nodes' load from it has a bound; a renewal's answer says when there is
+news of the members or the CAs.
+
+Behind a balancer, a renewal may reach another node than a tail. So there, tails are as any client's.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import trio
 
 from journal.client.router import ANOTHER_NODE, NoAnswer, Router
 from journal.connection import LINEARIZABLE, CanRenew
-from journal.errors import JournalError, NotLeader, WrongCluster
+from journal.errors import JournalError, NotLeader, Overloaded, WrongCluster
 
 if TYPE_CHECKING:
     from journal.status import NodeStatus
@@ -36,13 +39,13 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             connection = await router.connection(endpoint)
             if not isinstance(connection, CanRenew):
                 return None
-            ttl_ms = await connection.lease_renew(lease)
+            ttl_ms, router.counters.generation = await connection.lease_renew(lease)
             router.heard(endpoint)
             router.counters.answered()
             router.vouched_at = trio.current_time()
             return ttl_ms
         raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s")
-    except WrongCluster:  # or it is of an earlier release, and lacks the method: the leader's answer tells
+    except (Overloaded, WrongCluster):  # the latter also from an earlier release, which lacks the method
         return None
     except ANOTHER_NODE as error:
         if isinstance(error, NotLeader) and error.endpoint:

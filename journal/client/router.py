@@ -105,6 +105,8 @@ class Counters:
     """Whether it was said that the journal is away (``journal.client.reach``)."""
     fleet: float = 0.0
     """If the client is quiet: about how many like it there are."""
+    generation: int = 0
+    """If it is quiet: it changes with the members and the CAs. 0: its nodes do not say."""
 
     def interval_s(self, usual_s: float, per_s: float) -> float:
         """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""
@@ -258,8 +260,6 @@ class Router:
             self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
             if endpoint == self._leader:
                 self._forwarder = None
-            for scope in [scope for scope, there in self._at_home.items() if there == endpoint]:
-                scope.cancel()  # the address stays, and the node behind it does not
 
     async def aclose(self) -> None:
         self.closed = True
@@ -331,6 +331,9 @@ class Router:
         self._learned = applied
         there = [endpoint for endpoint in self._ring if endpoint in endpoints]
         others = [endpoint for endpoint in self._given if endpoint not in endpoints]
+        for scope, endpoint in self._at_home.items():
+            if self.may_be_proxy(endpoint) != (endpoint in others):
+                scope.cancel()  # its tail is of the wrong kind
         self._proxies = frozenset(others)
         ring = [*there, *(endpoint for endpoint in endpoints if endpoint not in there), *others]
         if ring == self._ring:
@@ -503,6 +506,9 @@ class Router:
                 if not self.is_skipped(self._ring[self._home]):
                     break
             self._home_changed()
+
+    def may_be_proxy(self, endpoint: str) -> bool:
+        return endpoint in self._proxies
 
     def move_home(self, endpoint: str) -> None:
         if endpoint in self._ring:

@@ -248,7 +248,11 @@ class Tail(Generic[E]):
         with trio.CancelScope(deadline=now + config.tail_silence_max_s) as silence:
             connection = await self._router.connection(endpoint)
             wanted = self.interest
-            is_quiet = config.is_quiet and isinstance(connection, CanRenew)
+            is_quiet = (
+                config.is_quiet
+                and isinstance(connection, CanRenew)
+                and not self._router.may_be_proxy(endpoint)
+            )
             progress_s, silence_s = config.tail_progress_interval_s, config.tail_silence_max_s
             # A connector may be older, too, and lack these arguments.
             more: dict[str, Any] = {"keys": sorted(wanted.keys)} if wanted.keys else {}

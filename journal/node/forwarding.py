@@ -114,9 +114,10 @@ class Forwarder:
             raise OfferInvalid(
                 "batch", f"{len(argument)} bytes is over batch_bytes_max={self._batch_bytes_max}"
             )
-        if self._count >= CALLS_MAX:
+        is_limited = call.kind is not Kind.KEEP_ALIVES  # ``renewals`` bounds those
+        if is_limited and self._count >= CALLS_MAX:
             raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
-        if self._count and self._bytes + len(argument) > BYTES_MAX:
+        if is_limited and self._count and self._bytes + len(argument) > BYTES_MAX:
             raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
         now = self._clock.now()
         deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)

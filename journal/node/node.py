@@ -52,6 +52,7 @@ from journal.paxos.messages import Reached
 from journal.ports import Clock, Driver, Log, Transport
 from journal.security.life import Life
 from journal.security.policy import Caller
+from journal.security.records import AUTHORITIES
 from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, Alarm, Counters, LinkStatus, not_ready
 from journal.status import NodeMember as NodeMember
@@ -492,6 +493,14 @@ class Node(Turns):
     def newest_members(self) -> tuple[NodeMember, ...]:
         """The members of the membership that was chosen last."""
         return members_of(self._core.newest_membership[1])
+
+    @property
+    def generation(self) -> int:
+        """A number that changes with the members and with the CAs, so that no fleet has to poll for them."""
+        self.check_readable()
+        authorities = self.space.get(AUTHORITIES)
+        rules = self._core.membership == self._core.newest_membership[1]
+        return 1 + 2 * (self._core.newest_membership[0] + (authorities.mod if authorities else 0)) + rules
 
     def alarms(self) -> tuple[Alarm, ...]:
         """Return what is wrong with this node, the gravest first."""

@@ -152,7 +152,7 @@ def build(
         floor=FloorKeeper(space, standing, admission, limits),
         members=Members(env, core, standing, node.command),
         forwarder=Forwarder(env, core, space, standing, run),
-        renewals=Renewals(core, space, clock.now),
+        renewals=Renewals(core, space, folding, clock.now),
         receiver=Receiver(env, core, space, standing),
         care=care,
         snapshots=host,

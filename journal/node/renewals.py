@@ -13,6 +13,7 @@ from math import inf
 from typing import NamedTuple
 
 from journal.errors import JournalError, LeaseNotFound, NotLeader, Overloaded, Unavailable
+from journal.node.folding import Folding
 from journal.node.forwarding import Serve
 from journal.node.leader_calls import EXPIRING, NOT_FOUND, Call, Kind
 from journal.paxos.config import Role
@@ -41,14 +42,14 @@ class _Renewal(NamedTuple):
 class Renewals:
     """Of one node. Every reply is called exactly once."""
 
-    def __init__(self, core: Paxos, space: Space, now: Callable[[], float]) -> None:
+    def __init__(self, core: Paxos, space: Space, folding: Folding, now: Callable[[], float]) -> None:
         self.due_at = inf
         """When ``pass_on`` has work."""
-        self._core, self._space, self._now = core, space, now
+        self._core, self._space, self._folding, self._now = core, space, folding, now
         self._gathered: list[_Renewal] = []
         self._unanswered = 0
         self._behind: tuple[Slot, float] | None = None
-        """Where the fold stood, and since when, while more was chosen."""
+        """A chosen slot that is not folded yet, and since when that is known."""
 
     def add(self, lease: int, reply: Reply) -> None:
         """Raises ``Overloaded``, or ``Unavailable`` if this node's tails would miss commits."""
@@ -56,7 +57,7 @@ class Renewals:
         if self._unanswered >= WAITING_MAX:
             raise Overloaded("renewals_max", WAITING_MAX, 1_000)
         if self._is_stuck(now):
-            raise Unavailable(f"this node has been stuck at slot {self._space.applied} for {STUCK_S:g} s")
+            raise Unavailable(f"this node is more than {STUCK_S:g} s behind, at slot {self._space.applied}")
         term = self._space.leases.get(lease)
         may_wait = term is not None and term.ttl_ms >= GATHERED_TTL_MS_MIN
         self.due_at = min(self.due_at, now + GATHER_S if may_wait else now)
@@ -65,10 +66,11 @@ class Renewals:
 
     def _is_stuck(self, now: float) -> bool:
         core, applied = self._core, self._space.applied
-        if core.role is Role.LEADER or applied >= core.known_chosen:
+        # A long fold takes as long at every other node.
+        if core.role is Role.LEADER or applied >= core.known_chosen or self._folding.is_long:
             self._behind = None
-        elif self._behind is None or self._behind[0] != applied:
-            self._behind = applied, now
+        elif self._behind is None or self._behind[0] <= applied:
+            self._behind = core.known_chosen, now
         return self._behind is not None and now - self._behind[1] >= STUCK_S
 
     def pass_on(self, at_leader: Serve) -> None:

@@ -16,7 +16,7 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.clocks import agree, choose, majority_time, skew_text
 from journal.errors import JournalError
-from journal.heartbeats import Heartbeat
+from journal.heartbeats import TTL_S, Heartbeat
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -26,7 +26,7 @@ INTERVAL_S = 2.0
 """Between two heartbeats of a process that the nodes list."""
 UNLISTED_INTERVAL_S = 30.0
 """Between two comparisons by an agent or balancer whose clock is right and does not jump."""
-COMPARISONS_PER_S = 2
+COMPARISONS_PER_S, PROBLEMS_PER_S = 2, 50
 """Of all agents together."""
 TIMEOUT_S = 2.0
 TIMEOUT_MAX_S = 16.0
@@ -35,7 +35,9 @@ FIRST_COMPARISON_S = 1.0
 """How long a process that must also start without the journal waits for ``Clock.compared``."""
 
 
-def unlisted_interval_s(journal: Journal) -> float:
+def unlisted_interval_s(journal: Journal, has_problem: bool = False) -> float:
+    if has_problem:  # all agents may have the same one, so as seldom as keeps it listed
+        return min(journal.counters.interval_s(INTERVAL_S, PROBLEMS_PER_S), TTL_S - TIMEOUT_S)
     return journal.counters.interval_s(UNLISTED_INTERVAL_S, COMPARISONS_PER_S)
 
 
@@ -107,7 +109,9 @@ class Clock:
                 journal, heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing)
             )
             self._log_change()
-            due = trio.current_time() + (INTERVAL_S if is_listed else unlisted_interval_s(journal))
+            due = trio.current_time() + (
+                INTERVAL_S if heartbeat.is_listed else unlisted_interval_s(journal, is_listed)
+            )
             while True:  # nothing signals a jump of the clock
                 await trio.sleep(TICK_S)
                 if trio.current_time() >= due or not self.compared.is_set() or self.problem() != problem:

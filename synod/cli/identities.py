@@ -141,7 +141,9 @@ def init(
     click.echo("# your own shell, here; add other operators with `synod token create operator --name NAME`")
     click.echo(f"export SYNOD_ENDPOINTS={endpoints} SYNOD_IDENTITY={shlex.quote(str(home / OPERATOR))}")
     if is_upgrade:
-        click.echo("\nThen give the other programs identities, and switch to --tls require: docs/guides/security.md")
+        click.echo(
+            "\nThen give the other programs identities, and switch to --tls require: docs/guides/security.md"
+        )
 
 
 def _check_running(endpoint: str, cluster: str, node: int) -> None:
@@ -274,7 +276,7 @@ def rotate(target: Target, now: bool, look: bool) -> None:
         raise misuse("--now and --look cannot be combined")
     credentials = credentials_of(target)
     step = RotateRequest.STEP_LOOK if look else RotateRequest.STEP_BEGIN
-    said, finish_at = "", math.inf
+    said, finish_at, fewest = "", math.inf, math.inf
     while True:
         try:
             client.refresh(credentials, target.endpoints)
@@ -286,6 +288,8 @@ def rotate(target: Target, now: bool, look: bool) -> None:
             continue
         if now and told.signs:  # whoever runs has looked by then
             finish_at = min(finish_at, time.monotonic() + 1.5 * LOOK_S_MAX)
+            if len(told.waits_for) < fewest:  # thousands take longer to renew
+                finish_at, fewest = max(finish_at, time.monotonic() + LOOK_S_MAX / 4), len(told.waits_for)
         if time.monotonic() > finish_at:
             late = told.waits_for
             told = client.rotate(credentials, target.endpoints, RotateRequest.STEP_FINISH)

@@ -104,3 +104,4 @@ def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(ret
             here.connect(names[step])
         losses.look(here.truth, [CLUSTER], 10.0 * step)
         assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)
+        assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step, 20.0) == (step >= 2)

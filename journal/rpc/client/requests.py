@@ -155,10 +155,10 @@ class Requests(ABC):
             raise unpack_error(reply.error)
         return reply.ttl_ms
 
-    async def lease_renew(self, lease: int) -> int:
+    async def lease_renew(self, lease: int) -> tuple[int, int]:
         request = pb.LeaseKeepAliveRequest(lease=lease)
         reply: pb.LeaseKeepAliveReply = await self._call(methods.LEASE_RENEW, request)
-        return reply.ttl_ms
+        return reply.ttl_ms, reply.generation
 
     # -- secrets --------------------------------------------------------------------------
 

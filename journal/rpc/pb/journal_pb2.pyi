@@ -545,14 +545,16 @@ class LeaseKeepAliveRequest(_message.Message):
     def __init__(self, lease: _Optional[int] = ..., leader_only: _Optional[bool] = ...) -> None: ...
 
 class LeaseKeepAliveReply(_message.Message):
-    __slots__ = ("lease", "ttl_ms", "error")
+    __slots__ = ("lease", "ttl_ms", "error", "generation")
     LEASE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
     lease: int
     ttl_ms: int
     error: Error
-    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ...) -> None: ...
+    generation: int
+    def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class LeaseRevokeRequest(_message.Message):
     __slots__ = ("lease",)

@@ -421,6 +421,7 @@ class Listener:
 
     def _renew(self, call: Call, message: bytes) -> None:
         lease = self._request(methods.LEASE_RENEW, call, message).lease
+        generation = self._edge.node.generation
 
         def answer(result: int | JournalError) -> None:
             if call.is_over:
@@ -428,7 +429,8 @@ class Listener:
             if isinstance(result, JournalError):
                 self._fail(call, result)
             else:
-                call.reply(LeaseKeepAliveReply(lease=lease, ttl_ms=result).SerializeToString())
+                renewed = LeaseKeepAliveReply(lease=lease, ttl_ms=result, generation=generation)
+                call.reply(renewed.SerializeToString())
 
         def reply(result: int | JournalError) -> None:
             self._edge.loop.call_soon(answer, result)  # after the node's turn

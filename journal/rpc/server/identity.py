@@ -54,6 +54,8 @@ from journal.security.tokens import digest_of
 _PAGE_KEYS = 1_000
 _PAGE_BYTES = 1024 * 1024
 
+AWAITED_MANY, AWAITED_PAUSE_S = 20, 2.0
+
 
 class IdentityService:
     """By the keys on this node's disk."""
@@ -63,6 +65,7 @@ class IdentityService:
         self._edge = edge
         self._node = edge.node
         self._signs = registrar
+        self._goes_on_at = 0.0
 
     @property
     def _registrar(self) -> Registrar:
@@ -298,13 +301,17 @@ class IdentityService:
 
     async def _go_on(self) -> None:
         """Whoever asks the leader for anything here moves an exchange on."""
-        if self._leads:
+        if self._leads and time.monotonic() >= self._goes_on_at:
             await self._take_steps()
 
     async def _take_steps(self) -> None:
         """Take the next steps of an exchange that nobody is waited for any more."""
         while (authorities := self._authorities()).are_exchanged:
-            if self._waits_for(authorities):
+            if awaited := self._waits_for(authorities):
+                if (
+                    len(awaited) > AWAITED_MANY
+                ):  # each of them will ask, and finding them reads all identities
+                    self._goes_on_at = time.monotonic() + AWAITED_PAUSE_S
                 return
             try:
                 await self._put_authorities(following(authorities), "the next step of the rotation")

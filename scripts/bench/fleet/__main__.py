@@ -22,6 +22,7 @@ from scripts.bench.fleet.scenes import COMMANDS, Scenes
 
 FLEETS = ("30-real", "100", "1000", "5000")
 TASKS_OF_REAL, TASKS_A_MACHINE = 1_000, 2
+FAULTS = {"leader": "leader killed", "follower": "follower killed", "reconnect": "all nodes killed"}
 ROWS = {
     "tasks": "{tasks:,.0f}",
     "idle leader, of a core": "{leader:.1%}",
@@ -35,10 +36,14 @@ ROWS = {
     "ListTasks; against one machine": "{ListTasks_ms:.1f} ms; {ListTasks:.2f}",
     "DescribeTasks; against one machine": "{DescribeTasks_ms:.1f} ms; {DescribeTasks:.2f}",
     **{f"`synod {command}`": f"{{{command}:.1f}} s" for command in COMMANDS},
-    "leader killed: first write; all back": "{failover_write_s:.1f} s; {failover_whole_s:.0f} s",
-    "… leases lost; tasks stopped": "{failover_leases:,.0f}; {failover_stopped:,.0f}",
-    "all nodes killed: first write; all back": "{reconnect_write_s:.1f} s; {reconnect_whole_s:.0f} s",
-    "… leases lost then; tasks stopped": "{reconnect_leases:,.0f}; {reconnect_stopped:,.0f}",
+    **{
+        f"{title}: {figures}": form.replace("{", f"{{{scene}_")
+        for scene, title in FAULTS.items()
+        for figures, form in (
+            ("first write; agents back", "{write_s:.1f} s; {whole_s:.0f} s"),
+            ("leases lost; tasks stopped", "{leases:,.0f}; {stopped:,.0f}"),
+        )
+    },
     "zone lost: all replaced; other tasks stopped": "{zone_s:.0f} s; {zone_stopped:,.0f}",
 }
 
@@ -56,7 +61,8 @@ async def inside(options: argparse.Namespace) -> dict[str, float]:
             await scenes.start_tasks()
             await scenes.ask_the_api()
             await scenes.run_commands()
-            await scenes.kill_the_leader()
+            await scenes.kill_a_node("leader")
+            await scenes.kill_a_node("follower")
             await scenes.reconnect_all()
             await scenes.lose_a_zone()
     return scenes.figures

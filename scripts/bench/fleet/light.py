@@ -1,7 +1,8 @@
 """One zone's lightweight agents, in one process: ``python -m scripts.bench.fleet.light DIR ZONE COUNT``.
 
-Each is an agent's control loop with its own certificate, connections, lease and tails, and makes the same
-periodic calls. Its containers are entries of a dictionary, and it has no features.
+Each is an agent's control loop with its own certificate, connections, lease and tails, and asks for the
+members, the CAs and the time as a real one does. Its containers are entries of a dictionary. It has no
+features, so no task subnet, and nothing that polls locally, so no ``Reach`` with its one read after a fault.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ class Scenes:
         await run_sync(self.fleet.start_agents)
         await self._until(lambda: len(self._connected()), machines)
         self._note(join_s=trio.current_time() - began)
-        await trio.sleep(self.idle_s / 3)
+        await trio.sleep(2 * self.idle_s)  # a new agent makes its periodic calls once more within a minute
         leader, follower, total = await self._idle_cores()
         self._note(leader_alone=leader_alone, leader=leader, follower=follower)
         self._note(leader_each=(leader - leader_alone) / machines, all_each=(total - all_alone) / machines)
@@ -129,7 +129,7 @@ class Scenes:
 
     @asynccontextmanager
     async def _recovery(self, name: str) -> AsyncIterator[None]:
-        """Time a fault until an offer is accepted, and until all leases and tails are back and stay."""
+        """Time a fault until an offer is accepted, and until all leases and 99 % of the tails are back."""
         connected, running, tails = self._connected(), self._running(), await self._tails()
         began = trio.current_time()
         yield
@@ -154,11 +154,14 @@ class Scenes:
         }
         self._note(**{f"{name}_{figure}": value for figure, value in figures.items()})
 
-    async def kill_the_leader(self) -> None:
-        leader = await run_sync(self.fleet.leader)
-        async with self._recovery("failover"):
-            await run_sync(self.fleet.cluster.kill_node, leader)
-        await run_sync(self.fleet.cluster.start_node, leader)
+    async def kill_a_node(self, role: str) -> None:
+        """Of the followers, the one with the most tails."""
+        await run_sync(self.fleet.leader)
+        nodes = [await self.journal.status(endpoint) for endpoint in self.journal.endpoints]
+        victim = max(nodes, key=lambda status: (status.role == role, status.tails)).node
+        async with self._recovery(role):
+            await run_sync(self.fleet.cluster.kill_node, victim)
+        await run_sync(self.fleet.cluster.start_node, victim)
         await run_sync(self.fleet.leader)
 
     async def reconnect_all(self) -> None:

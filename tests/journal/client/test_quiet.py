@@ -1,18 +1,24 @@
 """Quiet clients on three whole nodes, on virtual time."""
 
+import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from journal.client import ClientConfig, connect
+from journal.client.keeper import Keeper
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
-from journal.node import renewals
-from journal.offers import LeaseGrant, Offer
+from journal.node import forwarding, renewals
+from journal.offers import LeaseGrant, Offer, Put
+from journal.paxos.changes import AddLearner
 from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
+from journal.security.life import Life
+from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
 from tests.journal.node.cluster import ByEndpoint, put, submit
 from tests.support.journal.forwarding import forwarded
@@ -96,6 +102,9 @@ async def test_with_nodes_of_an_earlier_release_the_leader_renews_and_a_stuck_ho
     async with fleet(2, at="follower") as (world, clients):
         if older == "all":
             monkeypatch.setattr(LocalConnection, "lease_renew", unknown)
+        for lease, _ in clients:
+            lease._router.counters.fleet = 1_000
+        await trio.sleep(20)
         world.change = change
         await submit(world.leader, put("a"))
         await trio.sleep(30)
@@ -126,9 +135,10 @@ async def test_a_leader_that_no_majority_confirms_promises_no_term(autojump_cloc
 
 
 async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeypatch):
+    monkeypatch.setattr(forwarding, "CALLS_MAX", 0)  # as if offers had taken all
     monkeypatch.setattr(renewals, "WAITING_MAX", 1)
     async with forwarded() as world:
-        await world.offer(Offer((LeaseGrant(1, 60_000),)))
+        await submit(world.leader, Offer((LeaseGrant(1, 60_000),)))
         world.cluster.isolate(world.follower)
         world.follower.renew(1, (results := []).append)
         with pytest.raises(Overloaded, match="renewals_max"):
@@ -137,3 +147,31 @@ async def test_renewals_are_bounded_and_all_are_answered(autojump_clock, monkeyp
         world.follower.renew(1, (results := []).append)
         await world.cluster.kill(world.follower.config.node)
         assert type(await world.result(results)) is Unavailable
+
+
+async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(autojump_clock, monkeypatch):
+    async def look(*_arguments, **_options):
+        looks.append(trio.current_time())
+
+    async def status(connection):
+        asked.append(connection.endpoint)
+        return await original(connection)
+
+    looks, asked, original = [], [], LocalConnection.status
+    monkeypatch.setattr(LocalConnection, "status", status)
+    monkeypatch.setattr(trio.to_thread, "run_sync", look)
+    monkeypatch.setattr("journal.client.keeper.Credentials", lambda _folder: None)
+    monkeypatch.setattr("journal.client.keeper.LOOK_S_MAX", 5)
+    async with fleet(1) as (world, [(lease, _)]), trio.open_nursery() as nursery:
+        router, own = lease._router, SimpleNamespace(folder=None, life=Life(time.time(), time.time() + 10**7))
+        router.counters.fleet = 2_000
+        nursery.start_soon(Keeper(own, list, counters=router.counters).run)
+        await trio.sleep(10)
+        asked.clear()
+        await trio.sleep(25)
+        assert len(looks) == 1 and not asked
+        await submit(world.leader, Offer((Put(AUTHORITIES, b""),)))
+        await world.cluster.until(lambda: len(looks) == 2 and asked, 15)
+        await world.call(world.leader.change_members, AddLearner(4, "node-4:7401"))
+        await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 15)
+        nursery.cancel_scope.cancel()

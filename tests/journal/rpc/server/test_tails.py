@@ -490,4 +490,4 @@ async def test_a_lease_is_renewed_while_tails_take_all_calls() -> None:
             await anext(second)
             with pytest.raises(Overloaded, match="direct_calls_max"):
                 await here.connection.outcome(b"me", 1)
-            assert await here.connection.lease_renew(7) == 60_000
+            assert await here.connection.lease_renew(7) == (60_000, here.node.generation)
