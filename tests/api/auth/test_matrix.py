@@ -1,4 +1,4 @@
-"""Every operation of the API, by every kind of user: allowed or refused as ``docs/guides/access.md`` says.
+"""Every operation of the API, by every kind of user: allowed or refused as ``docs/reference/access.md`` says.
 
 Requests are made from botocore's models and signed, so a new service is covered without a line here. They are
 all about things named ``web``. What is expected is written down apart from the policies.

@@ -1,20 +1,27 @@
-"""docs/tutorials/write-a-client.md names things that exist."""
+"""docs/tutorials/write-a-client.md names things that exist, and its examples work."""
 
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from pathlib import Path
+
+import pytest
 
 import journal.client
 from journal.client import ClientConfig, Counters, Journal
+from journal.sync import SyncJournal
+from synod.local import LocalCluster
 
 ROOT = Path(__file__).parents[3]
-TEXT = (ROOT / "docs/tutorials/write-a-client.md").read_text()
+PAGE = ROOT / "docs/tutorials/write-a-client.md"
+TEXT = PAGE.read_text()
 
 
 def test_links_lead_somewhere() -> None:
     for target in re.findall(r"\]\(([^)#]+)\)", TEXT):
-        assert (ROOT / "docs" / target).exists(), target
+        assert (PAGE.parent / target).exists(), target
 
 
 def test_every_example_is_mentioned() -> None:
@@ -24,7 +31,7 @@ def test_every_example_is_mentioned() -> None:
 
 def test_methods_that_are_named_exist() -> None:
     for name in re.findall(r"\bjournal\.(\w+)\(", TEXT):
-        assert hasattr(Journal, name), name
+        assert hasattr(SyncJournal if name == "close" else Journal, name), name
     for name in re.findall(r"from journal\.client import ([\w, ]+)", TEXT):
         assert all(hasattr(journal.client, part.strip()) for part in name.split(","))
 
@@ -38,7 +45,14 @@ def test_numbers_are_the_real_ones() -> None:
     assert hasattr(Counters(), "stale_answers")
 
 
-def test_code_blocks_compile() -> None:
-    for block in re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL):
-        wrapped = "async def _():\n" + "".join(f"    {line}\n" for line in block.splitlines())
-        compile(wrapped, "docs/tutorials/write-a-client.md", "exec")
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["-i", "-"], ids=["pasted", "as a script"])
+def test_the_examples_print_what_their_comments_say(processes: LocalCluster, mode: str) -> None:
+    code = "\n".join(re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL))
+    code = re.sub(r"127\.0\.0\.1:[\d.:,]+", ",".join(processes.endpoints), code)
+    shown = re.findall(r"print\(.*  # (.*)", code)
+    assert len(shown) == code.count("print(") > 0
+    done = subprocess.run([sys.executable, mode], input=code, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0 and not re.search("Traceback|Error", done.stderr), done
+    # The prompt also echoes the revisions that calls return.
+    assert [line for line in done.stdout.splitlines() if not line.isdigit()] == shown
