@@ -144,8 +144,19 @@ format: $(STAMP) ## Format, and mend what the linter can mend
 proto: $(STAMP) ## Generate the stubs from protos/ again
 	@$(BIN)/python scripts/proto
 
-reference: $(STAMP) ## Write docs/reference/options.md and docs/reference/python-client.md again, from the code
+reference: $(STAMP) ## Write the generated pages of docs/reference again, from the code
 	@$(BIN)/python scripts/reference
+
+# MkDocs has an environment of its own, so that `make up` and the tests do not install it.
+$(VENV)/docs/bin/mkdocs: requirements-docs.lock | $(STAMP)
+	@$(BIN)/python -m venv --clear --without-pip $(VENV)/docs
+	@$(BIN)/python -m pip --python $(VENV)/docs/bin/python install --quiet --disable-pip-version-check \
+	  --require-hashes -r $< || { rm -f $@; exit 1; }
+
+.PHONY: docs
+docs: $(VENV)/docs/bin/mkdocs ## Build the manual as a site with search, in build/site; fails on a broken link
+	@NO_MKDOCS_2_WARNING=1 $< build
+	@echo "To read it at http://127.0.0.1:8000: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 
 bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row
 	@$(BIN)/python -m scripts.bench $(CASE) $(ARGS)
@@ -171,6 +182,8 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements.lock
 	uv pip compile pyproject.toml --group dev --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements-dev.lock
+	uv pip compile --group docs --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements-docs.lock
 	echo apache-airflow-providers-amazon | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/airflow.lock
 	printf 'dask-cloudprovider[aws]\ndask==2025.9.1\ndistributed==2025.9.1\n' | uv pip compile - --upgrade \

@@ -117,7 +117,9 @@ def explained(error: str, *, is_restricted: bool) -> str:
     if "Unknown option" in error:
         return f"bubblewrap is too old, expected {VERSION_MIN} or later ({error})"
     if is_restricted and ("Permission denied" in error or "not permitted" in error):
-        return f"AppArmor denies user namespaces to bwrap: add the profile in docs/guides/sandbox.md ({error})"
+        return (
+            f"AppArmor denies user namespaces to bwrap: add the profile in docs/guides/sandbox.md ({error})"
+        )
     return error
 
 

@@ -8,7 +8,7 @@ under load offers should share slots, and alone none should wait. Three rules co
 * *A full slot does not wait.*
 * *Company.* Clients that send each offer in a call of its own come back one by one, when those of an earlier
   slot are answered. The disk is faster than that: a slot for each one or two of them left a
-  node no time to take in more, and so slots stayed small (docs/concepts/performance.md). So where slots have carried
+  node no time to take in more, and so slots stayed small. So where slots have carried
   the calls of several clients of late, the next one comes a little after the last, or as soon as that many
   are waiting. A client that is alone, or sends many offers in one message, never waits for others.
 """

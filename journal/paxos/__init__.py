@@ -2,7 +2,7 @@
 
 A shell (``journal.node``, or a test's harness) feeds ``Paxos`` with messages and time and
 carries out its ``Effects`` in the order that ``effects.py`` demands. Start reading at
-``core.py``; ``docs/concepts/protocol.md`` has the glossary and the table of messages.
+``core.py``; ``docs/concepts/protocol.md`` has the terms and the table of messages.
 
 * ``core``: one node, as a function of messages and time. Its parts: ``acceptor``, ``election``, ``leader``,
   ``learner``, ``reads``.

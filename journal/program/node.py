@@ -94,7 +94,7 @@ NO_SPACE_LOG_S = 60.0
 
 THREAD_SWITCH_S = 0.0005
 """How long the loop may keep Python's interpreter from the disk's thread, which needs it twice a batch. With
-the usual 5 ms a busy leader's batches came to the disk that much later (docs/concepts/performance.md)."""
+the usual 5 ms a busy leader's batches came to the disk that much later."""
 
 REJOIN = (
     "check the disk before you start node {node} again. If the same error recurs, its data is lost, and with"

@@ -1,7 +1,7 @@
 """How trio and asyncio share a process: the only module where the two meet.
 
 Programs of this project are trio programs, and ``grpc.aio`` runs only on asyncio. There
-are two ways to have both, and each has its place (design.md has the first measurements):
+are two ways to have both, and each has its place:
 
 * **Guest mode**, ``run_guest``: asyncio runs the thread and trio is its guest. A node does
   this. gRPC handlers and the node's loop are then in one thread and call each other's

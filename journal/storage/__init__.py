@@ -6,8 +6,8 @@ Reads are synchronous (a LevelDB read is microseconds); a write may block on the
 disk, so it is asynchronous, and so is ``aside``, for reads of unknown length: these two
 are the only places where the node meets a thread.
 
-* ``records``, ``checksum``: families of keys, and the seal on every value; ``docs/reference/storage-format.md`` has
-  the table.
+* ``records``, ``checksum``: families of keys, and the seal on every value;
+  ``docs/reference/storage-format.md`` has the table.
 * ``log``: what the acceptor promised and accepted. ``state``: where the space stands.
 * ``identity``, ``peers``, ``course``, ``relocation``: whose folder it is, and what it knows of the others'.
 * ``mark``, ``holes``: how a log that lost its end, or a part, is noticed.

@@ -61,7 +61,7 @@ BLOOM_FILTER_BITS = 10
 """Most gets of a new key find nothing: ten bits a key keep 99 % of them away from the disk."""
 COMPRESSION = None
 """Of new blocks; those that are compressed stay readable. Snappy, as plyvel's wheels carry it, took a fifth
-of a node's processor time under load (docs/concepts/decisions.md), and what a journal holds is bounded anyhow."""
+of a node's CPU under load (docs/concepts/decisions.md), and what a journal holds is bounded anyhow."""
 _FILE_CLOCK = getattr(time, "CLOCK_REALTIME_COARSE", time.CLOCK_REALTIME)
 """The clock that file systems stamp changes with."""
 _AFTER_ALL_KEYS = b"\xff\xff\xff"

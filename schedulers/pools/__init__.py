@@ -1,4 +1,4 @@
-"""Pools of machines: how many are needed, and the providers that start and stop them (``docs/guides/pools.md``).
+"""Pools of machines: how many are needed, and the providers that start and stop them (docs/guides/pools.md).
 
 The controller decides on records of machines, in one offer for all pools of a cluster (all PURE):
 

@@ -1,9 +1,9 @@
-"""Write the pages of ``docs/`` that are made from the code, or compare them with it.
+"""Write the pages of ``docs/reference/`` that are made from the code, or compare them with it.
 
     python scripts/reference            # write the pages
     python scripts/reference --check    # exit 1, with a diff, where they are not what the code says
 
-``reference.md`` is made by ``operators``, ``aws-services.md`` by ``aws``. ``client-reference.md`` is made
+``options.md`` is made by ``operators``, ``aws-services.md`` by ``aws``. ``python-client.md`` is made
 here, from the docstrings of the client's modules. These are parsed, not imported: signatures stand on the
 page as they were written. What has no docstring is not on it.
 """
@@ -24,11 +24,11 @@ from scripts.reference.aws import aws_services
 from scripts.reference.operators import reference
 
 ROOT = Path(__file__).resolve().parents[2]
-INTRODUCTION = """# The client's classes and functions
+INTRODUCTION = """# Python client
 
-What `journal.client`, `journal.aio`, `journal.sync` and `journal.recipes` offer, in the words of their
-docstrings, from which `make reference` writes this page. How it all belongs together:
-[write-a-client.md](../tutorials/write-a-client.md).
+This page lists the classes and functions of `journal.client`, `journal.aio`, `journal.sync` and
+`journal.recipes`. `make reference` writes it from their docstrings. For an introduction, see
+[Write a client](../tutorials/write-a-client.md).
 """
 
 
@@ -197,6 +197,7 @@ def _prose(text: str | None) -> str:
     """Return a docstring as Markdown."""
     text = re.sub(r"\.\. code-block:: python\n\n((?: {4}.*\n?|\n)+)", _block, f"{text or ''}\n")
     text = re.sub(r"^(``\w+``): ", r"- \1: ", text, flags=re.MULTILINE)
+    text = re.sub(r"(?<=.)\n(?=- ``)", "\n\n", text)  # MkDocs needs a blank line before a list
     return text.replace("``", "`").replace("`\x00", "```").rstrip() + "\n"
 
 
@@ -210,9 +211,9 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="compare only")
     is_check = parser.parse_args().check
     stale = 0
-    pages = {"client-reference.md": page(), "reference.md": reference(), "aws-services.md": aws_services()}
+    pages = {"python-client.md": page(), "options.md": reference(), "aws-services.md": aws_services()}
     for name, made in pages.items():
-        path = ROOT / "docs" / name
+        path = ROOT / "docs/reference" / name
         if not is_check:
             path.write_text(made, encoding="utf-8")
             continue
@@ -220,7 +221,7 @@ def main() -> int:
         lines = difflib.unified_diff(kept.splitlines(), made.splitlines(), "committed", "code", lineterm="")
         sys.stdout.writelines(f"{line}\n" for line in lines)
         if kept != made:
-            print(f"docs/{name} is not what the code says: `make reference` writes it")
+            print(f"docs/reference/{name} is not what the code says: `make reference` writes it")
             stale = 1
     return stale
 

@@ -28,15 +28,14 @@ table below says otherwise:
 
 A parameter that AWS has added since this version of Synod is refused by name, whichever botocore is
 installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
-[ECS and Logs](ecs-api.md), [load balancers](../guides/load-balancers.md), [service discovery](../guides/service-discovery.md),
-[secrets](../guides/secrets.md), [queues](../guides/events.md), [events](../guides/events.md) and [schedules](../guides/schedules.md).
+[ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](networking.md),
+[secrets](secrets.md), and [events, queues and schedules](events.md).
 
 Some values are refused too. In ECS: a lifecycle hook whose `targetType` is not `PAUSE`, a
 `deploymentController` other than `ECS`, and the `launchType` `MANAGED_INSTANCES`. In SSM: a `DataType` other
 than `text` (such as `aws:ec2:image`).
 
-Tag keys that begin with `aws:` are reserved, but Logs, SQS, EventBridge and Scheduler accept them,
-because release 0.2.0 did.
+Tag keys that begin with `aws:` are reserved, but Logs, SQS, EventBridge and Scheduler accept them.
 """
 NOT_ENFORCED = """
 ## Not enforced
@@ -44,7 +43,7 @@ NOT_ENFORCED = """
 **These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
 A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
 header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
-[settings of load balancers](../guides/load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
+[settings of load balancers](load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
 sent as false. `RoleArn` never warns, because AWS requires it in most calls.
 
 | service | calls | parameters | why, and what to do instead |

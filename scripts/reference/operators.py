@@ -22,10 +22,10 @@ from synod.cli.options import Duration, Size
 
 ROOT = Path(__file__).resolve().parents[2]
 
-INTRODUCTION = """# Reference: options, metrics, limits, keys
+INTRODUCTION = """# Options, metrics, limits and keys
 
-`make reference` writes this page from the code. What to do about what you see:
-[troubleshooting.md](../guides/troubleshooting.md).
+`make reference` writes this page from the code. For help with an error or an alarm, see
+[Troubleshooting](../guides/troubleshooting.md).
 """
 
 SHARED_MIN = 4
@@ -75,7 +75,7 @@ def _keys() -> Iterator[str]:
         return f"`{declared.pattern}`", record + declared.holds, ", ".join(writers), reset
 
     yield "## Keys\n"
-    yield "Operators may write every key; [security.md](../guides/security.md) says what the other roles may do."
+    yield "Operators may write every key; [Security](security.md) says what the other roles may do."
     yield "The last column is about the API's `POST /_synod/reset`.\n"
     for title, replicated in (("Replicated in `ClusterState`", True), ("Read on demand", False)):
         yield f"### {title}\n"
@@ -94,7 +94,7 @@ def _options() -> Iterator[str]:
     yield "## Options\n"
     yield (
         "A duration is `500ms`, `90s`, `10m`, `1h30m` or `2d`, and a size `64K`, `512M` or `1.5G` (powers of"
-        " 1024), as in [job files](../guides/jobs.md). A bare number is in the unit that the option shows. A size is"
+        " 1024), as in [job files](jobs.md). A bare number is in the unit that the option shows. A size is"
         " rounded to the nearest MiB (in jobs and quotas: up). An option that counts whole seconds or days"
         " refuses a fraction; one that counts hours or days refuses `6M`, which could mean months.\n"
     )

@@ -1,4 +1,6 @@
-"""``make replay``: a real workload through the job scheduler, on virtual time. See ``docs/concepts/trace-replay.md``.
+"""``make replay``: a real workload through the job scheduler, on virtual time.
+
+``docs/concepts/trace-replay.md`` has the method and the results.
 
 * ``trace`` reads and samples the file. ``scenario`` gives it machines and teams.
 * ``simulation`` keeps the clock and its own account of every machine and team. A policy decides in it:

@@ -20,7 +20,9 @@ from scripts.replay.watch import Watch
 def main(arguments: Sequence[str] | None = None) -> int:
     """Return 1 if a promise is broken, 2 for bad input."""
     parser = argparse.ArgumentParser(prog="python -m scripts.replay", description=__doc__)
-    parser.add_argument("trace", type=Path, help="a CSV file, gzipped or not: see docs/concepts/trace-replay.md")
+    parser.add_argument(
+        "trace", type=Path, help="a CSV file, gzipped or not: see docs/concepts/trace-replay.md"
+    )
     parser.add_argument("--sample", type=_between(0, 1), default=0.02, help="fraction of the jobs (0.02)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the jobs, and machines for tasks (1)")
     parser.add_argument("--load", type=_between(0.1, 100), default=1.25, help="mean demand / capacity (1.25)")

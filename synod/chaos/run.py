@@ -1,8 +1,8 @@
 """The chaos run as a program: enclose, start, harm, judge, and leave a report.
 
 What it leaves in its folder: ``history.jsonl`` (everything that was recorded, ordered by time, in the
-format of ``docs/reference/history-format.md``), ``samples.jsonl``, ``run.json`` (seed, options, verdict, counts),
-``report.html``, the nodes' logs, and each client's own history.
+format of ``docs/reference/history-format.md``), ``samples.jsonl``, ``run.json`` (seed, options, verdict,
+counts), ``report.html``, the nodes' logs, and each client's own history.
 """
 
 from __future__ import annotations

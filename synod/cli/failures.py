@@ -160,7 +160,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
 
 _HINTS = {
     "NoCluster": "Start one with `synod up`, or name a running one with --endpoints or --dir. The commands"
-    " that docs/guides/access.md lists also take an access key (AWS_PROFILE); all others need a node's endpoint.",
+    " that docs/guides/access.md lists also take an access key (AWS_PROFILE); all others need a node's"
+    " endpoint.",
     "ChangeRefused": "Nothing was changed. `synod member list` shows the members and their status.",
     "NotCaughtUp": "Run the command again to resume.",
     "Unavailable": SEE_STATUS,

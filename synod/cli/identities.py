@@ -141,7 +141,9 @@ def init(
     click.echo("# your own shell, here; add other operators with `synod token create operator --name NAME`")
     click.echo(f"export SYNOD_ENDPOINTS={endpoints} SYNOD_IDENTITY={shlex.quote(str(home / OPERATOR))}")
     if is_upgrade:
-        click.echo("\nThen give the other programs identities, and switch to --tls require: docs/guides/security.md")
+        click.echo(
+            "\nThen give the other programs identities, and switch to --tls require: docs/guides/security.md"
+        )
 
 
 def _check_running(endpoint: str, cluster: str, node: int) -> None:

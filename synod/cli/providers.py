@@ -39,8 +39,8 @@ providers_option = option(
     multiple=True,
     metavar="POOL=PROGRAM",
     callback=lambda _context, _option, given: parse_providers(given),
-    help="Program that starts and stops a pool's machines (docs/guides/pools.md); * stands for all other pools; "
-    "repeatable.",
+    help="Program that starts and stops a pool's machines (docs/guides/pools.md); * stands for all other "
+    "pools; repeatable.",
 )
 
 

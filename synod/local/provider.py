@@ -1,6 +1,6 @@
 """The provider that ``synod up`` gives its schedulers: a pool's machine is one more agent on this machine.
 
-It is a provider program like any other (``docs/guides/pools.md``): ``python -m synod.local.provider DIR VERB``.
+It is an ordinary provider program (``docs/guides/pools.md``): ``python -m synod.local.provider DIR VERB``.
 Its agents are in the cluster's plan, so ``synod down`` stops them and ``synod up`` starts them again.
 """
 

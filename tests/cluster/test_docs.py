@@ -25,7 +25,9 @@ from cluster.state import ClusterState
 from schedulers.placement import strategy_of
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-TEXT = "".join((DOCS / f"{page}.md").read_text() for page in ("services-and-placement", "write-a-scheduler"))
+TEXT = "".join(
+    (DOCS / page).read_text() for page in ("reference/services.md", "tutorials/write-a-scheduler.md")
+)
 
 
 def section(title: str) -> str:

@@ -11,6 +11,8 @@ import pytest
 from tests.journal.paxos.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
+DOCS = ROOT / "docs"
+PAGES = sorted(DOCS.rglob("*.md"))
 SAFETY = (ROOT / "docs/concepts/safety.md").read_text()
 
 
@@ -26,7 +28,7 @@ def _names(path: Path) -> set[str]:
 @pytest.mark.slow
 def test_every_test_that_a_document_names_exists() -> None:
     tests = set().union(*(_names(path) for path in (ROOT / "tests").rglob("*.py")))
-    for path in sorted((ROOT / "docs").glob("*.md")):
+    for path in PAGES:
         named = set(re.findall(r"`(test_[a-z0-9_]+)`", path.read_text()))
         assert not named - tests, f"{path.name} names tests that are not there: {sorted(named - tests)}"
     assert len(re.findall(r"`test_[a-z0-9_]+`", SAFETY)) > 20
@@ -46,13 +48,35 @@ def test_every_planted_bug_of_the_core_is_named() -> None:
     assert stories and not stories - BUGS.keys(), f"no such bug is planted: {sorted(stories - BUGS.keys())}"
 
 
-@pytest.mark.parametrize("path", sorted(p.name for p in (ROOT / "docs").glob("*.md")))
+@pytest.mark.parametrize("path", [str(page.relative_to(DOCS)) for page in PAGES])
 def test_every_file_that_a_document_names_exists(path: str) -> None:
-    text = (ROOT / "docs" / path).read_text()
+    text = (DOCS / path).read_text()
     for name in re.findall(
         r"`((?:journal|tests|scripts|synod|cluster|schedulers|agent|api|docs)/[\w./-]+)`", text
     ):
         assert (ROOT / name).exists(), f"docs/{path} names {name}, which is not there"
+
+
+def test_tutorials_and_guides_stay_short() -> None:
+    pages = [page for page in PAGES if page.relative_to(DOCS).parts[0] in ("tutorials", "guides")]
+    words = sum(len(page.read_text().split()) for page in pages)
+    assert 0 < words <= 35_000, "move exact rules and limits to docs/reference"
+
+
+def test_the_readme_quotes_the_ratios_that_were_measured() -> None:
+    quoted = re.findall(r"(\| [\d.]+ \|) (?:higher|lower) ", (ROOT / "README.md").read_text())
+    measured = (DOCS / "concepts/performance.md").read_text()
+    assert quoted and not [ratio for ratio in quoted if ratio not in measured]
+
+
+def test_the_feature_map_names_modules_that_exist() -> None:
+    lines = (DOCS / "concepts/architecture.md").read_text().split("| Feature |")[1].split("\n\n")[0]
+    head, _, *rows = lines.splitlines()
+    for row in rows:
+        for directory, cell in zip(re.findall(r"`(.+?)`", head), row.split("|")[2:-1], strict=True):
+            for name in re.findall(r"`(.+?)`", cell):
+                path = ROOT / directory / name
+                assert path.is_dir() or path.with_suffix(".py").exists(), path
 
 
 def test_the_modules_that_a_package_lists_are_there() -> None:

@@ -12,7 +12,7 @@ import pytest
 from synod.cli.app import app
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 
 def anchors(page: Path) -> set[str]:
@@ -24,7 +24,7 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
     for target in re.findall(r"\]\(([^)\s]+)\)", page.read_text()):
         if re.match(r"\w+:", target):
@@ -37,36 +37,29 @@ def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
 
 @pytest.mark.system
 def test_every_page_that_the_code_names_exists() -> None:
-    found = subprocess.run(
-        ["git", "grep", "-hoE", r"docs/[a-z-]+\.md", "--", "*.py", "*.proto", "*.js", "*.json", "Makefile"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    named = set(found.stdout.split())
-    assert len(named) > 5
-    assert not {name for name in named if not (ROOT / name).exists()}
+    pattern = r"\bdocs/[a-zA-Z/-]+\.md(#[a-z0-9_-]+)?"
+    command = ["git", "grep", "-IoE", pattern, "--", ".", ":!tests/released/*/*"]  # releases had other pages
+    mentions = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert len(mentions) > 5
+    for mention in mentions:
+        name, _, anchor = mention.rpartition(":")[2].partition("#")
+        assert (ROOT / name).exists(), mention
+        assert not anchor or anchor in anchors(ROOT / name), mention
 
 
-def test_the_readme_leads_to_every_page() -> None:
-    reached, new = set[Path](), {ROOT / "README.md"}
-    while new:
-        reached |= new
-        linked = {
-            (page.parent / name).resolve()
-            for page in new
-            for name in re.findall(r"\]\(([\w./-]+\.md)[)#]", page.read_text())
-        }
-        new = linked - reached
-    assert not set((ROOT / "docs").glob("*.md")) - reached
+def test_the_readme_leads_to_an_index_of_every_page() -> None:
+    assert "](docs/README.md)" in (ROOT / "README.md").read_text()
+    index = ROOT / "docs/README.md"
+    listed = {(index.parent / name).resolve() for name in re.findall(r"\]\((.+?)\)", index.read_text())}
+    assert not {page.resolve() for page in PAGES if page != index} - listed
 
 
 @pytest.mark.parametrize(
-    "page", ["agent", "backup-and-recovery", "deploy", "members", "troubleshooting", "services-and-placement"]
+    "page", ["agent", "backup-and-recovery", "deploy", "members", "operations", "troubleshooting", "services"]
 )
 def test_events_of_the_log_that_operators_are_told_of_are_logged(page: str) -> None:
-    text = (ROOT / "docs" / f"{page}.md").read_text()
+    text = "".join(path.read_text() for path in PAGES if path.stem == page)  # its guide and its reference
+    assert text
     subjects = "agent|cgroups|disk|http|instance|journal|leader|lease|members|node|peer|snapshot|space"
     named = set(re.findall(rf"`((?:{subjects})\.[a-z]+(?:_[a-z]+)*)`", text))
     sources = (
@@ -76,7 +69,7 @@ def test_events_of_the_log_that_operators_are_told_of_are_logged(page: str) -> N
     assert not named - logged
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_commands_and_their_options_exist(page: Path) -> None:
     text = page.read_text().replace("\\\n", " ")
     for line in re.findall(r"(?:[`$/(] ?|\| |bin/)synod ([a-z][^`\n|#;&)]*)", text):

@@ -154,7 +154,7 @@ def test_purity_looks_at_every_pure_module() -> None:
     assert {"schedulers/placement/place.py", "agent/decide/reconcile.py"} <= names
 
 
-@pytest.mark.parametrize("name", ["requirements.lock", "requirements-dev.lock"])
+@pytest.mark.parametrize("name", ["requirements.lock", "requirements-dev.lock", "requirements-docs.lock"])
 def test_locks_hold_pinned_versions_and_hashes_and_nothing_else(name: str) -> None:
     lines = (ROOT / name).read_text().splitlines()
     requirement = re.compile(r"^[a-z0-9][a-z0-9._-]*==[0-9][A-Za-z0-9.+!]* \\$")
@@ -174,6 +174,7 @@ def test_locks_pin_everything_that_is_asked_for_and_agree() -> None:
     runtime, development = pinned("requirements.lock"), pinned("requirements-dev.lock")
     assert names(CONFIG["project"]["dependencies"]) <= set(runtime)
     assert names(CONFIG["dependency-groups"]["dev"]) <= set(development)
+    assert names(CONFIG["dependency-groups"]["docs"]) <= set(pinned("requirements-docs.lock"))
     assert runtime.items() <= development.items()
 
 

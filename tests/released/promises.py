@@ -140,7 +140,7 @@ def _enum(enum: Any) -> Iterator[str]:
 def documented(root: Path) -> Iterator[tuple[str, str]]:
     """Yield (module, name) for what the manual and the examples import or cite."""
     modules = dict(sources(root))
-    pages = [root / "README.md", *root.glob("docs/*.md"), *root.glob("scripts/examples/**/*.py")]
+    pages = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("scripts/examples/**/*.py")]
     text = "\n".join(page.read_text() for page in pages)
     paths = set(re.findall(r"`(\w+(?:\.\w+)+)", text))
     for module, names in re.findall(r"from ([\w.]+) import (\([^)]*|[\w, ]+)", text):

@@ -83,7 +83,7 @@ def test_our_own_code_and_manual_use_no_old_path() -> None:
     for line in ("import cluster.sql", "from cluster import (keys,\n sql)", "from cluster.sql import x"):
         assert "cluster.sql" in imported(line)
     files = {file for folder in (*PACKAGES, "scripts", "tests") for file in (ROOT / folder).rglob("*.py")}
-    files = {*files, *ROOT.glob("docs/*.md")} - set(Path(__file__).parent.iterdir())  # those run releases
+    files = {*files, *ROOT.glob("docs/**/*.md")} - set(Path(__file__).parent.iterdir())  # those run releases
     assert {file: old for file in files if (old := imported(file.read_text()) & NEW_PATHS.keys())} == {}
 
 

@@ -1,4 +1,4 @@
-"""etcd's v3 API at a node's own address, as a translation to offers, reads and tails (docs/reference/etcd.md).
+"""etcd's v3 API at a node's own address, translated to offers, reads and tails (docs/reference/etcd.md).
 
 The fold knows nothing of it, so nodes without this package fold the same log. Only a node imports it.
 

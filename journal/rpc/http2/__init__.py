@@ -1,8 +1,8 @@
 """gRPC over HTTP/2 without gRPC's library: a node's server, and the callers that matter most.
 
 gRPC for Python spends 150 to 180 µs of processor time on a call beside what the call is about, and about
-100 on a message of a stream at each end (docs/concepts/decisions.md). Two of HTTP/2's frames are little: so this
-package speaks it itself, in the loop of who uses it. It serves every port of a node. Peers' parcels
+100 on a message of a stream at each end (docs/concepts/decisions.md). Two of HTTP/2's frames are little: so
+this package speaks it itself, in the loop of who uses it. It serves every port of a node. Peers' parcels
 (``rpc.peers.outgoing``) and our own client's offers and reads are also sent by it: by TLS, or to a node's
 direct port, once they have learned by gRPC where that is and whose.
 

@@ -1,7 +1,7 @@
 """How parcels go to a peer: over the stream that gRPC has opened, or by the peer's direct port.
 
 gRPC for Python spends about 100 µs on a message at each end, and HTTP/2 spoken in the node's own loop a
-quarter of that (docs/concepts/performance.md). So gRPC's stream says who is who and notices when the peer is gone, and
+quarter of that. So gRPC's stream says who is who and notices when the peer is gone, and
 the parcels go past it where they can: what ends one of the two ends both.
 """
 

@@ -1,6 +1,7 @@
-"""Bring up a Spark master and an elastic pool of workers, as two services of a team. See docs/guides/integrations.md.
+"""Bring up a Spark master and an elastic pool of workers, as two services of a team.
 
 It runs ``synod apply`` and ``synod service autoscale``, which find the cluster and your key as usual.
+See docs/guides/integrations.md.
 Run it again to change the pool.
 """
 

@@ -65,7 +65,9 @@ def put(key, lease=0):
 
 @pytest.mark.usefixtures("generated")
 def test_the_manuals_first_client_counts_exactly_through_a_kill_of_the_leader(processes, capsys):
-    code = re.search(r"```python\n(.*?)```", (ROOT / "docs/tutorials/any-language.md").read_text(), re.DOTALL)[1]
+    code = re.search(
+        r"```python\n(.*?)```", (ROOT / "docs/tutorials/any-language.md").read_text(), re.DOTALL
+    )[1]
     code = re.sub(r"ipv4:[\d.:,]+", f"ipv4:{','.join(processes.endpoints)}", code)
     exec(code, example := {})
     assert capsys.readouterr().out.startswith("accepted: ")

@@ -25,6 +25,7 @@ from synod.chaos.timeline import draw
 from synod.history import check, load
 from synod.history.report import Rule
 from tests.support.history_page import the_page_is_enough
+from tests.support.readme import recipe
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5
@@ -55,7 +56,9 @@ def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
 def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
     """Where this machine has no network namespaces it fails, with the words of ``require``."""
     folder = tmp_path / "run"
-    command = [sys.executable, "-P", "-m", "synod.chaos", "--dir", str(folder)]
+    python, *arguments = recipe("chaos")  # the README's command; the options below override its own
+    assert set(arguments[-1].removeprefix("--kinds=").split(",")) <= set(BY_NAME)
+    command = [python, "-P", *arguments, "--kinds=", "--dir", str(folder)]
     command += ["--minutes", str(SHORT_MINUTES), "--seed", str(SHORT_SEED)]
     done = subprocess.run(
         command,

@@ -112,7 +112,9 @@ def test_a_new_host_joins_with_the_manuals_command_and_only_once(site: Site, tmp
     site.server.ok(f"synod machine provider '*={tmp_path}/provider'")
     site.create("cloud")
     until(told.exists)
-    [join] = re.findall(r'^echo "\$SYNOD_JOIN_TOKEN".*\n.*', (ROOT / "docs/guides/pools.md").read_text(), re.M)
+    [join] = re.findall(
+        r'^echo "\$SYNOD_JOIN_TOKEN".*\n.*', (ROOT / "docs/guides/pools.md").read_text(), re.M
+    )
     host = site.new_host(3, systemd=True)
     for _ in range(2):
         assert "is part of cluster main: worker" in host.ok(f". {told}; {join}").out

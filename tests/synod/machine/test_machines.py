@@ -63,7 +63,9 @@ class Site(NamedTuple):
 
 def manual(start: str, **words: object) -> str:
     """Return the manual's command that begins so, without sudo, and with ``words`` for its placeholders."""
-    line = re.search(rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/guides/deploy.md").read_text(), re.M)
+    line = re.search(
+        rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/guides/deploy.md").read_text(), re.M
+    )
     assert line, start
     return re.sub(r"synod-\S*…\S*", lambda _: str(words["it"]), line[1].strip())
 
