@@ -92,7 +92,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Programs": {
         "node": ("programs", "Run a journal node."),
         "agent": ("agent", "Run an agent, which runs tasks on this machine."),
-        "scheduler": ("programs", "Run a scheduler for services, queued runs and schedules."),
+        "scheduler": ("programs", "Run a scheduler for services, jobs and schedules."),
         "api": ("api", "Run the AWS-compatible API server."),
         "balancer": ("balancer", "Run a load balancer (HAProxy) on this machine."),
         "mesos": ("mesos", "Serve the Mesos scheduler API to frameworks."),

@@ -259,7 +259,7 @@ def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, st
 @providers_option
 @program_options
 def scheduler(cluster: str | None, join_token: str | None, **given: Any) -> int:
-    """Run a scheduler for services, queued runs and schedules.
+    """Run a scheduler for services, jobs and schedules.
 
     All its state is in the journal, so it can be killed at any time.
     """

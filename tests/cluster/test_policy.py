@@ -404,3 +404,14 @@ def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
         test_a_scheduler_is_no_provider_by_itself()
         test_an_agent_enters_no_definition_that_something_could_be_started_of()
         test_an_agent_enters_no_task_that_somebody_else_could_have_placed()
+
+
+def test_agents_share_compiled_rules_and_none_gets_anothers_keys() -> None:
+    patterns = ["cluster/{cluster}/task/{self}/**", "alive/{self}"]
+    roles.Keys(patterns, "first")
+    compiled = roles._compiled.cache_info().misses
+    own = roles.Keys(patterns, "a.b")
+    assert roles._compiled.cache_info().misses == compiled
+    assert own.has(b"alive/a.b") and own.have(b"cluster/c/task/a.b/", b"cluster/c/task/a.b0")
+    assert not any(map(own.has, (b"alive/first", b"alive/axb", b"alive/a.bc", b"alive/a", b"x\0alive/x")))
+    assert not own.have(b"cluster/c/task/a.b/", b"cluster/c/task/a.c")

@@ -1,0 +1,15 @@
+"""`make bench-fleet` at its smallest: every scene runs, and no fault stops a task."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
+
+
+def test_a_small_fleet_comes_through_every_scene():
+    command = [sys.executable, "-m", "scripts.bench.fleet", "9", "--idle=1", "--grace=10"]
+    rows = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
+    assert not [row for row in rows if row.endswith("|  |")]
+    assert [row.endswith("; 0 |") for row in rows if "tasks stopped" in row] == [True] * 4
