@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
+from cryptography import x509
 from trio.testing import MockClock
 
 from cluster.access.policy import Roles
@@ -35,7 +36,7 @@ from journal.rpc.server.identity import IdentityService
 from journal.security.access import Access
 from journal.security.audit import Audit
 from journal.security.authority import Authority
-from journal.security.credentials import Credentials, Tls
+from journal.security.credentials import OWN, Credentials, Tls
 from journal.security.identity import Role
 from journal.security.keyring import Keyring
 from journal.security.records import (
@@ -179,7 +180,9 @@ async def test_a_certificate_is_renewed_by_the_present_one(tmp_path):
         await trio.to_thread.run_sync(client.renew, agent, [here.at])
         assert agent.life.made_at > before.made_at
         assert (agent.folder / "identity.pem").read_bytes()[:300] != key  # a new key, too
-        assert "web.example" in str(agent._certificate["subjectAltName"])
+        assert "web.example" in str(
+            x509.load_pem_x509_certificate((agent.folder / OWN).read_bytes()).extensions
+        )
         shown = issue(here.home, "agent", "other", ["bank.example"], tmp_path / "other", timedelta(days=1))
         request = pb.RenewRequest(certificate=(shown.folder / "identity.pem").read_bytes())
         with pytest.raises(InvalidRequest, match="not the one that this connection uses"):
