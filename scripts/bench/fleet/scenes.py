@@ -127,10 +127,18 @@ class Scenes:
                 tails += (await self.journal.status(endpoint)).tails
         return tails
 
+    async def _usual_tails(self) -> float:
+        """An agent that is moving may be counted at two nodes, or at none."""
+        counts = []
+        for _ in range(5):
+            counts.append(await self._tails())
+            await trio.sleep(LOOK_S)
+        return statistics.median(counts)
+
     @asynccontextmanager
     async def _recovery(self, name: str) -> AsyncIterator[None]:
         """Time a fault until an offer is accepted, and until all leases and 99 % of the tails are back."""
-        connected, running, tails = self._connected(), self._running(), await self._tails()
+        connected, running, tails = self._connected(), self._running(), await self._usual_tails()
         began = trio.current_time()
         yield
         with trio.fail_after(WAIT_S_MAX):
