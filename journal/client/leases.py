@@ -124,6 +124,7 @@ class Lease:
 
     def _lose(self, *, cancel: bool) -> None:
         log.warning("lease %d is lost", self.id)
+        self._router.counters.generation = 0
         self.lost.set()
         self._renewed.unpark_all()
         if cancel:

@@ -44,11 +44,14 @@ async def follow_members(router: Router) -> None:
     """Keep the router told of who the members are, once anybody was reached. Until cancelled."""
 
     async def ask(connection: Connection) -> NodeStatus:
+        status = await connection.status()
         if router.config.is_quiet and trio.current_time() > router.vouched_at + interval_s:
+            router.learn_members(status.applied, [member.endpoint for member in status.members])
             await connection.get([], at=None, consistency=LINEARIZABLE)  # fails if it is cut off or stuck
-        return await connection.status()
+        return status
 
     interval_s, counters = router.config.members_interval_s, router.counters
+    status: NodeStatus | None
     await router.reached.wait()
     await trio.sleep(min(FIRST_LOOK_S, interval_s))
     while True:
@@ -57,7 +60,7 @@ async def follow_members(router: Router) -> None:
         try:
             status = await router.anywhere(ask, interval_s, leader_first=True)
         except JournalError:
-            generation = 0  # whoever uses the client is told; here it is asked again
+            status, generation = None, 0  # whoever uses the client is told; here it is asked again
         else:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
@@ -66,11 +69,13 @@ async def follow_members(router: Router) -> None:
                 counters.fleet = max(
                     counters.fleet * FLEET_DECAY, min(status.leases, status.tails, FLEET_MAX)
                 )
-                await leave_the_leader(router, status)
+                router.learn_leader(_leader_endpoint(status))
         if doubtful := {*router.unheard(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:
                 for endpoint in sorted(doubtful):
                     nursery.start_soon(_look_at, router, endpoint)
+        if status is not None and router.config.is_quiet:
+            await leave_the_leader(router, status)
         await _until_next_look(router, generation)
 
 

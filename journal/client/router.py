@@ -393,6 +393,12 @@ class Router:
             if not is_urgent and self._probing and epoch == self._epoch and not self._confirmed:
                 self._end_probe(wake_all=False)  # cancelled: the next one probes
 
+    def learn_leader(self, endpoint: str | None) -> None:
+        """A node says who leads. A quiet client would else try a dead one first, even hours later."""
+        is_reached = endpoint is not None and not (self._is_unheard(endpoint) or self.is_forwarding)
+        if endpoint and endpoint != self._leader and self._confirmed and is_reached:
+            self._leader, self._epoch = endpoint, self._epoch + 1
+
     @property
     def is_forwarding(self) -> bool:
         return self._forwarder is not None
@@ -501,9 +507,13 @@ class Router:
             if error.endpoint and error.endpoint not in self._ring:
                 self._ring.append(error.endpoint)
         if self._ring[self._home] == endpoint:
+            # While a lease runs out there is no time for the addresses of former members.
+            is_urgent = trio.current_time() < self.vouched_at + self.config.members_interval_s
+            has_members = any(self._ours.intersection(self._ring) - self._proxies - {endpoint})
+            passed_over = self._proxies if is_urgent and has_members else ()
             for _ in range(len(self._ring)):
                 self._home = (self._home + 1) % len(self._ring)
-                if not self.is_skipped(self._ring[self._home]):
+                if not self.is_skipped(self.home) and self.home not in passed_over:
                     break
             self._home_changed()
 

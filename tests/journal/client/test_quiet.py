@@ -11,6 +11,7 @@ import trio
 
 from journal.client import ClientConfig, connect
 from journal.client.keeper import Keeper
+from journal.client.router import Router
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
 from journal.node import forwarding, renewals
@@ -65,7 +66,8 @@ async def test_a_failover_moves_no_client_and_costs_no_lease(autojump_clock):
         await world.cluster.kill(world.leader.config.node)
         await trio.sleep(30)
         assert (world.follower.tails.open, world.other.tails.open) == before
-        assert all(lease.sure for lease, _ in clients)
+        leader = (await world.cluster.leader()).config.endpoint
+        assert all(lease.sure and lease._router.leader == leader for lease, _ in clients)
 
 
 @pytest.mark.parametrize("fault", ["killed", "cut off", "stuck", "unheard"])
@@ -175,3 +177,23 @@ async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(aut
         await world.call(world.leader.change_members, AddLearner(4, "node-4:7401"))
         await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 15)
         nursery.cancel_scope.cancel()
+
+
+async def test_while_a_lease_runs_out_former_members_are_passed_over(autojump_clock):
+    router = Router(["old1", "old2"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
+    router.learn_members(1, ["new1", "new2"])
+    router.heard("new1")
+    for age_s, expected in ((3, "new"), (60, "old")):
+        router.move_home("new2")
+        router.vouched_at = trio.current_time() - age_s
+        router.leave("new2")
+        assert router.home.startswith(expected)
+
+
+async def test_a_client_that_knows_only_a_node_that_is_cut_off_finds_the_others(autojump_clock):
+    async with forwarded() as world:
+        world.cluster.isolate(world.follower)
+        connector, config = LocalConnector(ByEndpoint(world.cluster), "test"), ClientConfig(is_quiet=True)
+        async with connect([world.follower.config.endpoint], connector=connector, config=config) as journal:
+            await journal.status()
+            assert await journal.revision(timeout_s=30) == 0
