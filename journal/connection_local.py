@@ -161,12 +161,12 @@ class LocalConnection:
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         node = self._node()
         wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
-        node.tails.opened()
+        node.tails.opened(is_quiet=is_quiet)
         try:
             async with aclosing(self._messages(node, after, wanted, progress_interval_s)) as messages:
                 yield messages
         finally:
-            node.tails.closed()
+            node.tails.closed(is_quiet=is_quiet)
 
     async def _messages(
         self, node: Node, after: Revision, wanted: Interest, progress_interval_s: float

@@ -273,6 +273,8 @@ class NodeStatus:
     """The cluster from whose snapshot its folder was restored; empty: none, or it is not known."""
     history: str = ""
     """Of which history its revisions are (``journal.witness``); empty: it has none yet, or does not say."""
+    quiet_tails: int = 0
+    """Those of ``tails`` that belong to quiet clients."""
 
 
 def alarms_of(

@@ -12,12 +12,12 @@ the grace of those that are still in it, for ``PUT_OFF_S_MAX`` at most. A lost z
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple
 
 from cluster.records import InstanceStatus
-from cluster.state import ClusterState, InstanceView
+from cluster.state import ClusterState
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
@@ -51,27 +51,31 @@ class Losses:
         away: dict[tuple[str, str], float] = {}
         self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
         for cluster in clusters:
-            views = state.instances(cluster)
-            if any(view.connected for view in views):
-                absent = [(cluster, view.id) for view in views if not view.connected]
+            absent = [(cluster, instance) for instance in state.absent_ids(cluster)]
+            if len(absent) < len(state.instance_ids(cluster)):
                 away.update({where: self._away.get(where, now) for where in absent})
-                if self._note_returns(cluster, views, now):
+                if self._note_returns(state, cluster, self._away.keys() - absent, now):
                     in_grace = (where for where in absent if now < away[where] + self.grace_s)
                     away |= {
                         where: min(now, self._left_at.get(where, now) + PUT_OFF_S_MAX) for where in in_grace
                     }
         self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
 
-    def _note_returns(self, cluster: str, views: Sequence[InstanceView], now: float) -> bool:
+    def _note_returns(
+        self, state: ClusterState, cluster: str, not_absent: Iterable[tuple[str, str]], now: float
+    ) -> bool:
         """Say whether some instances have just come back, and many lately."""
-        back = [(cluster, view.id) for view in views if (cluster, view.id) in self._away and view.connected]
+        back = [where for where in not_absent if where[0] == cluster and state.instance(*where)]
         self._back_at |= dict.fromkeys(back, now)
         lately = sum(name == cluster for name, _ in self._back_at) if back else 0
-        return lately >= max(RETURNS_MIN, RETURNS_SHARE * len(views))
+        return lately >= max(RETURNS_MIN, RETURNS_SHARE * len(state.instance_ids(cluster)))
 
-    def wake_at(self, now: float, grace_s: float | None = None) -> float:
+    def wake_at(
+        self, now: float, grace_s: float | None = None, among: Iterable[tuple[str, str]] | None = None
+    ) -> float:
         """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""
-        due = (since + self._grace(grace_s) for since in self._counted_from(grace_s).values())
+        since, grace_s = self._counted_from(grace_s), self._grace(grace_s)
+        due = (since.get(where, inf) + grace_s for where in (since if among is None else among))
         return min((at for at in due if at > now), default=inf)
 
     def away_s(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 import trio
@@ -24,7 +24,7 @@ from cluster.keys import Kind
 from cluster.offers.instances import change_alive
 from cluster.records import Alive, ContainerInstance, InstanceStatus, attributes, resources
 from cluster.records.instances import Tunnel
-from journal.client import Journal, Lease, OfferRejected
+from journal.client import Journal, Lease, OfferRejected, OfferUnknown
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
 from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
@@ -85,6 +85,7 @@ class Presence:
     rng: random.Random
     log: FilteringBoundLogger
     ttl_s: float
+    """The least; see ``Fleet.term_s``."""
     measured: Collection[str] = ()
     """Has "cpu", "memory", or both, where nobody said how much there is: it was found so."""
 
@@ -103,7 +104,7 @@ class Presence:
         self._troubles: dict[str, tuple[str, bool]] = {}
         """By source: the reason, and whether processes can still start."""
         self._warnings: dict[str, str] = {}
-        self._trouble_changed = trio.Event()
+        self._trouble_changed, self._writing_alive = trio.Event(), trio.Lock()
         self._fillers: tuple[str, ...] | None = None
         """To add to ``ContainerInstance.filled_by``. None: the disks have room, so that is to be empty."""
         self._registration_changed, self._registration_told = trio.Event(), trio.Event()
@@ -209,16 +210,18 @@ class Presence:
         while True:
             try:
                 registration = await self._register()
-                async with self.journal.lease(self.ttl_s, cancel_on_loss=False) as lease:
+                async with AsyncExitStack() as held:
+                    lease = await held.enter_async_context(self._new_lease())
                     await self._connect(lease, registration)
                     self.lease = lease
                     backoff = BACKOFF_S_MIN
                     async with trio.open_nursery() as nursery:
-                        nursery.start_soon(self._tell_trouble, lease)
+                        nursery.start_soon(self._tell_trouble)
                         nursery.start_soon(self._tell_registration)
-                        await lease.lost.wait()
+                        with suppress(OfferUnknown):
+                            await self._until_lost(held)
                         nursery.cancel_scope.cancel()
-                self.log.warning("lease.lost", lease=lease.id)
+                self.log.warning("lease.lost", lease=self.lease.id)
             except WrongCluster as error:
                 raise self.foreign(error) from error
             except OfferRejected as rejected:
@@ -228,27 +231,57 @@ class Presence:
             await trio.sleep(backoff * self.rng.uniform(0.5, 1.0))
             backoff = min(backoff * 2, BACKOFF_S_MAX)
 
-    async def _tell_trouble(self, lease: Lease) -> None:
-        """Keep the trouble in the sign of life up to date, unless that is gone or a rival's."""
+    def _new_lease(self) -> AbstractAsyncContextManager[Lease]:
+        return self.journal.lease(self.journal.fleet.term_s(self.ttl_s), cancel_on_loss=False)
+
+    async def _until_lost(self, held: AsyncExitStack) -> None:
+        """Keep a lease in ``held`` whose term suits the number of machines."""
+        while (lease := self.lease) and not lease.is_lost:
+            if lease.sure and not self.journal.fleet.suits(lease.ttl_s, self.ttl_s):
+                await self._replace_lease(held)
+                lease = self.lease or lease
+            with trio.move_on_after(lease.ttl_s):
+                await lease.lost.wait()
+
+    async def _replace_lease(self, held: AsyncExitStack) -> None:
+        """Raises ``OfferUnknown`` if the sign of life may be on either lease: then neither is kept."""
+        async with AsyncExitStack() as unneeded:
+            lease = None
+            try:
+                lease = await unneeded.enter_async_context(self._new_lease())
+                is_moved = await self._write_alive(lease)
+            except (JournalError, RecordInvalid) as error:
+                if lease and isinstance(error, OfferUnknown):
+                    raise
+                return
+            if is_moved:
+                former = held.pop_all()
+                held.push_async_exit(unneeded.pop_all())
+                unneeded.push_async_exit(former)
+                self.log.info("lease.replaced", lease=lease.id, ttl_s=round(lease.ttl_s))
+
+    async def _tell_trouble(self) -> None:
         while True:
             await self._trouble_changed.wait()
             self._trouble_changed = trio.Event()
             try:
-                record = await self.journal.get(keys.alive(self._cluster, self._instance))
-                if record is not None and record.value is not None and record.lease == lease.id:
-                    alive = replace(
-                        Alive.unpack(record.value),
-                        trouble=self._alive.trouble,
-                        takes_processes=self._alive.takes_processes,
-                        warning=self._alive.warning,
-                        refused_services=self._alive.refused_services,
-                    )
-                    await self.journal.offer(
-                        change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)
-                    )
+                await self._write_alive()
             except (JournalError, RecordInvalid):
                 self._trouble_changed.set()
                 await trio.sleep(BACKOFF_S_MAX)
+
+    async def _write_alive(self, new_lease: Lease | None = None) -> bool:
+        """Bring the sign of life up to date. False: it is gone, or a rival's."""
+        async with self._writing_alive:
+            record = await self.journal.get(keys.alive(self._cluster, self._instance))
+            if record is None or record.value is None or not self.lease or record.lease != self.lease.id:
+                return False
+            alive = replace(self._alive, connected_at=Alive.unpack(record.value).connected_at)
+            lease = new_lease or self.lease
+            offer = change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)
+            await self.journal.offer(offer, timeout_s=None)
+            self.lease = lease
+            return True
 
     async def _tell_registration(self) -> None:
         """Keep the registration up to date. Changes are paced: every agent hears of each."""
@@ -378,7 +411,7 @@ class Presence:
                 self._instance,
                 alive,
                 lease=lease.id,
-                ttl_ms=round(self.ttl_s * 1000),
+                ttl_ms=round(lease.ttl_s * 1000),
                 registration=registration,
                 at=registration,
                 grant=False,

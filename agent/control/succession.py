@@ -145,7 +145,7 @@ async def until_adopted(
     """
     say_at = trio.current_time()
     while True:
-        await trio.sleep(journal.counters.interval_s(LOOK_S, LOOKS_PER_S))
+        await trio.sleep(journal.fleet.interval_s(LOOK_S, LOOKS_PER_S))
         followed = folder.identity.journal
         if is_connected() or not followed:
             continue

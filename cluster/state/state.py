@@ -47,7 +47,7 @@ from cluster.state.fork import forked
 from cluster.state.indexes import Label, Page, page_of
 from cluster.state.jobs import JobView
 from cluster.state.names import NameTable
-from cluster.state.tables import ALL, ERASED, LIVE, ClusterTables, Tables
+from cluster.state.tables import ABSENT, ALL, ERASED, LIVE, ClusterTables, Tables
 from cluster.state.views import At, Counts, InstanceView, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
 
@@ -258,6 +258,10 @@ class ClusterState:
     def instance_ids(self, cluster: str) -> Sequence[str]:
         """Return the ids of every registered instance, in order. It goes with the state."""
         return self._but_tasks(cluster).instance_index.members(ALL)
+
+    def absent_ids(self, cluster: str) -> Sequence[str]:
+        """Return those of ``instance_ids`` whose agent is not connected."""
+        return self._but_tasks(cluster).instance_index.members(ABSENT)
 
     def instance(self, cluster: str, instance: str) -> InstanceView | None:
         view = self._but_tasks(cluster).instances.get(instance)

@@ -42,6 +42,8 @@ from journal.types import Revision
 ALL: Label = ("all",)
 LIVE: Label = ("live",)
 """Not INACTIVE."""
+ABSENT: Label = ("absent",)
+"""An instance whose agent is not connected."""
 ERASED: Label = ("erased",)
 """The only label of a task definition's placeholder: no listing shows it."""
 
@@ -122,6 +124,8 @@ class ClusterTables:
         if kind is Kind.INSTANCE or kind is Kind.SETTINGS:
             view = replace(view, attributes=_attributes(view))
             self.instance_index.change(parsed.instance, _instance_labels(old), _instance_labels(view))
+        if kind is Kind.INSTANCE or kind is Kind.ALIVE:
+            self.instance_index.change(parsed.instance, _absence_labels(old), _absence_labels(view))
         there = view.registration or view.settings or view.capacity or view.alive or view.away
         put_in(self.instances, parsed.instance, view if there else None)
         if self.cohorts and is_away(old) != is_away(view):
@@ -449,6 +453,10 @@ def _instance_labels(view: InstanceView | None) -> list[Label]:
         labels.append(("attribute", name))
         labels.append(("attribute", name, value))
     return labels
+
+
+def _absence_labels(view: InstanceView | None) -> list[Label]:
+    return [ABSENT] if view and view.registration and not view.connected else []
 
 
 def _task_labels(view: TaskView | None) -> list[Label]:

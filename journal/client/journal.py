@@ -25,6 +25,7 @@ import trio
 from journal.client.background import Background
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
+from journal.client.fleet import Fleet
 from journal.client.leader import call_leader
 from journal.client.leases import CANCELLING, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
@@ -533,6 +534,11 @@ class Journal:
         from journal.client.snapshots import SnapshotReader
 
         return SnapshotReader(self._router, self._timeout(timeout_s))
+
+    @property
+    def fleet(self) -> Fleet:
+        """What a quiet client knows of the others like it."""
+        return self._router.fleet
 
     @property
     def counters(self) -> Counters:

@@ -16,7 +16,7 @@ import trio
 from structlog.processors import KeyValueRenderer
 from structlog.typing import FilteringBoundLogger
 
-from journal.client.router import Counters
+from journal.client.fleet import Fleet
 from journal.errors import JournalError
 from journal.security.credentials import Credentials
 from journal.security.life import RENEWED_AT
@@ -41,7 +41,7 @@ class Keeper:
         log: FilteringBoundLogger | None = None,
         rng: random.Random | None = None,
         news: Callable[[], object] | None = None,
-        counters: Counters | None = None,
+        fleet: Fleet | None = None,
     ) -> None:
         """``endpoints``: returns where the nodes are at present. ``news``: returns something else when the
         authorities have changed, for who knows that without asking."""
@@ -53,7 +53,7 @@ class Keeper:
         self._rng = rng or random.Random()
         self._trouble = ""
         self._news = news
-        self._counters = counters or Counters()
+        self._fleet = fleet or Fleet()
         self._heard: object = None
         self._life = credentials.life
 
@@ -64,7 +64,7 @@ class Keeper:
         while True:
             try:
                 await self._rest(min(pause_s, LOOK_S_MAX, self._life.lasts_s / LOOKS_A_LIFE))
-                generation, now = self._counters.generation, trio.current_time()
+                generation, now = self._fleet.generation, trio.current_time()
                 if generation and generation == looked_for and now < skips_until:
                     continue
                 self._life = self._credentials.life
@@ -82,7 +82,7 @@ class Keeper:
                     )
                 self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
                 skips_s = min(
-                    self._counters.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
+                    self._fleet.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
                 )
                 looked_for, skips_until = generation, now + skips_s
             except (JournalError, OSError) as error:

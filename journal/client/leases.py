@@ -38,8 +38,6 @@ log = logging.getLogger("journal.client")
 KEEP_ALIVES_PER_TERM = 3
 HOME_PATIENCE = 0.8
 """Of the interval: so two nodes may hang, and the third is still asked in time."""
-RETRY_STAGGER = 0.05
-"""Of the wait of a fleet's tails: about a second at most."""
 GRANT_ATTEMPTS_MAX = 3
 
 CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
@@ -124,7 +122,7 @@ class Lease:
 
     def _lose(self, *, cancel: bool) -> None:
         log.warning("lease %d is lost", self.id)
-        self._router.counters.generation = 0
+        self._router.fleet.generation = 0
         self.lost.set()
         self._renewed.unpark_all()
         if cancel:
@@ -153,7 +151,11 @@ class Lease:
                     break
                 except JournalError as error:
                     log.info("lease %d could not be renewed yet: %s", self.id, error)
-                    delay = min(interval, max(backoff.next_s(), self._router.stagger_s() * RETRY_STAGGER))
+                    turn_s = self._router.until_move_s() or self._router.stagger_s()
+                    delay = min(interval / 2 if self.sure else interval, turn_s)
+                    delay = max(delay, min(interval, backoff.next_s()))
+                    if not self.sure:
+                        self._router.fleet.generation = 0
                 else:
                     backoff.reset()
                     delay = self._until_due(interval * self._router.rng.uniform(0.8, 1.0))
@@ -174,7 +176,7 @@ class Lease:
         if router.config.is_quiet:
             ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
         if ttl_ms is None:
-            router.counters.generation = 0
+            router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
         self.sure_until = asked + ttl_ms / 1000
         self._renewed.unpark_all()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client.quiet import leave_the_leader
-from journal.client.router import MOVES_PER_S, Router
+from journal.client.router import Router
 from journal.connection import LINEARIZABLE, CanForward, Connection, NotSent
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Overloaded, Unavailable
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
@@ -27,7 +27,6 @@ FIRST_LOOK_S = 1.0
 """A client that is closed sooner, such as a command's, never asks."""
 LOOKS_PER_S = 10
 """Of all quiet clients together."""
-FLEET_MAX, FLEET_DECAY = 5_000, 0.9
 
 
 def is_made(change: MemberChange, members: Iterable[NodeMember]) -> bool:
@@ -45,18 +44,18 @@ async def follow_members(router: Router) -> None:
 
     async def ask(connection: Connection) -> NodeStatus:
         status = await connection.status()
-        if router.config.is_quiet and trio.current_time() > router.vouched_at + interval_s:
+        if router.config.is_quiet and trio.current_time() > router.vouched_until:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             await connection.get([], at=None, consistency=LINEARIZABLE)  # fails if it is cut off or stuck
         return status
 
-    interval_s, counters = router.config.members_interval_s, router.counters
+    interval_s, fleet = router.config.members_interval_s, router.fleet
     status: NodeStatus | None
     await router.reached.wait()
-    await trio.sleep(min(FIRST_LOOK_S, interval_s))
+    await trio.sleep(0 if router.config.is_quiet else min(FIRST_LOOK_S, interval_s))
     while True:
         await router.close_retired()
-        router.began_forwarding, leader, generation = trio.Event(), None, counters.generation
+        router.began_forwarding, leader, generation = trio.Event(), None, fleet.generation
         try:
             status = await router.anywhere(ask, interval_s, leader_first=True)
         except JournalError:
@@ -65,10 +64,7 @@ async def follow_members(router: Router) -> None:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
             if router.config.is_quiet:
-                # Each has a lease and tails. An outage hides them just when their number matters.
-                counters.fleet = max(
-                    counters.fleet * FLEET_DECAY, min(status.leases, status.tails, FLEET_MAX)
-                )
+                fleet.learn(status)
                 router.learn_leader(_leader_endpoint(status))
         if doubtful := {*router.unheard(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:
@@ -81,15 +77,15 @@ async def follow_members(router: Router) -> None:
 
 async def _until_next_look(router: Router, generation: int) -> None:
     """In a large fleet, skip looks for as long as renewals show that one would find nothing new."""
-    counters, home, interval_s = router.counters, router.home, router.config.members_interval_s
-    due = trio.current_time() + counters.interval_s(0, LOOKS_PER_S)
+    fleet, home, interval_s = router.fleet, router.home, router.config.members_interval_s
+    due = trio.current_time() + fleet.interval_s(0, LOOKS_PER_S)
     while True:
-        with trio.move_on_after(counters.interval_s(interval_s, MOVES_PER_S)):
+        with trio.move_on_after(fleet.term_s(interval_s)):
             await router.began_forwarding.wait()
             await trio.sleep(FIRST_LOOK_S)
             return
-        is_same = (counters.generation, router.home) == (generation, home)
-        if not is_same or trio.current_time() >= min(due, router.vouched_at + interval_s):
+        is_same = (fleet.generation, router.home) == (generation, home)
+        if not is_same or trio.current_time() >= min(due, router.vouched_until):
             return
 
 

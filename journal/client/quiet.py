@@ -39,10 +39,10 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             connection = await router.connection(endpoint)
             if not isinstance(connection, CanRenew):
                 return None
-            ttl_ms, router.counters.generation = await connection.lease_renew(lease)
+            ttl_ms, router.fleet.generation = await connection.lease_renew(lease)
             router.heard(endpoint)
             router.counters.answered()
-            router.vouched_at = trio.current_time()
+            router.vouched_until = trio.current_time() + router.fleet.term_s(router.config.members_interval_s)
             return ttl_ms
         raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s")
     except (Overloaded, WrongCluster):  # the latter also from an earlier release, which lacks the method
@@ -68,6 +68,7 @@ async def leave_the_leader(router: Router, home: NodeStatus) -> None:
                 status = await (await router.connection(endpoint)).status()
                 if status.leader == home.node and status.lag <= LAG_SLOTS_MAX:
                     tails[endpoint] = status.tails
+                    router.fleet.learn(status)
     for endpoint in sorted(tails, key=tails.__getitem__):
         with trio.move_on_after(router.config.attempt_timeout_s), suppress(JournalError):
             # It may be the very node that was left for being stuck, or unheard by the leader.

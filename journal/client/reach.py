@@ -21,8 +21,6 @@ LOOK_S = 1.0
 SILENCE_S = 8.0
 """Longer than an idle tail waits between two looks at the journal (``ClientConfig.tail_idle_check_s``)."""
 PATIENCE_S = 4.0
-ASKED_PER_S = 200
-"""By all quiet clients together."""
 
 
 class Reach:
@@ -52,11 +50,9 @@ class Reach:
         """Watch the journal until cancelled."""
         counters, troubles = journal.counters, -1
         while True:
-            is_silent = trio.current_time() > counters.answered_at + counters.interval_s(
-                SILENCE_S, ASKED_PER_S
-            )
+            is_silent = trio.current_time() > counters.answered_at + journal.fleet.term_s(SILENCE_S)
             if is_silent or counters.troubles != troubles or not self.is_known:
-                await trio.sleep(random.uniform(0, counters.interval_s(0, ASKED_PER_S)))
+                await trio.sleep(random.uniform(0, journal.fleet.term_s(0)))
                 await self._ask(journal)
                 troubles = counters.troubles
             await trio.sleep(LOOK_S)
@@ -74,7 +70,7 @@ class Reach:
                     journal.counters.is_away = True
                     self._log.warning("journal.away", reason=str(error))
                 self.why = str(error)
-                await trio.sleep(journal.counters.interval_s(LOOK_S, ASKED_PER_S))
+                await trio.sleep(journal.fleet.term_s(LOOK_S))
             else:
                 break
         if self.why:

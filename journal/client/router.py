@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
+from journal.client.fleet import MOVES_PER_S, Fleet
 from journal.connection import OUT_OF_REACH_S, CanForward, Connection, Connector, NotSent, NotTrusted
 from journal.errors import (
     InvalidRequest,
@@ -71,8 +72,8 @@ class NoAnswer(Unavailable):
 
 REDIAL_S = 1.0
 """The least time between two connections to a balancer."""
-MOVES_PER_S = 200
-"""Quiet clients that take their tails to another node in a second. Their leases go first."""
+PROBE_STAGGER = 0.2
+"""Of ``stagger_s``: how long a quiet client waits between probes, once every node has failed."""
 ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
 """Errors that are about the node which was asked: another one may do better."""
 
@@ -103,14 +104,6 @@ class Counters:
     """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
     is_away: bool = False
     """Whether it was said that the journal is away (``journal.client.reach``)."""
-    fleet: float = 0.0
-    """If the client is quiet: about how many like it there are."""
-    generation: int = 0
-    """If it is quiet: it changes with the members and the CAs. 0: its nodes do not say."""
-
-    def interval_s(self, usual_s: float, per_s: float) -> float:
-        """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""
-        return max(usual_s, self.fleet / per_s)
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
@@ -147,6 +140,7 @@ class Router:
         self.credentials: Credentials | None = getattr(connector, "credentials", None)
         """Those of the identity by which nodes are spoken to, if there is one."""
         self.counters = Counters()
+        self.fleet = Fleet()
         self.seen = Revision(0)
         """The highest revision that any answer has shown."""
         self.trouble: JournalError | None = None
@@ -177,8 +171,10 @@ class Router:
         """Set by the first answer of any node."""
         self._home = 0
         self._at_home: dict[trio.CancelScope, str] = {}
-        self.vouched_at = -math.inf
-        """When a renewal last showed that the home is well."""
+        self.vouched_until = -math.inf
+        """A renewal has shown that the home is well, and the next is due long before this."""
+        self._moves_at = -math.inf
+        self._has_moved_in_vain = False
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -276,7 +272,7 @@ class Router:
         self._wrong.pop(endpoint, None)
         self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
-        self._silent_since = math.inf
+        self._silent_since, self._has_moved_in_vain = math.inf, False
 
     def unheard(self) -> list[str]:
         """Return the members that may be out of reach: their addresses were learned, and never answered."""
@@ -480,6 +476,8 @@ class Router:
         self._confirmed = False
         # The first redirect or failure costs nothing; from the second on there is trouble.
         delay = self._probe_backoff.next_s() if self._probes_failed > 1 else 0.0
+        if self._probes_failed > len(self._ring):
+            delay = max(delay, self.stagger_s() * PROBE_STAGGER)
         self._probe_not_before = trio.current_time() + delay
         self._end_probe(wake_all=False)
 
@@ -508,7 +506,7 @@ class Router:
                 self._ring.append(error.endpoint)
         if self._ring[self._home] == endpoint:
             # While a lease runs out there is no time for the addresses of former members.
-            is_urgent = trio.current_time() < self.vouched_at + self.config.members_interval_s
+            is_urgent = trio.current_time() < self.vouched_until
             has_members = any(self._ours.intersection(self._ring) - self._proxies - {endpoint})
             passed_over = self._proxies if is_urgent and has_members else ()
             for _ in range(len(self._ring)):
@@ -516,6 +514,7 @@ class Router:
                 if not self.is_skipped(self.home) and self.home not in passed_over:
                     break
             self._home_changed()
+            self._has_moved_in_vain = True  # until some node is heard
 
     def may_be_proxy(self, endpoint: str) -> bool:
         return endpoint in self._proxies
@@ -527,7 +526,11 @@ class Router:
 
     def stagger_s(self) -> float:
         """Return a wait that keeps a fleet from moving all at once."""
-        return self.rng.uniform(0.0, self.counters.fleet / MOVES_PER_S) if self.counters.fleet else 0.0
+        return self.rng.uniform(0.0, self.fleet.size / MOVES_PER_S) if self.fleet.size else 0.0
+
+    def until_move_s(self) -> float:
+        """Return the time until this client's turn at its new home. Its calls then share one handshake."""
+        return max(0.0, self._moves_at - trio.current_time())
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
@@ -541,7 +544,7 @@ class Router:
                 self._at_home.pop(scope, None)
 
     def _home_changed(self) -> None:
-        due = trio.current_time() + self.stagger_s() if self._at_home else math.inf
+        due = self._moves_at = trio.current_time() + self.stagger_s() * (2 if self._has_moved_in_vain else 1)
         for scope, endpoint in self._at_home.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 
@@ -589,6 +592,8 @@ class Router:
                 tries += 1
                 if tries >= len(self._ring):
                     delay = max(delay, backoff.next_s())
+                if tries > 1:
+                    delay = max(delay, self.until_move_s())
                 await trio.sleep(delay)
         if isinstance(error, Overloaded):
             raise error

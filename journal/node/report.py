@@ -136,6 +136,7 @@ class Report:
             disk_bytes=self._parts.room.size_bytes,
             offers_inflight=self._parts.admission.offers,
             tails=self._parts.tails.open,
+            quiet_tails=self._parts.tails.quiet,
             leases=len(space.leases),
             uptime_s=self._parts.env.clock.now() - self._started,
             members=members_of(core.membership),

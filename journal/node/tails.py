@@ -79,7 +79,7 @@ class TailHub:
         self.mentions: dict[bytes, Callable[[], None]] = {}
         """Whom to wake when an entry holds some bytes anywhere, or a snapshot may. For keys that are rarely
         put: unlike a watch, it costs nothing for each key of other offers."""
-        self.open = 0
+        self.open = self.quiet = 0
         """Tails that are open now; the rpc edge counts them with ``opened`` and ``closed``."""
 
     @property
@@ -219,14 +219,16 @@ class TailHub:
 
     # -- a tail's side --------------------------------------------------------------
 
-    def opened(self) -> None:
+    def opened(self, *, is_quiet: bool = False) -> None:
         """Count a tail in. Raises ``Overloaded`` past ``tails_max``."""
         if self.open >= self._limits.tails_max:
             raise Overloaded("tails_max", self._limits.tails_max, 1000)
         self.open += 1
+        self.quiet += is_quiet
 
-    def closed(self) -> None:
+    def closed(self, *, is_quiet: bool = False) -> None:
         self.open -= 1
+        self.quiet -= is_quiet
 
     def read(self, after: Revision, bytes_max: int) -> TailChunk:
         """Return commits from ``after + 1`` on: whole slots, about ``bytes_max`` of entries and outcomes

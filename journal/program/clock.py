@@ -37,8 +37,8 @@ FIRST_COMPARISON_S = 1.0
 
 def unlisted_interval_s(journal: Journal, has_problem: bool = False) -> float:
     if has_problem:  # all agents may have the same one, so as seldom as keeps it listed
-        return min(journal.counters.interval_s(INTERVAL_S, PROBLEMS_PER_S), TTL_S - TIMEOUT_S)
-    return journal.counters.interval_s(UNLISTED_INTERVAL_S, COMPARISONS_PER_S)
+        return min(journal.fleet.interval_s(INTERVAL_S, PROBLEMS_PER_S), TTL_S - TIMEOUT_S)
+    return journal.fleet.interval_s(UNLISTED_INTERVAL_S, COMPARISONS_PER_S)
 
 
 def _uptime() -> float:

@@ -82,9 +82,7 @@ class Watched:
             if own is not None:
                 from journal.client.keeper import Keeper  # who has no identity need not wait for it
 
-                nursery.start_soon(
-                    Keeper(own, lambda: journal.endpoints, self._log, counters=journal.counters).run
-                )
+                nursery.start_soon(Keeper(own, lambda: journal.endpoints, self._log, fleet=journal.fleet).run)
 
     async def serve(self, listen: str, door: Door | None = None) -> None:
         """Serve at ``host:port`` until cancelled. Where that cannot be had yet, the process does without.

@@ -32,6 +32,7 @@ from journal.types import Revision
 from schedulers.placement.draw import Draw
 from schedulers.placement.order import Candidate, Level, LevelKind, Order
 from schedulers.placement.pools import OTHERS, Dealer, TakeIn
+from schedulers.placement.shortlist import has_shortlist, shortlist
 
 ZONE_ATTRIBUTE = "ecs.availability-zone"
 ATTRIBUTE_FIELD = "attribute:"
@@ -120,7 +121,7 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
 
     The same state, request and ``rng`` give the same plan. At random, a task takes a draw or two while
     most instances have room; where a strategy orders them, a plan takes time in proportion to the
-    instances once, and to the logarithm of them for each task.
+    instances once (but see ``shortlist``), and to the logarithm of them for each task.
 
     Raises ``StrategyInvalid``, and ``cluster.query.QueryInvalid`` for a constraint.
     """
@@ -238,9 +239,17 @@ def _ordered(
     others = Order(levels, request.need.claim, rng)
     orders = {pool: others.sibling() for pool in pools}
     wanted, group = state.wanted(request.cluster), request.need.group
-    for view in state.instances(request.cluster):
-        there = wanted.get(view.id)
-        tasks = max(0, there.get(group, 0) - request.leaving.get(view.id, 0)) if there else 0
+    staying = {
+        instance: tasks
+        for instance, groups in wanted.items()
+        if group in groups and (tasks := groups[group] - request.leaving.get(instance, 0)) > 0
+    }
+    if not pools and has_shortlist(state, request.cluster, levels):
+        views = list(shortlist(state, request.cluster, levels, staying, request.count, judge.room, rng))
+    else:
+        views = state.instances(request.cluster)
+    for view in views:
+        tasks = staying.get(view.id, 0)
         if tasks:
             others.count(view.attributes, tasks)
         room = judge.room(view) if request.count else 0

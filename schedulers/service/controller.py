@@ -1,8 +1,8 @@
 """The service scheduler as a controller. Its keys are (cluster, service). PURE.
 
-A change of a service, of its index or of one of its tasks concerns that service; of an instance, or of a
-task on one that is draining, all of its cluster's; of what is left somewhere, those that wait for room;
-of a target group, a namespace or the like, those that refer to it.
+A change of a service, of its index or of one of its tasks concerns that service; of an instance, all of its
+cluster's, but an agent's coming or going spares those that are at rest elsewhere; of what is left somewhere,
+those that wait for room; of a target group, a namespace or the like, those that refer to it.
 What concerns a service also concerns those that wait to start after it.
 """
 
@@ -18,12 +18,13 @@ from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus, LastStatus, ServiceStatus
 from cluster.state import ClusterState, TaskView
+from cluster.storage.volumes import volumes_of_service
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.offer import offer_of
 from schedulers.service.preparing import abandoned_answers
-from schedulers.service.reconcile import STARTS_MAX, reconcile
+from schedulers.service.reconcile import STARTS_MAX, Step, reconcile
 from schedulers.service.references import REFERENCED, References
 from schedulers.service.zones import LOOK_AGAIN_S
 
@@ -33,6 +34,8 @@ _HOLDS = (Kind.SEEN_TARGETS, Kind.SEEN_REGISTERED)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
 _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
+_ONLY_LOSSES = ""
+"""In place of a service: note who is away, even if no service is concerned."""
 
 PAUSE_S_PER_TASK, PAUSE_S_PER_START = 0.0005, 0.04
 PAUSE_S_MIN, PAUSE_S_MAX = 0.2, 1.0
@@ -58,8 +61,9 @@ class ServiceController(Controller):
         self._healthy_after_s = healthy_after_s
         self._losses = Losses(grace_s)
         self._references = References()
-        self._next_loss_at = -inf
-        """Monotonic; -inf: an instance has changed since ``_losses`` looked."""
+        self._has_instance_changed = True
+        self._restless: set[Key] = set()
+        """Services that may depend on instances where they have no task."""
         self._waiting: set[Key] = set()
         """Services with a task that has no room."""
         self._dependents: dict[Key, set[Key]] = {}
@@ -70,7 +74,7 @@ class ServiceController(Controller):
         """Monotonic. Services that found no room in another zone: looking costs a pass over all instances."""
 
     def keys(self, context: Context) -> Iterable[Key]:
-        self._next_loss_at = -inf
+        self._has_instance_changed = True
         state = context.state
         answered = (
             names for cluster in state.clusters for names, _ in state.records_below(Kind.PREPARED, cluster)
@@ -107,7 +111,11 @@ class ServiceController(Controller):
                 (it.cluster, it.name) for it in views if it.service.deployment_configuration.watched_alarms
             ]
         if kind in _INSTANCE:
-            self._next_loss_at = -inf
+            self._has_instance_changed = True
+        if kind is Kind.ALIVE:
+            names = {task.task.service for task in state.tasks(cluster, instance=changed.instance)}
+            there = (key for name in names if name for key in self._and_dependents((cluster, name)))
+            return self._restless.union(there, [(cluster, _ONLY_LOSSES)])
         return _services(state, cluster)
 
     def _and_dependents(self, key: Key) -> list[Key]:
@@ -120,9 +128,12 @@ class ServiceController(Controller):
 
     def reconcile(self, context: Context, key: Key) -> Result:
         state, monotonic, (cluster, name) = context.state, context.monotonic, key
-        if monotonic >= self._next_loss_at:
+        if self._has_instance_changed:
             self._losses.look(state, state.clusters, monotonic)
-            self._next_loss_at = self._losses.wake_at(monotonic)
+            self._has_instance_changed = False
+        if name == _ONLY_LOSSES:
+            return Result()
+        self._restless.add(key)
         self._references.update(state, cluster, name)
         self._waiting.discard(key)
         if monotonic >= self._uneven_until.get(key, inf):
@@ -130,9 +141,8 @@ class ServiceController(Controller):
         view = state.service(cluster, name)
         grace_s = view.service.lost_after_s if view else None
         is_active = grace_s is not None and view is not None and view.service.status is ServiceStatus.ACTIVE
-        wanted = [
-            task for task in state.service_tasks(cluster, name) if not (task.stopped or task.is_to_stop)
-        ]
+        tasks = state.service_tasks(cluster, name)
+        wanted = [task for task in tasks if not (task.stopped or task.is_to_stop)]
         wanted_on = {task.instance for task in wanted} if is_active else set()
 
         def is_lost(instance: str) -> bool:
@@ -151,6 +161,8 @@ class ServiceController(Controller):
             healthy_after_s=self._healthy_after_s,
             rebalances=key not in self._uneven_until,
         )
+        if step is None or _is_at_rest(state, step):
+            self._restless.discard(key)
         if step is None:
             return Result([] if view else [*abandoned_answers(state, cluster, name)])
         if step.stays_uneven:
@@ -163,12 +175,22 @@ class ServiceController(Controller):
             awaited += (member.name for member in services_of(state, cluster, step.service.project))
         for service in awaited:
             self._dependents.setdefault((cluster, service), set()).add(key)
-        next_loss_at = min(
-            self._next_loss_at, inf if grace_s is None else self._losses.wake_at(monotonic, grace_s)
-        )
+        homes = {(cluster, task.instance) for task in tasks}
+        next_loss_at = min(self._losses.wake_at(monotonic, own_s, homes) for own_s in {None, grace_s})
         wake_at = min(step.wake_at or inf, context.now + next_loss_at - monotonic)
         offers = [] if step.empty else with_rescinds(step.rescinds, offer_of(step))
         return Result(offers, wake_at, pause_s=0.0 if step.starts or step.abandoned else _pause_s(wanted))
+
+
+def _is_at_rest(state: ClusterState, step: Step) -> bool:
+    """Say whether only the instances of its own tasks matter to a service."""
+    is_waiting = step.why or step.awaits or step.rollout.preparing or len(step.service.deployments) != 1
+    if is_waiting or not (step.empty and step.service.is_replica):
+        return False
+    if len(state.absent_ids(step.cluster)) == len(state.instance_ids(step.cluster)):
+        return False  # its grace begins when any agent is back
+    tasks = sum(not task.stopped for task in state.service_tasks(step.cluster, step.before.name))
+    return tasks == step.service.desired_count and not volumes_of_service(state, step.before)
 
 
 def _pause_s(tasks: Sequence[TaskView]) -> float:

@@ -82,7 +82,8 @@ def _introspection_address(text: str) -> str:
     "lease_ttl_s",
     type=Duration(0.5, 3600),
     default=10.0,
-    help="Time without a heartbeat after which the agent counts as disconnected.",
+    help="Time without a heartbeat after which the agent counts as disconnected. A large cluster raises"
+    " it to about a second for every 50 machines.",
 )
 @runtime_option(
     "Run tasks as local processes, on a Docker engine, or both: then a task that can run either way"

@@ -264,7 +264,11 @@ def list_(target: Target) -> None:
     )
 )
 @target_options
-@option("--now", is_flag=True, help="Revoke identities that have not renewed after 90 seconds.")
+@option(
+    "--now",
+    is_flag=True,
+    help="Revoke identities that have not renewed: after 90 seconds, once renewals stop.",
+)
 @option("--look", is_flag=True, help="Only show progress.")
 def rotate(target: Target, now: bool, look: bool) -> None:
     """Rotate the CA without downtime.

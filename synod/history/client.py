@@ -17,7 +17,7 @@ import trio
 from journal.client import Journal, OfferRejected, OffersUnresolved, OfferUnknown
 from journal.client.journal import DEFAULT, Timeout
 from journal.commits import Commit
-from journal.connection import LINEARIZABLE, Connection, Connector, Consistency, Level
+from journal.connection import LINEARIZABLE, CanRenew, Connection, Connector, Consistency, Level
 from journal.errors import JournalError, LeaseNotFound, RevisionCompacted, Unavailable
 from journal.offers import (
     Adjust,
@@ -269,7 +269,11 @@ class RecordingClient:
         asked: dict[str, Any] = {} if node is None else {"endpoint": node.endpoint, "timeout_s": timeout_s}
         with self._operation(self.name, "keep_alive", lease=lease, **asked) as complete:
             try:
-                complete(ttl_ms=await (node.lease_keep_alive if node else self.journal.keep_alive)(lease))
+                if lease % 2 and isinstance(node, CanRenew):  # as agents do, which must promise no more
+                    ttl_ms, _generation = await node.lease_renew(lease)
+                else:
+                    ttl_ms = await (node.lease_keep_alive if node else self.journal.keep_alive)(lease)
+                complete(ttl_ms=ttl_ms)
             except LeaseNotFound:
                 complete(lease_gone=True)
                 return False

@@ -40,6 +40,7 @@ class Link:
         self._opening = trio.Lock()
         self._room = trio.lowlevel.ParkingLot()
         self._not_before = -1.0
+        self._failure: NotSent | None = None
         self._is_closed = False
 
     async def _opened(self) -> Socket | None:
@@ -72,12 +73,19 @@ class Link:
         return True
 
     async def _connect(self) -> bool:
+        earlier = self._failure
         async with self._opening:
             if self._socket is not None:
                 return True
+            if self._failure is not earlier:  # calls that wait for one attempt share its failure
+                raise NotSent(str(self._failure))
             if trio.current_time() < self._not_before or self._is_closed:
                 return False
-            opened = await self._opened()
+            try:
+                opened = await self._opened()
+            except NotSent as error:
+                self._failure = NotSent(str(error))
+                raise
             if opened is None:
                 self._not_before = trio.current_time() + AGAIN_S
                 return False

@@ -29,6 +29,7 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         disk_bytes=reply.disk_bytes,
         offers_inflight=reply.offers_inflight,
         tails=reply.tails,
+        quiet_tails=reply.quiet_tails,
         leases=reply.leases,
         uptime_s=reply.uptime_s,
         members=members_of(reply.members),

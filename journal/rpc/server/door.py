@@ -2,7 +2,8 @@
 
 Whoever has connected and is not known yet costs the node little. It has a few seconds; there are only so many
 of them, and the one that has taken longest makes room for the next; and of all their handshakes, which are
-computed here, each turn of the loop does one step.
+computed here, each turn of the loop does one step. The newest caller begins first: if more come than the node
+can serve, a queue would make each of them wait until it has given up.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ class Door:
         self._is_revoked = is_revoked
         self._entering: dict[Entering, None] = {}
         self._steps: deque[Callable[[], None]] = deque()
-        self._is_due = False
+        self._first_steps: deque[Callable[[], None]] = deque(maxlen=ENTERING_MAX)
+        self._is_due = self._was_first = False
         self._trouble = ""
         self._logged: set[str] = set()
         self._logged_since = 0.0
@@ -117,20 +119,24 @@ class Door:
         for entering in list(self._entering):
             entering.give_up()
         self._steps.clear()
+        self._first_steps.clear()
 
-    def turn(self, step: Callable[[], None]) -> None:
+    def turn(self, step: Callable[[], None], *, is_first: bool) -> None:
         """Have a step of a handshake done, in a turn of the loop in which no other one is."""
-        self._steps.append(step)
+        (self._first_steps if is_first else self._steps).append(step)
         self._go_on()
 
     def _go_on(self) -> None:
-        if self._steps and not self._is_due:
+        if (self._steps or self._first_steps) and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
         self._is_due = False
-        if self._steps:
+        self._was_first = bool(self._first_steps) and not (self._was_first and self._steps)  # in turns
+        if self._was_first:
+            self._first_steps.pop()()
+        elif self._steps:
             self._steps.popleft()()
         self._go_on()
 
@@ -144,6 +150,7 @@ class Entering(asyncio.Protocol):
         self._speaker = speaker
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._has_begun = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -154,13 +161,17 @@ class Entering(asyncio.Protocol):
         assert self._transport is not None
         speaker: asyncio.Protocol = self._speaker
         if data[0] == _HANDSHAKE:
-            speaker = Sealed(Seal(self._door.context()), speaker, self._shaken, self._door.turn)
+            speaker = Sealed(Seal(self._door.context()), speaker, self._shaken, self._turn)
         else:
             self._leave()
         self._transport.set_protocol(speaker)
         speaker.connection_made(self._transport)
         if not self._transport.is_closing():
             speaker.data_received(data)
+
+    def _turn(self, step: Callable[[], None]) -> None:
+        self._door.turn(step, is_first=not self._has_begun)
+        self._has_begun = True
 
     def _shaken(self, error: Exception | None) -> None:
         self._leave()

@@ -275,6 +275,7 @@ class Service:
             disk_bytes=status.disk_bytes,
             offers_inflight=status.offers_inflight,
             tails=status.tails,
+            quiet_tails=status.quiet_tails,
             leases=status.leases,
             uptime_s=status.uptime_s,
             members=[pb.MemberStatus(**member._asdict()) for member in status.members],

@@ -79,14 +79,14 @@ class Tails:
         if request.in_parts and request.packed:
             raise InvalidRequest("in_parts", "cannot be combined with packed")
         hub = self._edge.node.tails
-        hub.opened()
+        hub.opened(is_quiet=request.quiet)
         older = () if request.knows_heartbeats else tuple(request.prefixes)
         self._heartbeats.older_tail_opened(older)
         try:
             await self._run(request, wanted, writer)
         finally:
             self._heartbeats.older_tail_closed(older)
-            hub.closed()
+            hub.closed(is_quiet=request.quiet)
 
     async def _run(self, request: pb.TailRequest, wanted: Interest, writer: Writer) -> None:
         edge, node = self._edge, self._edge.node

@@ -11,12 +11,11 @@ import psutil
 
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench.api import Target
-from scripts.bench.fleet.light import CPU, MEMORY_MIB
+from scripts.bench.fleet.light import CPU, MEMORY_MIB, ZONES
 from scripts.bench.moto import CLUSTER
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 
-ZONES = ("a", "b", "c")
 API_PORT = 8400
 READY_S = 300.0
 

@@ -12,6 +12,7 @@ import random
 import sys
 import time
 import uuid
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -27,32 +28,43 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, attributes, resources
 from journal.client import ClientConfig, Journal, connect
-from journal.client.keeper import Keeper
+from journal.client.keeper import LOOK_S_MAX, LOOKS_PER_S, Keeper
 from journal.errors import JournalError
 from journal.heartbeats import Heartbeat
+from journal.offers import Offer, Put
 from journal.open_files import raise_limit
 from journal.program.clock import unlisted_interval_s
 from journal.program.logs import configure, get_logger
 from journal.security.identity import identity
-from journal.security.records import REVOKED
+from journal.security.records import REVOKED, issued_key
 from journal.security.registrar import Registrar
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench.moto import CLUSTER
 from synod.local import LocalCluster
 
 CPU, MEMORY_MIB = 16_384, 65_536
+ZONES = ("a", "b", "c")
 STARTING_MAX = 8
 FOLDERS = Path("/run/agents")
 """In memory: on machines of their own, agents do not wait for each other's disks."""
 
 
+async def _issue_identities(cluster: LocalCluster, instances: Sequence[str]) -> None:
+    """Leave what joining leaves, on the disks and in the journal."""
+    signer, offers = Registrar(cluster.identity("node-1")), []
+    for instance in instances:
+        who = identity(cluster.cluster_id, "agent", instance)
+        described = signer.describe(signer.write(who, (), FOLDERS / instance / "identity"))
+        assert described is not None
+        offers.append(Offer((Put(issued_key(who.short), described[1].pack()),)))
+    async with connect(cluster.endpoints, identity=cluster.identity("node-1")) as journal:
+        await journal.offer_many(offers, timeout_s=None)
+
+
 async def run_agent(
-    cluster: LocalCluster, signer: Registrar, zone: str, task_status: trio.TaskStatus[None]
+    cluster: LocalCluster, instance: str, zone: str, machines: int, task_status: trio.TaskStatus[None]
 ) -> None:
-    instance = uuid.uuid4().hex
-    home = FOLDERS / instance
-    signer.write(identity(cluster.cluster_id, "agent", instance), (), home / "identity")
-    config = ClientConfig(is_quiet=True)
+    home, config = FOLDERS / instance, ClientConfig(is_quiet=True)
     async with (
         connect(cluster.endpoints, identity=home / "identity", config=config) as journal,
         trio.open_nursery() as nursery,
@@ -62,10 +74,7 @@ async def run_agent(
         own = (kind.key(CLUSTER, instance) for kind in (Kind.BACKUP_RUN, Kind.PREPARATION))
         for prefix in (keys.NAMES, REVOKED, *own):  # what a real agent's features follow
             nursery.start_soon(_follow, journal, prefix)
-        assert journal.credentials is not None
-        nursery.start_soon(
-            Keeper(journal.credentials, lambda: journal.endpoints, counters=journal.counters).run
-        )
+        nursery.start_soon(_keep_identity, journal, machines)
         nursery.start_soon(_ask_for_the_time, journal, instance)
         await agent.presence.has_connected.wait()
         task_status.started()
@@ -106,6 +115,13 @@ async def _follow(journal: Journal, prefix: bytes) -> None:
             pass
 
 
+async def _keep_identity(journal: Journal, machines: int) -> None:
+    """At the steady rate from the start, so that a short measurement counts these rare calls."""
+    await trio.sleep(random.uniform(0, max(LOOK_S_MAX, machines / LOOKS_PER_S)))
+    assert journal.credentials is not None
+    await Keeper(journal.credentials, lambda: journal.endpoints, fleet=journal.fleet).run()
+
+
 async def _ask_for_the_time(journal: Journal, instance: str) -> None:
     """The calls of ``Clock.run``, without its polling of the machine's own clock."""
     while True:
@@ -116,11 +132,12 @@ async def _ask_for_the_time(journal: Journal, instance: str) -> None:
 
 
 async def run_zone(cluster: LocalCluster, zone: str, count: int) -> None:
-    signer, left = Registrar(cluster.identity("node-1")), iter(range(count))
+    instances = [uuid.uuid4().hex for _ in range(count)]
+    await _issue_identities(cluster, instances)
 
     async def start_some() -> None:
-        for _ in left:
-            await nursery.start(run_agent, cluster, signer, zone)
+        while instances:
+            await nursery.start(run_agent, cluster, instances.pop(), zone, count * len(ZONES))
 
     async with trio.open_nursery() as nursery:
         for _ in range(STARTING_MAX):

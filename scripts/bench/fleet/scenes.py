@@ -17,16 +17,17 @@ from trio.to_thread import run_sync
 from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
+from journal.client.fleet import TERMS_PER_S
 from journal.errors import JournalError
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
-from scripts.bench.fleet.fleet import ZONES, Fleet
+from scripts.bench.fleet.fleet import Fleet
+from scripts.bench.fleet.light import ZONES
 from scripts.bench.moto import CLUSTER
 
 SERVICE_TASKS = 100
-LOOK_S, WAIT_S_MAX = 0.5, 900.0
-SETTLED_S = 12.0
-"""Longer than a lease, so that an agent that has not come back is seen to be away."""
+LOOK_S, WAIT_S_MAX = 0.5, 1_800.0
+LEASE_S_MIN, EXPIRY_S = 10.0, 2.0
 COMMANDS = ("status", "instance list", "service list", "ps")
 
 
@@ -145,12 +146,14 @@ class Scenes:
             revision = await self.journal.put(b"bench", b"", timeout_s=None)
             written_at = trio.current_time()
             await self.feed.reached(revision)
+            # By then, the lease of an agent that has not come back is over.
+            judged_at = written_at + max(LEASE_S_MIN, self.fleet.machines / TERMS_PER_S) + EXPIRY_S
             whole_since = None
             for number in count():
                 leases, open_tails = len(self._connected()), await self._tails()
                 is_whole = leases == self.fleet.machines and (whole_since or open_tails >= tails * 0.99)
                 whole_since = (whole_since or trio.current_time()) if is_whole else None
-                if whole_since and trio.current_time() > whole_since + SETTLED_S:
+                if whole_since and trio.current_time() > judged_at:
                     break
                 await self._pause(number, f"{leases} leases, {open_tails} of {tails} tails")
         assert whole_since is not None

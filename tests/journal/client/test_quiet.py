@@ -12,15 +12,18 @@ import trio
 from journal.client import ClientConfig, connect
 from journal.client.keeper import Keeper
 from journal.client.router import Router
+from journal.connection import NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
 from journal.node import forwarding, renewals
 from journal.offers import LeaseGrant, Offer, Put
 from journal.paxos.changes import AddLearner
 from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
+from journal.rpc.client.link import Link
 from journal.security.life import Life
 from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
+from journal.witness import Pin
 from tests.journal.node.cluster import ByEndpoint, put, submit
 from tests.support.journal.forwarding import forwarded
 
@@ -105,7 +108,7 @@ async def test_with_nodes_of_an_earlier_release_the_leader_renews_and_a_stuck_ho
         if older == "all":
             monkeypatch.setattr(LocalConnection, "lease_renew", unknown)
         for lease, _ in clients:
-            lease._router.counters.fleet = 1_000
+            lease._router.fleet.size = 1_000
         await trio.sleep(20)
         world.change = change
         await submit(world.leader, put("a"))
@@ -166,16 +169,16 @@ async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(aut
     monkeypatch.setattr("journal.client.keeper.LOOK_S_MAX", 5)
     async with fleet(1) as (world, [(lease, _)]), trio.open_nursery() as nursery:
         router, own = lease._router, SimpleNamespace(folder=None, life=Life(time.time(), time.time() + 10**7))
-        router.counters.fleet = 2_000
-        nursery.start_soon(Keeper(own, list, counters=router.counters).run)
+        router.fleet.size = 2_000
+        nursery.start_soon(Keeper(own, list, fleet=router.fleet).run)
         await trio.sleep(10)
         asked.clear()
         await trio.sleep(25)
         assert len(looks) == 1 and not asked
         await submit(world.leader, Offer((Put(AUTHORITIES, b""),)))
-        await world.cluster.until(lambda: len(looks) == 2 and asked, 15)
+        await world.cluster.until(lambda: len(looks) == 2 and asked, 45)
         await world.call(world.leader.change_members, AddLearner(4, "node-4:7401"))
-        await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 15)
+        await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 45)
         nursery.cancel_scope.cancel()
 
 
@@ -185,7 +188,7 @@ async def test_while_a_lease_runs_out_former_members_are_passed_over(autojump_cl
     router.heard("new1")
     for age_s, expected in ((3, "new"), (60, "old")):
         router.move_home("new2")
-        router.vouched_at = trio.current_time() - age_s
+        router.vouched_until = trio.current_time() + 10 - age_s
         router.leave("new2")
         assert router.home.startswith(expected)
 
@@ -197,3 +200,41 @@ async def test_a_client_that_knows_only_a_node_that_is_cut_off_finds_the_others(
         async with connect([world.follower.config.endpoint], connector=connector, config=config) as journal:
             await journal.status()
             assert await journal.revision(timeout_s=30) == 0
+
+
+async def test_only_quiet_clients_count_as_the_fleet(autojump_clock):
+    async with fleet(2, at="follower") as (world, [(lease, _), _]):
+        await world.offer(*(Offer((LeaseGrant(number, 60_000),)) for number in range(1, 50)))
+        for _ in range(50):
+            world.follower.tails.opened()
+        await trio.sleep(11)
+        assert lease._router.fleet.size == 2
+
+
+async def test_one_of_thousands_calls_seldom_while_all_nodes_are_down(autojump_clock):
+    async with fleet(1) as (world, [(lease, _)]):
+        router = lease._router
+        lease.release()
+        router.fleet.size, before = 5_000, router.counters.troubles
+        for number in list(world.cluster.nodes):
+            await world.cluster.kill(number)
+        await trio.sleep(200)
+        assert 0 < router.counters.troubles - before < 25
+
+
+async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clock):
+    class Silent(Link):
+        async def _opened(self):
+            await trio.sleep(1)
+            raise NotSent("no answer")
+
+    async def call():
+        with pytest.raises(NotSent, match="no answer"):
+            await link.open()
+
+    link = Silent("node:1", Pin(None))
+    for attempts in (1, 2):
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(call)
+        assert trio.current_time() == attempts

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from datetime import timedelta
+from functools import partial
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -308,3 +311,14 @@ def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatc
                 await bridge.host().run(each.close)
 
     run()
+
+
+def test_in_a_rush_the_newest_caller_begins_first_and_begun_handshakes_go_on(node):
+    async def rush():
+        entrance = door.Door(Access(node, Tls.REQUIRE), Mock(), lambda _caller: False)
+        for name in ("hello 1", "hello 2", "hello 3", "finish 1", "finish 2"):
+            entrance.turn(partial(done.put_nowait, name), is_first=name.startswith("hello"))
+        return [await done.get() for _ in range(5)]
+
+    done = asyncio.Queue()
+    assert asyncio.run(rush()) == ["hello 3", "finish 1", "hello 2", "finish 2", "hello 1"]

@@ -1,0 +1,44 @@
+"""What a quiet client knows of the others like it, and how that slows it down. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from journal.status import NodeStatus
+
+SIZE_MAX, DECAY = 5_000, 0.9
+TERMS_PER_S = 50
+"""A lease's term is a second for so many clients. That bounds the renewals, and leaves the whole fleet time
+to connect again."""
+MOVES_PER_S = 200
+"""Clients that go to another node in a second, so all of them within a quarter of a term."""
+TERM_SLACK = 1.5
+
+
+@dataclass(slots=True)
+class Fleet:
+    size: float = 0.0
+    """An estimate; 0 if the client is not quiet."""
+    generation: int = 0
+    """It changes with the members and the CAs. 0: the nodes do not say."""
+
+    def learn(self, status: NodeStatus) -> None:
+        """Each client has a lease and several tails. An outage hides them just when their number matters, so
+        the estimate falls slowly."""
+        self.size = max(self.size * DECAY, min(status.leases, status.quiet_tails, SIZE_MAX))
+
+    def interval_s(self, usual_s: float, per_s: float) -> float:
+        """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""
+        return max(usual_s, self.size / per_s)
+
+    def term_s(self, least_s: float) -> float:
+        return self.interval_s(least_s, TERMS_PER_S)
+
+    def suits(self, ttl_s: float, least_s: float) -> bool:
+        """Say whether a lease's term is close enough to ``term_s``: another lease costs three writes."""
+        term_s = self.term_s(least_s)
+        if self.size * TERM_SLACK < least_s * TERMS_PER_S:
+            return ttl_s == least_s
+        return term_s / TERM_SLACK <= ttl_s <= term_s * TERM_SLACK
