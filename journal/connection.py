@@ -58,6 +58,10 @@ class NotSent(Unavailable):
     """
 
 
+class NotAdmitted(NotSent):
+    """The node's machine took the connection, but the node did not answer in time: it may be overrun."""
+
+
 class NotTrusted(WrongCluster):
     """By its certificate, what answers is no node of this program's cluster; or the node does not accept the
     program's own. To ask again does not help: the text says who must do what."""

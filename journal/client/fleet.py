@@ -14,7 +14,15 @@ TERMS_PER_S = 50
 to connect again."""
 MOVES_PER_S = 200
 """Clients that go to another node in a second, so all of them within a quarter of a term."""
+SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 12
+"""By how much that rate is divided while no node answers: if they are down, and at most if they are overrun.
+A handshake that times out has cost as much as one that succeeds, so at too high a rate none succeeds."""
 TERM_SLACK = 1.5
+
+
+def slowdown_after(slowdown: int, *, is_overrun: bool) -> int:
+    """Return the slowdown after one more node has failed. It is 0 while nodes answer."""
+    return min(max(1, 2 * slowdown), SLOWDOWN_MAX if is_overrun else SLOWDOWN_DOWN)
 
 
 @dataclass(slots=True)

@@ -68,6 +68,10 @@ class Keeper:
                 if generation and generation == looked_for and now < skips_until:
                     continue
                 self._life = self._credentials.life
+                # Also if it fails: else the looks of a whole outage would wait for its end.
+                skips_until = now + min(
+                    self._fleet.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
+                )
                 # At the last look before its time: the one after it could be past the alarm.
                 is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])
                 if await trio.to_thread.run_sync(
@@ -81,10 +85,7 @@ class Keeper:
                         until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
                     )
                 self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
-                skips_s = min(
-                    self._fleet.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
-                )
-                looked_for, skips_until = generation, now + skips_s
+                looked_for = generation
             except (JournalError, OSError) as error:
                 self._say(error)
                 pause_s, failures = SOON_S * 2 ** min(failures, 8), failures + 1

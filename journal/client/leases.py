@@ -122,7 +122,6 @@ class Lease:
 
     def _lose(self, *, cancel: bool) -> None:
         log.warning("lease %d is lost", self.id)
-        self._router.fleet.generation = 0
         self.lost.set()
         self._renewed.unpark_all()
         if cancel:
@@ -152,10 +151,9 @@ class Lease:
                 except JournalError as error:
                     log.info("lease %d could not be renewed yet: %s", self.id, error)
                     turn_s = self._router.until_move_s() or self._router.stagger_s()
-                    delay = min(interval / 2 if self.sure else interval, turn_s)
-                    delay = max(delay, min(interval, backoff.next_s()))
-                    if not self.sure:
-                        self._router.fleet.generation = 0
+                    delay = max(
+                        min(interval, turn_s) if self.sure else turn_s, min(interval, backoff.next_s())
+                    )
                 else:
                     backoff.reset()
                     delay = self._until_due(interval * self._router.rng.uniform(0.8, 1.0))

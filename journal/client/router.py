@@ -36,8 +36,16 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.client.fleet import MOVES_PER_S, Fleet
-from journal.connection import OUT_OF_REACH_S, CanForward, Connection, Connector, NotSent, NotTrusted
+from journal.client.fleet import MOVES_PER_S, SLOWDOWN_DOWN, Fleet, slowdown_after
+from journal.connection import (
+    OUT_OF_REACH_S,
+    CanForward,
+    Connection,
+    Connector,
+    NotAdmitted,
+    NotSent,
+    NotTrusted,
+)
 from journal.errors import (
     InvalidRequest,
     JournalError,
@@ -72,8 +80,6 @@ class NoAnswer(Unavailable):
 
 REDIAL_S = 1.0
 """The least time between two connections to a balancer."""
-PROBE_STAGGER = 0.2
-"""Of ``stagger_s``: how long a quiet client waits between probes, once every node has failed."""
 ANOTHER_NODE = (Unavailable, StorageError, ProtocolViolation)
 """Errors that are about the node which was asked: another one may do better."""
 
@@ -174,7 +180,8 @@ class Router:
         self.vouched_until = -math.inf
         """A renewal has shown that the home is well, and the next is due long before this."""
         self._moves_at = -math.inf
-        self._has_moved_in_vain = False
+        self._slowdown = 0
+        self._left_for = ""
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -183,7 +190,7 @@ class Router:
         self._probing = False
         self._probe_waiters = trio.lowlevel.ParkingLot()
         self._probes_failed = 0
-        self._probe_not_before = -math.inf
+        self._probe_not_before = self._probing_since = -math.inf
         self._probe_backoff = self.backoff()
 
     @property
@@ -222,6 +229,8 @@ class Router:
 
     async def connection(self, endpoint: str) -> Connection:
         """Return the one connection to ``endpoint``, made on first use."""
+        if self._holds_back:
+            raise NotSent(self._left_for)
         found = self._connections.get(endpoint)
         if found is not None:
             return found
@@ -272,7 +281,7 @@ class Router:
         self._wrong.pop(endpoint, None)
         self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
-        self._silent_since, self._has_moved_in_vain = math.inf, False
+        self._silent_since, self._slowdown = math.inf, 0
 
     def unheard(self) -> list[str]:
         """Return the members that may be out of reach: their addresses were learned, and never answered."""
@@ -476,8 +485,11 @@ class Router:
         self._confirmed = False
         # The first redirect or failure costs nothing; from the second on there is trouble.
         delay = self._probe_backoff.next_s() if self._probes_failed > 1 else 0.0
-        if self._probes_failed > len(self._ring):
-            delay = max(delay, self.stagger_s() * PROBE_STAGGER)
+        if self._probes_failed == 1:
+            self._probing_since = trio.current_time()
+        elif self.fleet.size:  # an election hardly delays a fleet, but an overrun leader does
+            window_s = min(trio.current_time() - self._probing_since, self.fleet.term_s(0))
+            delay = max(delay, self.rng.uniform(0.0, window_s))
         self._probe_not_before = trio.current_time() + delay
         self._end_probe(wake_all=False)
 
@@ -498,6 +510,8 @@ class Router:
 
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
         """Reads and tails had trouble with ``endpoint``: the next ones go to another node."""
+        if self._holds_back:
+            return
         self.counters.troubles += 1
         self._redial_if_proxy(endpoint, error)
         if isinstance(error, NotLeader):  # its disk is full, and it may be the only node that is known
@@ -513,8 +527,9 @@ class Router:
                 self._home = (self._home + 1) % len(self._ring)
                 if not self.is_skipped(self.home) and self.home not in passed_over:
                     break
+            is_overrun = isinstance(error, NotAdmitted) or not isinstance(error, NotSent | NotLeader)
+            self._slowdown, self._left_for = slowdown_after(self._slowdown, is_overrun=is_overrun), str(error)
             self._home_changed()
-            self._has_moved_in_vain = True  # until some node is heard
 
     def may_be_proxy(self, endpoint: str) -> bool:
         return endpoint in self._proxies
@@ -532,6 +547,11 @@ class Router:
         """Return the time until this client's turn at its new home. Its calls then share one handshake."""
         return max(0.0, self._moves_at - trio.current_time())
 
+    @property
+    def _holds_back(self) -> bool:
+        """Whether the nodes seem overrun, so that no call at all is made before this client's turn."""
+        return self._slowdown > SLOWDOWN_DOWN and self.until_move_s() > 0
+
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
         """Cancel the block soon after a quiet client has left ``endpoint``."""
@@ -544,7 +564,7 @@ class Router:
                 self._at_home.pop(scope, None)
 
     def _home_changed(self) -> None:
-        due = self._moves_at = trio.current_time() + self.stagger_s() * (2 if self._has_moved_in_vain else 1)
+        due = self._moves_at = trio.current_time() + self.stagger_s() * max(1, self._slowdown)
         for scope, endpoint in self._at_home.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 

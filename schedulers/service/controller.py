@@ -161,7 +161,7 @@ class ServiceController(Controller):
             healthy_after_s=self._healthy_after_s,
             rebalances=key not in self._uneven_until,
         )
-        if step is None or _is_at_rest(state, step):
+        if step is None or _is_at_rest(state, step, len(wanted)):
             self._restless.discard(key)
         if step is None:
             return Result([] if view else [*abandoned_answers(state, cluster, name)])
@@ -182,14 +182,13 @@ class ServiceController(Controller):
         return Result(offers, wake_at, pause_s=0.0 if step.starts or step.abandoned else _pause_s(wanted))
 
 
-def _is_at_rest(state: ClusterState, step: Step) -> bool:
+def _is_at_rest(state: ClusterState, step: Step, tasks: int) -> bool:
     """Say whether only the instances of its own tasks matter to a service."""
     is_waiting = step.why or step.awaits or step.rollout.preparing or len(step.service.deployments) != 1
     if is_waiting or not (step.empty and step.service.is_replica):
         return False
     if len(state.absent_ids(step.cluster)) == len(state.instance_ids(step.cluster)):
         return False  # its grace begins when any agent is back
-    tasks = sum(not task.stopped for task in state.service_tasks(step.cluster, step.before.name))
     return tasks == step.service.desired_count and not volumes_of_service(state, step.before)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from typing import Any
 
@@ -77,14 +78,14 @@ class Link:
         async with self._opening:
             if self._socket is not None:
                 return True
-            if self._failure is not earlier:  # calls that wait for one attempt share its failure
-                raise NotSent(str(self._failure))
+            if self._failure and self._failure is not earlier:  # calls that wait for one attempt share it
+                raise copy(self._failure)
             if trio.current_time() < self._not_before or self._is_closed:
                 return False
             try:
                 opened = await self._opened()
             except NotSent as error:
-                self._failure = NotSent(str(error))
+                self._failure = copy(error)
                 raise
             if opened is None:
                 self._not_before = trio.current_time() + AGAIN_S

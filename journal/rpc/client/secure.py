@@ -14,7 +14,7 @@ from typing import Any
 import trio
 from google.protobuf.message import DecodeError, Message
 
-from journal.connection import NotSent, TailMessage
+from journal.connection import NotAdmitted, NotSent, TailMessage
 from journal.endpoints import host_of, parse_endpoint
 from journal.errors import Unavailable
 from journal.pages import Page
@@ -84,9 +84,10 @@ class SecureLink(Link):
         return status
 
     async def _opened(self) -> Socket:
+        reached = trio.Event()
         try:
             with trio.fail_after(OPEN_S):
-                opened = await self._reached()
+                opened = await self._reached(reached)
                 try:
                     status = await self._status_at(opened)
                     self._pin.meet(status.cluster, status.history)
@@ -96,19 +97,20 @@ class SecureLink(Link):
                     raise
                 return opened
         except trio.TooSlowError:
-            raise NotSent(f"{self._endpoint}: no answer within {OPEN_S:g} s") from None
+            failure = NotAdmitted if reached.is_set() else NotSent
+            raise failure(f"{self._endpoint}: no answer within {OPEN_S:g} s") from None
         except (OSError, DecodeError) as error:
             raise NotSent(f"{self._endpoint}: {getattr(error, 'strerror', None) or error}") from None
         except Unavailable as error:
             raise NotSent(str(error)) from None
 
-    async def _reached(self) -> Socket:
+    async def _reached(self, reached: trio.Event) -> Socket:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
         if self._access is None:
-            return await Socket.open(host, port, self._lost)
+            return await Socket.open(host, port, self._lost, None, reached)
         try:
             tunnel = Tunnel(self._access.credentials, self._endpoint)
-            return await Socket.open(host, port, self._lost, tunnel)
+            return await Socket.open(host, port, self._lost, tunnel, reached)
         except SpeaksPlain as found:
             if not found.is_sure:  # a node that ends hangs up, too; one that speaks plain only says something
                 raise OSError(str(found)) from None

@@ -47,13 +47,20 @@ class Socket:
 
     @classmethod
     async def open(
-        cls, host: str, port: int, lost: Callable[[Socket], None], tunnel: Tunnel | None = None
+        cls,
+        host: str,
+        port: int,
+        lost: Callable[[Socket], None],
+        tunnel: Tunnel | None = None,
+        reached: trio.Event | None = None,
     ) -> Socket:
         """Connect, and wait until the other side has shown that it speaks HTTP/2; through ``tunnel`` by TLS.
 
-        Raises ``OSError``, and what ``tunnel`` raises.
+        ``reached`` is set when TCP has connected. Raises ``OSError``, and what ``tunnel`` raises.
         """
         stream = await trio.open_tcp_stream(host, port)
+        if reached is not None:
+            reached.set()
         address = _address_of(stream.socket) if tunnel is not None else ""
         connected = socket.socket(fileno=stream.socket.detach())
         connected.setblocking(False)
