@@ -7,7 +7,7 @@ side of leaving tasks alone.
 Where nobody is connected, it is rather the way to the instances that is gone than all of them: nobody's
 time runs until one is back. Likewise while many are coming back: an outage or an overload is passing, the
 others will probably follow, and replacing their tasks would add to the load. So each return then restarts
-the grace of those that are still in it, for ``PUT_OFF_S_MAX`` at most. A lost zone is not waited for.
+the grace of those that are still in it, for a limited time. A lost zone is not waited for.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
 """Many are coming back: so many, and such a share of a cluster's instances, within so long."""
-PUT_OFF_S_MAX = 300.0
+PUT_OFF_S_MAX, PUT_OFF_S_PER_INSTANCE = 300.0, 0.25
+"""The greater counts: agents spread their return over minutes if it overruns the nodes."""
 
 
 class Absences(NamedTuple):
@@ -55,10 +56,9 @@ class Losses:
             if len(absent) < len(state.instance_ids(cluster)):
                 away.update({where: self._away.get(where, now) for where in absent})
                 if self._note_returns(state, cluster, self._away.keys() - absent, now):
+                    longest_s = max(PUT_OFF_S_MAX, PUT_OFF_S_PER_INSTANCE * state.instance_count(cluster))
                     in_grace = (where for where in absent if now < away[where] + self.grace_s)
-                    away |= {
-                        where: min(now, self._left_at.get(where, now) + PUT_OFF_S_MAX) for where in in_grace
-                    }
+                    away |= {where: min(now, self._left_at.get(where, now) + longest_s) for where in in_grace}
         self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
 
     def _note_returns(

@@ -14,15 +14,13 @@ TERMS_PER_S = 50
 to connect again."""
 MOVES_PER_S = 200
 """Clients that go to another node in a second, so all of them within a quarter of a term."""
-SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 12
+SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 64
 """By how much that rate is divided while no node answers: if they are down, and at most if they are overrun.
 A handshake that times out has cost as much as one that succeeds, so at too high a rate none succeeds."""
+WINDOW_S_MAX = 400.0
+SIZE_ASSUMED = 100
+"""By a client that has only found overrun nodes since it started, as after a power cut."""
 TERM_SLACK = 1.5
-
-
-def slowdown_after(slowdown: int, *, is_overrun: bool) -> int:
-    """Return the slowdown after one more node has failed. It is 0 while nodes answer."""
-    return min(max(1, 2 * slowdown), SLOWDOWN_MAX if is_overrun else SLOWDOWN_DOWN)
 
 
 @dataclass(slots=True)
@@ -31,11 +29,29 @@ class Fleet:
     """An estimate; 0 if the client is not quiet."""
     generation: int = 0
     """It changes with the members and the CAs. 0: the nodes do not say."""
+    slowdown: int = 0
+    """0 while nodes answer."""
+    is_known: bool = False
 
     def learn(self, status: NodeStatus) -> None:
         """Each client has a lease and several tails. An outage hides them just when their number matters, so
         the estimate falls slowly."""
         self.size = max(self.size * DECAY, min(status.leases, status.quiet_tails, SIZE_MAX))
+        self.is_known = True
+
+    def note_failure(self, *, may_be_overrun: bool) -> None:
+        if self.slowdown < (SLOWDOWN_MAX if may_be_overrun else SLOWDOWN_DOWN):
+            self.slowdown = max(1, 2 * self.slowdown)
+
+    @property
+    def is_overrun(self) -> bool:
+        """Whether the nodes seem to get more calls than they can answer."""
+        return self.slowdown > SLOWDOWN_DOWN
+
+    def window_s(self) -> float:
+        """Return over how long the clients spread their moves to another node."""
+        size = SIZE_ASSUMED if self.is_overrun and not self.is_known else self.size
+        return min(size / MOVES_PER_S * max(1, self.slowdown), WINDOW_S_MAX)
 
     def interval_s(self, usual_s: float, per_s: float) -> float:
         """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""

@@ -24,8 +24,8 @@ from journal.security.life import RENEWED_AT
 LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
 """So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
-LOOKS_PER_S = 3
-"""Of all agents together, while the CAs stay the same: each look is a TLS handshake."""
+QUIET_LOOK_S, LOOKS_PER_S = 300.0, 1
+"""Of one agent and of all together, while the CAs stay the same: each look is a TLS handshake."""
 SOON_S = 2.0
 """Until the first look, by which the journal learns of an identity that was made on a disk; and until the
 next one after a failure, twice as long each time."""
@@ -65,12 +65,13 @@ class Keeper:
             try:
                 await self._rest(min(pause_s, LOOK_S_MAX, self._life.lasts_s / LOOKS_A_LIFE))
                 generation, now = self._fleet.generation, trio.current_time()
-                if generation and generation == looked_for and now < skips_until:
+                if self._fleet.is_overrun or (generation and generation == looked_for and now < skips_until):
                     continue
                 self._life = self._credentials.life
                 # Also if it fails: else the looks of a whole outage would wait for its end.
                 skips_until = now + min(
-                    self._fleet.interval_s(0, LOOKS_PER_S), self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX
+                    self._fleet.interval_s(QUIET_LOOK_S, LOOKS_PER_S),
+                    self._life.lasts_s / LOOKS_A_LIFE - LOOK_S_MAX,
                 )
                 # At the last look before its time: the one after it could be past the alarm.
                 is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])

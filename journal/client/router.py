@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.client.fleet import MOVES_PER_S, SLOWDOWN_DOWN, Fleet, slowdown_after
+from journal.client.fleet import Fleet
 from journal.connection import (
     OUT_OF_REACH_S,
     CanForward,
@@ -180,7 +180,6 @@ class Router:
         self.vouched_until = -math.inf
         """A renewal has shown that the home is well, and the next is due long before this."""
         self._moves_at = -math.inf
-        self._slowdown = 0
         self._left_for = ""
 
         self._leader = self._ring[0]
@@ -281,7 +280,7 @@ class Router:
         self._wrong.pop(endpoint, None)
         self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
-        self._silent_since, self._slowdown = math.inf, 0
+        self._silent_since, self.fleet.slowdown = math.inf, 0
 
     def unheard(self) -> list[str]:
         """Return the members that may be out of reach: their addresses were learned, and never answered."""
@@ -527,8 +526,9 @@ class Router:
                 self._home = (self._home + 1) % len(self._ring)
                 if not self.is_skipped(self.home) and self.home not in passed_over:
                     break
-            is_overrun = isinstance(error, NotAdmitted) or not isinstance(error, NotSent | NotLeader)
-            self._slowdown, self._left_for = slowdown_after(self._slowdown, is_overrun=is_overrun), str(error)
+            if self.config.is_quiet:
+                self.fleet.note_failure(may_be_overrun=isinstance(error, NotAdmitted | NoAnswer | Overloaded))
+                self._left_for = str(error)
             self._home_changed()
 
     def may_be_proxy(self, endpoint: str) -> bool:
@@ -541,7 +541,7 @@ class Router:
 
     def stagger_s(self) -> float:
         """Return a wait that keeps a fleet from moving all at once."""
-        return self.rng.uniform(0.0, self.fleet.size / MOVES_PER_S) if self.fleet.size else 0.0
+        return self.rng.uniform(0.0, window_s) if (window_s := self.fleet.window_s()) else 0.0
 
     def until_move_s(self) -> float:
         """Return the time until this client's turn at its new home. Its calls then share one handshake."""
@@ -550,7 +550,7 @@ class Router:
     @property
     def _holds_back(self) -> bool:
         """Whether the nodes seem overrun, so that no call at all is made before this client's turn."""
-        return self._slowdown > SLOWDOWN_DOWN and self.until_move_s() > 0
+        return self.fleet.is_overrun and self.until_move_s() > 0
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
@@ -564,7 +564,7 @@ class Router:
                 self._at_home.pop(scope, None)
 
     def _home_changed(self) -> None:
-        due = self._moves_at = trio.current_time() + self.stagger_s() * max(1, self._slowdown)
+        due = self._moves_at = trio.current_time() + self.stagger_s()
         for scope, endpoint in self._at_home.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 

@@ -30,7 +30,7 @@ import trio
 
 from journal.client.quiet import PROGRESS_S
 from journal.client.reads import Reads
-from journal.client.router import ANOTHER_NODE, Router
+from journal.client.router import ANOTHER_NODE, NoAnswer, Router
 from journal.commits import interest
 from journal.connection import LINEARIZABLE, CanRenew, TailMessage, at_least
 from journal.errors import (
@@ -207,7 +207,7 @@ class Tail(Generic[E]):
                 await self._stream(endpoint)
             if at_home.cancelled_caught:
                 return
-            error: JournalError = Unavailable(
+            error: JournalError = NoAnswer(
                 f"{endpoint} sent nothing for {self._config.tail_silence_max_s:g} s"
             )
         except RevisionCompacted:

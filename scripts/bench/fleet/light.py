@@ -28,7 +28,7 @@ from cluster import keys
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, attributes, resources
 from journal.client import ClientConfig, Journal, connect
-from journal.client.keeper import LOOK_S_MAX, LOOKS_PER_S, Keeper
+from journal.client.keeper import LOOKS_PER_S, QUIET_LOOK_S, Keeper
 from journal.errors import JournalError
 from journal.heartbeats import Heartbeat
 from journal.offers import Offer, Put
@@ -117,7 +117,7 @@ async def _follow(journal: Journal, prefix: bytes) -> None:
 
 async def _keep_identity(journal: Journal, machines: int) -> None:
     """At the steady rate from the start, so that a short measurement counts these rare calls."""
-    await trio.sleep(random.uniform(0, max(LOOK_S_MAX, machines / LOOKS_PER_S)))
+    await trio.sleep(random.uniform(0, max(QUIET_LOOK_S, machines / LOOKS_PER_S)))
     assert journal.credentials is not None
     await Keeper(journal.credentials, lambda: journal.endpoints, fleet=journal.fleet).run()
 
