@@ -5,9 +5,10 @@ when it first saw it. So a copy that starts anew waits the whole period again, w
 side of leaving tasks alone.
 
 Where nobody is connected, it is rather the way to the instances that is gone than all of them: nobody's
-time runs until one is back. Likewise while many are coming back: an outage or an overload is passing, the
-others will probably follow, and replacing their tasks would add to the load. So each return then restarts
-the grace of those that are still in it, for a limited time. A lost zone is not waited for.
+time runs until one is back. Likewise while many are coming back, or most of a large cluster is away: an
+outage or an overload is passing, the others will probably follow, and replacing their tasks would add to the
+load. So the grace of those that are still in it begins again, once every agent has had its turn to retry
+(``journal.fleet``). That goes on for a limited time. A lost zone is not waited for.
 """
 
 from __future__ import annotations
@@ -18,14 +19,17 @@ from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
+from journal.fleet import SLOWDOWN_MAX, Fleet
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
 """Many are coming back: so many, and such a share of a cluster's instances, within so long."""
-PUT_OFF_S_MAX, PUT_OFF_S_PER_INSTANCE = 300.0, 0.25
-"""The greater counts: agents spread their return over minutes if it overruns the nodes."""
+LARGE_MIN, CONNECTED_SHARE = 20, 0.4
+"""Most are away: of at least so many instances, less than this share is connected."""
+PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
+"""The limit: so long, or so many of the agents' longest backoffs if that is longer."""
 
 
 class Absences(NamedTuple):
@@ -43,7 +47,7 @@ class Losses:
     def __init__(self, grace_s: float = GRACE_S_DEFAULT) -> None:
         self.grace_s = grace_s
         self._away: dict[tuple[str, str], float] = {}
-        """When the grace of each began."""
+        """When the grace of each began, or will."""
         self._left_at: dict[tuple[str, str], float] = {}
         self._back_at: dict[tuple[str, str], float] = {}
 
@@ -53,12 +57,17 @@ class Losses:
         self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
         for cluster in clusters:
             absent = [(cluster, instance) for instance in state.absent_ids(cluster)]
-            if len(absent) < len(state.instance_ids(cluster)):
-                away.update({where: self._away.get(where, now) for where in absent})
-                if self._note_returns(state, cluster, self._away.keys() - absent, now):
-                    longest_s = max(PUT_OFF_S_MAX, PUT_OFF_S_PER_INSTANCE * state.instance_count(cluster))
-                    in_grace = (where for where in absent if now < away[where] + self.grace_s)
-                    away |= {where: min(now, self._left_at.get(where, now) + longest_s) for where in in_grace}
+            size, connected = state.instance_count(cluster), len(state.instance_ids(cluster)) - len(absent)
+            if not connected:
+                continue
+            away.update({where: self._away.get(where, now) for where in absent})
+            are_most_away = size >= LARGE_MIN and connected < CONNECTED_SHARE * size
+            if self._note_returns(state, cluster, self._away.keys() - absent, now) or are_most_away:
+                window_s = Fleet(size, slowdown=SLOWDOWN_MAX, is_known=True).window_s()
+                longest_s = max(PUT_OFF_S, PUT_OFF_WINDOWS * window_s)
+                for where in absent:
+                    if now < away[where] + self.grace_s:
+                        away[where] = min(now + window_s, self._left_at.get(where, now) + longest_s)
         self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
 
     def _note_returns(
@@ -68,7 +77,7 @@ class Losses:
         back = [where for where in not_absent if where[0] == cluster and state.instance(*where)]
         self._back_at |= dict.fromkeys(back, now)
         lately = sum(name == cluster for name, _ in self._back_at) if back else 0
-        return lately >= max(RETURNS_MIN, RETURNS_SHARE * len(state.instance_ids(cluster)))
+        return lately >= max(RETURNS_MIN, RETURNS_SHARE * state.instance_count(cluster))
 
     def wake_at(
         self, now: float, grace_s: float | None = None, among: Iterable[tuple[str, str]] | None = None
@@ -79,7 +88,10 @@ class Losses:
         return min((at for at in due if at > now), default=inf)
 
     def away_s(self, state: ClusterState, cluster: str, instance: str, now: float) -> float | None:
-        """Return how long an instance has been away: inf if it is gone, None if its time does not run."""
+        """Return how long an instance has been away: inf if it is gone, None if its time does not run.
+
+        It is negative while its grace is put off.
+        """
         since = self._since(state, cluster, instance)
         return None if since is None else now - since
 

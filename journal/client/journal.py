@@ -25,7 +25,6 @@ import trio
 from journal.client.background import Background
 from journal.client.config import ClientConfig
 from journal.client.errors import OfferId, OfferRejected, OfferUnknown
-from journal.client.fleet import Fleet
 from journal.client.leader import call_leader
 from journal.client.leases import CANCELLING, Lease, grant
 from journal.client.leases import GRANT_ATTEMPTS_MAX as GRANT_ATTEMPTS_MAX
@@ -47,6 +46,7 @@ from journal.connection import (
 )
 from journal.endpoints import parse_endpoints, split
 from journal.errors import InvalidRequest, JournalError, Unavailable
+from journal.fleet import Fleet
 from journal.offers import Delete, LeaseRevoke, Offer, Put, Rejected, Verdict
 from journal.paxos.changes import MemberChange
 from journal.types import NodeId, Revision

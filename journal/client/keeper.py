@@ -16,8 +16,8 @@ import trio
 from structlog.processors import KeyValueRenderer
 from structlog.typing import FilteringBoundLogger
 
-from journal.client.fleet import Fleet
 from journal.errors import JournalError
+from journal.fleet import Fleet
 from journal.security.credentials import Credentials
 from journal.security.life import RENEWED_AT
 

@@ -36,7 +36,6 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
-from journal.client.fleet import Fleet
 from journal.connection import (
     OUT_OF_REACH_S,
     CanForward,
@@ -56,6 +55,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
+from journal.fleet import Fleet
 from journal.limits import LEASE_ID_BITS
 from journal.types import Revision, Slot
 

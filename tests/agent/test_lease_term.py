@@ -7,8 +7,8 @@ import trio
 
 from cluster import keys
 from journal.client import OfferUnknown
-from journal.client.fleet import Fleet
 from journal.errors import Overloaded
+from journal.fleet import Fleet
 from tests.agent.world import CLUSTER, memory_runtime, world
 
 

@@ -12,6 +12,7 @@ from schedulers.losses import Losses
 from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.controllers import offers_of
+from tests.support.schedulers.placement import state_of
 
 LATEST_S = NOTED_AFTER_S[1]
 
@@ -93,9 +94,11 @@ def test_the_grace_period_begins_only_when_some_agent_is_connected() -> None:
     assert [losses.lost(here.truth, CLUSTER, "b", now) for now in (118.0, 119.0)] == [False, True]
 
 
-@pytest.mark.parametrize(("returns", "lost_at"), [(0, 60), (4, 60), (5, 110), (10, 160), (39, 360)])
+@pytest.mark.parametrize(("returns", "lost_at"), [(0, 60), (4, 60), (5, 142), (10, 192), (39, 360)])
 def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(returns, lost_at) -> None:
     here, losses, names = world(), Losses(60.0), [f"i{number}" for number in range(40)]
+    for number in range(58):  # 100 in all, whose longest backoff is 32 s
+        here.add_instance(f"connected{number}")
     for name in names:
         here.add_instance(name)
         here.disconnect(name)
@@ -105,3 +108,14 @@ def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(ret
         losses.look(here.truth, [CLUSTER], 10.0 * step)
         assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)
         assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step, 20.0) == (step >= 2)
+
+
+@pytest.mark.parametrize(
+    ("machines", "away", "lost_at"), [(19, 18, 60), (100, 50, 60), (100, 70, 360), (1_000, 700, 1_020)]
+)
+def test_the_grace_is_put_off_while_most_of_a_large_cluster_is_away(machines, away, lost_at) -> None:
+    state = state_of(**{f"i{number}": {"alive": number >= away} for number in range(machines)})
+    losses = Losses(60.0)
+    for now in range(0, 1_100, 30):
+        losses.look(state, ["c"], now)
+        assert losses.lost(state, "c", "i0", now) == (now >= lost_at)

@@ -17,8 +17,8 @@ from trio.to_thread import run_sync
 from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
-from journal.client.fleet import TERMS_PER_S
 from journal.errors import JournalError
+from journal.fleet import TERMS_PER_S
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet

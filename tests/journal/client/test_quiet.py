@@ -1,7 +1,7 @@
 """Quiet clients on three whole nodes, on virtual time."""
 
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ import trio
 from journal.client import ClientConfig, connect
 from journal.client.keeper import Keeper
 from journal.client.router import Router
-from journal.connection import NotSent
+from journal.connection import NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import LeaseNotFound, NotLeader, Overloaded, Unavailable, WrongCluster
 from journal.node import forwarding, renewals
@@ -20,6 +20,7 @@ from journal.offers import LeaseGrant, Offer, Put
 from journal.paxos.changes import AddLearner
 from journal.paxos.messages import Accept, Forward, Heartbeat, HeartbeatReply, Learned, ReadIndex
 from journal.rpc.client.link import Link
+from journal.rpc.client.secure import SecureLink
 from journal.security.life import Life
 from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
@@ -238,3 +239,40 @@ async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clo
             for _ in range(5):
                 nursery.start_soon(call)
         assert trio.current_time() == attempts
+
+
+@pytest.mark.parametrize(
+    ("size", "errors", "window_s"),
+    [
+        (1_000, [NotSent], 10),
+        (1_000, [NotAdmitted], 320),
+        (1_000, [NotSent, NotAdmitted], 320),
+        (5_000, [NotAdmitted], 400),
+        (3, [NotAdmitted], 0.96),
+        (0, [NotAdmitted], 32),
+        (0, [NotSent], 0),
+    ],
+)
+async def test_a_fleet_backs_off_far_only_from_nodes_that_are_overrun(autojump_clock, size, errors, window_s):
+    router = Router(["a", "b"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
+    router.fleet.size, router.fleet.is_known = size, bool(size)
+    for error in errors * 10:
+        await trio.sleep(router.until_move_s() + 0.001)
+        router.leave(router.home, error("no answer"))
+    assert router.fleet.window_s() == window_s
+    with pytest.raises(NotSent, match="no answer") if NotAdmitted in errors else nullcontext():
+        await router.connection("a")
+    router.heard("a")
+    assert router.fleet.window_s() == size / 200
+
+
+async def test_a_node_that_is_down_is_told_from_one_that_does_not_answer(monkeypatch):
+    monkeypatch.setattr("journal.rpc.client.secure.OPEN_S", 1)
+    with trio.socket.socket() as port:
+        await port.bind(("127.0.0.1", 0))
+        link = SecureLink(f"127.0.0.1:{port.getsockname()[1]}", Pin(None), None)
+        for expected in (NotSent, NotAdmitted):
+            with pytest.raises(NotSent) as raised:
+                await link.open()
+            assert raised.type is expected
+            port.listen()
