@@ -18,9 +18,14 @@ SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 64
 """By how much that rate is divided while no node answers: if they are down, and at most if they are overrun.
 A handshake that times out has cost as much as one that succeeds, so at too high a rate none succeeds."""
 WINDOW_S_MAX = 400.0
-SIZE_ASSUMED = 100
+SIZE_ASSUMED = 25
 """By a client that has only found overrun nodes since it started, as after a power cut."""
 TERM_SLACK = 1.5
+
+
+def longest_backoff_s(size: int) -> float:
+    """Return how long one of so many clients may wait between two attempts."""
+    return min(size / MOVES_PER_S * SLOWDOWN_MAX, WINDOW_S_MAX)
 
 
 @dataclass(slots=True)
@@ -33,10 +38,11 @@ class Fleet:
     """0 while nodes answer."""
     is_known: bool = False
 
-    def learn(self, status: NodeStatus) -> None:
+    def learn(self, status: NodeStatus, *, is_proxied: bool = False) -> None:
         """Each client has a lease and several tails. An outage hides them just when their number matters, so
-        the estimate falls slowly."""
-        self.size = max(self.size * DECAY, min(status.leases, status.quiet_tails, SIZE_MAX))
+        the estimate falls slowly. Behind a balancer their tails are not quiet, so all tails count."""
+        tails = status.quiet_tails or (status.tails if is_proxied else 0)
+        self.size = max(self.size * DECAY, min(status.leases, tails, SIZE_MAX))
         self.is_known = True
 
     def note_failure(self, *, may_be_overrun: bool) -> None:

@@ -13,23 +13,37 @@ load. So the grace of those that are still in it begins again, once every agent 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
-from journal.fleet import SLOWDOWN_MAX, Fleet
+from journal.fleet import longest_backoff_s
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
 """Many are coming back: so many, and such a share of a cluster's instances, within so long."""
+NEW_S = 10.0
 LARGE_MIN, CONNECTED_SHARE = 20, 0.4
 """Most are away: of at least so many instances, less than this share is connected."""
 PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
 """The limit: so long, or so many of the agents' longest backoffs if that is longer."""
+
+
+def recovery_s(state: ClusterState) -> float:
+    """Return how long the agents may take to come back after they have overrun the nodes."""
+    return PUT_OFF_WINDOWS * _backoff_s(state)
+
+
+def _backoff_s(state: ClusterState) -> float:
+    return longest_backoff_s(sum(map(state.instance_count, state.cluster_names())))
+
+
+def _connected(state: ClusterState, cluster: str) -> int:
+    return len(state.instance_ids(cluster)) - len(state.absent_ids(cluster))
 
 
 class Absences(NamedTuple):
@@ -50,34 +64,46 @@ class Losses:
         """When the grace of each began, or will."""
         self._left_at: dict[tuple[str, str], float] = {}
         self._back_at: dict[tuple[str, str], float] = {}
+        self._absent: set[tuple[str, str]] = set()
+        """In all clusters, at the last look."""
 
     def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> None:
         """Take note of who is away in ``state``."""
-        away: dict[tuple[str, str], float] = {}
+        absent = {(cluster, name) for cluster in state.cluster_names() for name in state.absent_ids(cluster)}
         self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
+        self._back_at |= {where: now for where in self._absent - absent if self._has_returned(state, where)}
+        self._absent, away = absent, dict[tuple[str, str], float]()
+        is_journal_upset = self._is_upset(
+            state, state.cluster_names(), now
+        )  # its clusters overrun it together
+        retried_at, longest_s = now + _backoff_s(state), max(PUT_OFF_S, recovery_s(state))
         for cluster in clusters:
-            absent = [(cluster, instance) for instance in state.absent_ids(cluster)]
-            size, connected = state.instance_count(cluster), len(state.instance_ids(cluster)) - len(absent)
-            if not connected:
-                continue
-            away.update({where: self._away.get(where, now) for where in absent})
-            are_most_away = size >= LARGE_MIN and connected < CONNECTED_SHARE * size
-            if self._note_returns(state, cluster, self._away.keys() - absent, now) or are_most_away:
-                window_s = Fleet(size, slowdown=SLOWDOWN_MAX, is_known=True).window_s()
-                longest_s = max(PUT_OFF_S, PUT_OFF_WINDOWS * window_s)
-                for where in absent:
-                    if now < away[where] + self.grace_s:
-                        away[where] = min(now + window_s, self._left_at.get(where, now) + longest_s)
+            is_upset = is_journal_upset or self._is_upset(state, [cluster], now)
+            for name in state.absent_ids(cluster) if _connected(state, cluster) else ():
+                where = cluster, name
+                away[where] = self._away.get(where, now)
+                if is_upset and now < away[where] + self.grace_s:
+                    away[where] = min(retried_at, self._left_at.get(where, now) + longest_s)
         self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
 
-    def _note_returns(
-        self, state: ClusterState, cluster: str, not_absent: Iterable[tuple[str, str]], now: float
-    ) -> bool:
-        """Say whether some instances have just come back, and many lately."""
-        back = [where for where in not_absent if where[0] == cluster and state.instance(*where)]
-        self._back_at |= dict.fromkeys(back, now)
-        lately = sum(name == cluster for name, _ in self._back_at) if back else 0
-        return lately >= max(RETURNS_MIN, RETURNS_SHARE * state.instance_count(cluster))
+    def _has_returned(self, state: ClusterState, where: tuple[str, str]) -> bool:
+        """A new instance, too, is absent for a moment: it registers before it connects."""
+        view = state.instance(*where)
+        return bool(
+            view and view.alive and not 0 < view.alive.record.connected_at - view.record.registered_at < NEW_S
+        )
+
+    def _is_upset(self, state: ClusterState, clusters: Collection[str], now: float) -> bool:
+        """Say whether one of many has just come back, or most are away. Those that are lost do not count."""
+        lost = (where for where, since in self._away.items() if now >= since + self.grace_s)
+        views = (state.instance(*where) for where in lost if where[0] in clusters and where in self._absent)
+        size = sum(map(state.instance_count, clusters))
+        size -= sum(view is not None and view.status is not InstanceStatus.INACTIVE for view in views)
+        returns = [at for (cluster, _), at in self._back_at.items() if cluster in clusters]
+        if now in returns and len(returns) >= max(RETURNS_MIN, RETURNS_SHARE * size):
+            return True
+        connected = sum(_connected(state, cluster) for cluster in clusters)
+        return size >= LARGE_MIN and connected < CONNECTED_SHARE * size
 
     def wake_at(
         self, now: float, grace_s: float | None = None, among: Iterable[tuple[str, str]] | None = None

@@ -346,7 +346,8 @@ class Presence:
             return record.mod
         offer = offers.change_instance(self._cluster, self._instance, present, wanted, record.mod)
         try:
-            return await self._offer(offer)
+            is_subnet_new = wanted.task_subnet != present.task_subnet
+            return await (self._offer(offer) if is_subnet_new else self.journal.offer(offer))
         except OfferRejected as rejected:
             if rejected.receipt.reason not in (Reason.BOUNDS, Reason.SET):
                 raise

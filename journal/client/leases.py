@@ -151,9 +151,7 @@ class Lease:
                 except JournalError as error:
                     log.info("lease %d could not be renewed yet: %s", self.id, error)
                     turn_s = self._router.until_move_s() or self._router.stagger_s()
-                    delay = max(
-                        min(interval, turn_s) if self.sure else turn_s, min(interval, backoff.next_s())
-                    )
+                    delay = min(interval, max(turn_s, backoff.next_s()))
                 else:
                     backoff.reset()
                     delay = self._until_due(interval * self._router.rng.uniform(0.8, 1.0))
@@ -172,7 +170,9 @@ class Lease:
 
         asked, router, ttl_ms = trio.current_time(), self._router, None
         if router.config.is_quiet:
-            ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
+            ttl_ms = await renew_at_home(
+                router, self.id, max(interval * HOME_PATIENCE, 0.1), is_live=self.sure
+            )
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)

@@ -64,7 +64,7 @@ async def follow_members(router: Router) -> None:
             router.learn_members(status.applied, [member.endpoint for member in status.members])
             leader = _leader_endpoint(status) if router.is_forwarding else None
             if router.config.is_quiet:
-                fleet.learn(status)
+                fleet.learn(status, is_proxied=router.may_be_proxy(router.home))
                 router.learn_leader(_leader_endpoint(status))
         if doubtful := {*router.unheard(), *filter(None, [leader])}:
             async with trio.open_nursery() as nursery:

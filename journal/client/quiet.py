@@ -31,12 +31,12 @@ FOLLOWERS_MIN = 2
 LAG_SLOTS_MAX = 100
 
 
-async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | None:
+async def renew_at_home(router: Router, lease: int, timeout_s: float, *, is_live: bool) -> int | None:
     """Return a lease's new term in ms; None: ask the leader. Raises ``JournalError``."""
     endpoint = router.home
     try:
         with trio.move_on_after(timeout_s):
-            connection = await router.connection(endpoint)
+            connection = await router.connection(endpoint, is_urgent=is_live)
             if not isinstance(connection, CanRenew):
                 return None
             ttl_ms, router.fleet.generation = await connection.lease_renew(lease)

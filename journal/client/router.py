@@ -181,6 +181,7 @@ class Router:
         """A renewal has shown that the home is well, and the next is due long before this."""
         self._moves_at = -math.inf
         self._left_for = ""
+        self._awaiting_move = trio.lowlevel.ParkingLot()
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -226,9 +227,9 @@ class Router:
 
     # -- connections --------------------------------------------------------------
 
-    async def connection(self, endpoint: str) -> Connection:
+    async def connection(self, endpoint: str, *, is_urgent: bool = False) -> Connection:
         """Return the one connection to ``endpoint``, made on first use."""
-        if self._holds_back:
+        if self._holds_back and not is_urgent:
             raise NotSent(self._left_for)
         found = self._connections.get(endpoint)
         if found is not None:
@@ -280,7 +281,15 @@ class Router:
         self._wrong.pop(endpoint, None)
         self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
-        self._silent_since, self.fleet.slowdown = math.inf, 0
+        self._silent_since = math.inf
+        self._end_slowdown()
+
+    def _end_slowdown(self) -> None:
+        was_overrun, self.fleet.slowdown = self.fleet.is_overrun, 0
+        if was_overrun:  # else it would count as connected, and hear nothing for minutes
+            self._home_changed()
+            self._moves_at = -math.inf
+            self._awaiting_move.unpark_all()
 
     def unheard(self) -> list[str]:
         """Return the members that may be out of reach: their addresses were learned, and never answered."""
@@ -302,6 +311,7 @@ class Router:
     def refuse_cluster(self, endpoint: str, error: WrongCluster) -> None:
         """Note a node of another cluster. Raises ``WrongCluster`` as ``check_replaced``."""
         self._wrong[endpoint] = error
+        self._end_slowdown()
         self.check_replaced()
 
     def check_replaced(self) -> None:
@@ -362,11 +372,13 @@ class Router:
         caller decides whether to try again, and need not wait before it does (an urgent one paces itself).
         """
         if not is_urgent:
+            if self._holds_back:
+                await self.pause(0)
             await self._turn()
         endpoint, epoch, began = self._leader, self._epoch, trio.current_time()
         try:
             with trio.move_on_after(timeout_s):
-                result = await call(await self.connection(endpoint))
+                result = await call(await self.connection(endpoint, is_urgent=True))
                 self.heard(endpoint)
                 self._confirm(epoch)
                 return result
@@ -547,9 +559,16 @@ class Router:
         """Return the time until this client's turn at its new home. Its calls then share one handshake."""
         return max(0.0, self._moves_at - trio.current_time())
 
+    async def pause(self, least_s: float) -> None:
+        """Sleep so long, and until this client's turn to move."""
+        await trio.sleep(least_s)
+        if left_s := self.until_move_s():
+            with trio.move_on_after(left_s):
+                await self._awaiting_move.park()
+
     @property
     def _holds_back(self) -> bool:
-        """Whether the nodes seem overrun, so that no call at all is made before this client's turn."""
+        """Whether the nodes seem overrun, so that only live leases are renewed before this client's turn."""
         return self.fleet.is_overrun and self.until_move_s() > 0
 
     @contextmanager
@@ -612,9 +631,7 @@ class Router:
                 tries += 1
                 if tries >= len(self._ring):
                     delay = max(delay, backoff.next_s())
-                if tries > 1:
-                    delay = max(delay, self.until_move_s())
-                await trio.sleep(delay)
+                await (self.pause if tries > 1 else trio.sleep)(delay)
         if isinstance(error, Overloaded):
             raise error
         within = "" if timeout_s is None else f" within {round(timeout_s, 2):g} s"

@@ -236,7 +236,7 @@ class Tail(Generic[E]):
         self._router.leave(endpoint, error)
         if self._position > before:
             self._backoff.reset()
-        await trio.sleep(max(delay, self._backoff.next_s(), self._router.until_move_s()))
+        await self._router.pause(max(delay, self._backoff.next_s()))
 
     async def _stream(self, endpoint: str) -> None:
         """Hand on what ``endpoint`` sends. Returns when it has been silent for too long."""

@@ -20,6 +20,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, 
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.status.lifecycle import wanted_count
 from cluster.storage.volumes import SHOWN
+from schedulers.losses import recovery_s
 from schedulers.service.view import goal_of
 
 
@@ -132,7 +133,7 @@ class Census:
         """After an outage of the network, every agent gets the whole timeout to come back."""
         if instance is None or instance.away_since is None:
             return inf
-        return max(instance.away_since, self.reachable_since or 0.0) + timeout_s
+        return max(instance.away_since, self.reachable_since or 0.0) + max(timeout_s, recovery_s(self.state))
 
     def is_daemon(self, task: TaskView) -> bool:
         view = self.state.service(self.cluster, task.task.service) if task.task.service else None

@@ -13,6 +13,7 @@ import click
 
 from journal.client.keeper import LOOK_S_MAX
 from journal.errors import JournalError, Unavailable
+from journal.fleet import longest_backoff_s
 from journal.rpc import methods
 from journal.rpc.client import identity as client
 from journal.rpc.client.ask import ask
@@ -280,7 +281,7 @@ def rotate(target: Target, now: bool, look: bool) -> None:
         raise misuse("--now and --look cannot be combined")
     credentials = credentials_of(target)
     step = RotateRequest.STEP_LOOK if look else RotateRequest.STEP_BEGIN
-    said, finish_at, fewest = "", math.inf, math.inf
+    said, deadline = "", RenewalDeadline()
     while True:
         try:
             client.refresh(credentials, target.endpoints)
@@ -290,11 +291,7 @@ def rotate(target: Target, now: bool, look: bool) -> None:
                 raise
             time.sleep(ROTATION_LOOK_S)  # it has begun, and goes on under the next leader
             continue
-        if now and told.signs:  # whoever runs has looked by then
-            finish_at = min(finish_at, time.monotonic() + 1.5 * LOOK_S_MAX)
-            if len(told.waits_for) < fewest:  # thousands take longer to renew
-                finish_at, fewest = max(finish_at, time.monotonic() + LOOK_S_MAX / 4), len(told.waits_for)
-        if time.monotonic() > finish_at:
+        if now and told.signs and deadline.is_over(len(told.waits_for), time.monotonic()):
             late = told.waits_for
             told = client.rotate(credentials, target.endpoints, RotateRequest.STEP_FINISH)
             if late:
@@ -311,6 +308,23 @@ def rotate(target: Target, now: bool, look: bool) -> None:
             return
         step = RotateRequest.STEP_LOOK
         time.sleep(ROTATION_LOOK_S)
+
+
+class RenewalDeadline:
+    """When every process that runs has renewed. Thousands hear of a rotation later, and may back off."""
+
+    def __init__(self) -> None:
+        self._at = self._fewest = math.inf
+        self._most = 0
+
+    def is_over(self, awaited: int, now: float) -> bool:
+        self._most = max(self._most, awaited)
+        if self._at == math.inf:
+            self._at = now + 1.5 * LOOK_S_MAX
+        if awaited < self._fewest:
+            patience_s = LOOK_S_MAX / 4 + longest_backoff_s(self._most)
+            self._at, self._fewest = max(self._at, now + patience_s), awaited
+        return now > self._at
 
 
 def _progress(told: identity_pb2.RotateReply) -> str:

@@ -14,7 +14,7 @@ from tests.agent.world import CLUSTER, memory_runtime, world
 
 @asynccontextmanager
 async def connected(tmp_path, monkeypatch):
-    monkeypatch.setattr(Fleet, "learn", lambda _fleet, _status: None)
+    monkeypatch.setattr(Fleet, "learn", lambda *_arguments, **_options: None)
     async with world(tmp_path) as here:
         presence = (await here.start_agent(memory_runtime())).agent.presence
         await here.until_connected()

@@ -7,6 +7,7 @@ import random
 import pytest
 
 from cluster.controller import Context
+from cluster.offers import create_cluster, register_instance
 from journal.offers import Offer, Rejected
 from schedulers.losses import Losses
 from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
@@ -119,3 +120,22 @@ def test_the_grace_is_put_off_while_most_of_a_large_cluster_is_away(machines, aw
     for now in range(0, 1_100, 30):
         losses.look(state, ["c"], now)
         assert losses.lost(state, "c", "i0", now) == (now >= lost_at)
+
+
+def test_machines_that_were_lost_long_ago_do_not_delay_the_next_loss() -> None:
+    losses, fields = Losses(60.0), {f"i{number}": {"alive": number >= 30} for number in range(40)}
+    losses.look(state_of(**fields), ["c"], 0)
+    state = state_of(**fields | {"i39": {"alive": False}})
+    losses.look(state, ["c"], 1_000)
+    assert losses.lost(state, "c", "i39", 1_060)
+
+
+def test_a_small_cluster_waits_as_long_as_the_whole_journal_needs() -> None:
+    here, losses = world(), Losses(60.0)
+    record = here.truth.instance(CLUSTER, "a").record
+    here.must(create_cluster("large"))
+    for number in range(98):
+        here.must(register_instance("large", f"i{number}", record))
+    here.disconnect("b")
+    losses.look(here.truth, [CLUSTER], 0)
+    assert losses.wake_at(0) == 32 + 60

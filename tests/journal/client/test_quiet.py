@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from journal.client import ClientConfig, connect
 from journal.client.keeper import Keeper
@@ -249,7 +250,7 @@ async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clo
         (1_000, [NotSent, NotAdmitted], 320),
         (5_000, [NotAdmitted], 400),
         (3, [NotAdmitted], 0.96),
-        (0, [NotAdmitted], 32),
+        (0, [NotAdmitted], 8),
         (0, [NotSent], 0),
     ],
 )
@@ -262,7 +263,13 @@ async def test_a_fleet_backs_off_far_only_from_nodes_that_are_overrun(autojump_c
     assert router.fleet.window_s() == window_s
     with pytest.raises(NotSent, match="no answer") if NotAdmitted in errors else nullcontext():
         await router.connection("a")
-    router.heard("a")
+    await router.connection("a", is_urgent=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(router.pause, 0)
+        await trio.testing.wait_all_tasks_blocked()
+        router.heard("a")
+        heard_at = trio.current_time()
+    assert trio.current_time() == heard_at or NotAdmitted not in errors
     assert router.fleet.window_s() == size / 200
 
 
