@@ -285,7 +285,9 @@ class JobDraft(Source):
         cluster, name = self._view.cluster, draft.step.name
         waiting = (draft.fresh & draft.ready).bit_count()
         each = draft.pace.followers(waiting, draft.slots + self._started[name])
-        for leader in leaders if each else ():
+        if not each or relays.has_older_machine(self._state, cluster):
+            return
+        for leader in leaders:
             instance = self._state.instance(cluster, leader.instance)
             if instance is None or RELAYS not in instance.attributes:
                 continue

@@ -13,7 +13,7 @@ from agent.decide.model import Phase
 from agent.runtime import MemoryRuntime
 from cluster import keys, offers
 from cluster.batch.jobs import attempt_pages
-from cluster.fit.demands import RELAYS
+from cluster.fit.demands import JOB_DIRECTORIES, RELAYS
 from cluster.records import ContainerDefinition, PortMapping, QueuedRun, StopCode
 from cluster.records.jobs import Cancellation, Job, Step
 from cluster.records.shares import Share
@@ -39,7 +39,7 @@ class Array:
         """Tasks that ran at once, by machine and by team."""
         self._teams = {}
 
-    async def machine(self, name="a", slots=2, attrs=(RELAYS,)):
+    async def machine(self, name="a", slots=2, attrs=(JOB_DIRECTORIES.attribute, RELAYS)):
         """Start an agent, or start it again."""
         runtime = self.machines[name][1] if name in self.machines else memory_runtime()
         runtime.on_start = lambda local, container: self._started(name, runtime, local, container)
@@ -175,6 +175,21 @@ async def test_other_tasks_are_placed_one_by_one(tmp_path, autojump_clock, machi
         made.script = lambda _link: (seconds, 0)
         await made.submit(**job)
         assert not (await made.judged()).followers
+
+
+@pytest.mark.parametrize("then", ["stays", "is upgraded", "is gone"])
+async def test_no_machine_gets_relays_while_one_may_run_an_older_scheduler(tmp_path, autojump_clock, then):
+    async with array(tmp_path) as made:
+        await made.machine("old", attrs=(JOB_DIRECTORIES.attribute,))
+        await made.here.until_connected(2)
+        if then != "stays":
+            await made.machines["old"][0].kill()
+            await made.here.until(lambda _: not made.here.instance("old").connected)
+        if then == "is upgraded":
+            await made.machine("old")
+            await made.here.until_connected(2)
+        await made.submit()
+        assert bool((await made.judged()).followers) == (then != "stays")
 
 
 async def test_none_waits_behind_a_long_task_and_that_gets_the_claim(tmp_path, autojump_clock):
