@@ -346,6 +346,10 @@ def test_a_cluster_is_upgraded_under_load(
         if not case.is_bare:
             assert tenant.sent and tenant.receive_all() == tenant.sent
         assert synod_alone("verify", str(tmp_path / "before.synod")).code == 0
-        assert "web" in old("ps"), "the release's commands work with today's cluster"
+        if case.is_bare:  # it cannot read today's cluster.json
+            listing = old.python("-m", "synod", "ps", "--endpoints", ",".join(site.endpoints))
+        else:
+            listing = old("service", "list")
+        assert "web" in listing, "the release's commands work with today's cluster"
         for name in site.running():
             assert "Traceback" not in site.log(name).read_text(), name
