@@ -1,6 +1,6 @@
 """Compile ``journal/space/plain.py`` where there are Cython and a C compiler; else it runs as it is read.
 
-Also install type stubs for the released import paths. All else about the package is in ``pyproject.toml``.
+Also install the manual, and type stubs for the released import paths. All else is in ``pyproject.toml``.
 """
 
 from hashlib import sha256
@@ -45,15 +45,29 @@ class BuildNoted(build_ext):
                 path.with_name("plain.compiled").write_text(sha256(source).hexdigest())
 
 
-class BuildWithStubs(build_py):
-    """Adds a stub for each old path of ``journal/moved.py``, in partial stub packages (PEP 561).
-
-    Type checkers lay ``cluster-stubs`` over ``cluster``, wherever that is, so the source needs no such files.
-    """
+class BuildWithExtras(build_py):
+    """Adds the files that are not in the packages' directories."""
 
     def run(self) -> None:
-        """Build. An editable wheel does not include ``build_lib``, so its stubs go straight into it."""
         super().run()
+        self.add_stubs()
+        if not self.editable_mode:
+            self.add_manual()
+
+    def add_manual(self) -> None:
+        """Copy the manual into the package ``synod``, because errors and help refer to its pages."""
+        for pattern in ("README.md", "CHANGELOG.md", "docs/**/*.*", "protos/**/*.proto"):
+            for source in Path().glob(pattern):
+                target = Path(self.build_lib, "synod", source)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                target.write_bytes(source.read_bytes())
+
+    def add_stubs(self) -> None:
+        """Add a stub for each old path of ``journal/moved.py``, in partial stub packages (PEP 561).
+
+        Type checkers lay ``cluster-stubs`` over ``cluster``, wherever that is, so the source needs no such
+        files. An editable wheel does not include ``build_lib``, so its stubs go straight into it.
+        """
         root = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
         for old, new in run_path("journal/moved.py")["NEW_PATHS"].items():
             package, *inner, module = old.split(".")
@@ -63,4 +77,4 @@ class BuildWithStubs(build_py):
             stubs.joinpath(*inner, f"{module}.pyi").write_text(f"from {new} import *\n")
 
 
-setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted, "build_py": BuildWithStubs})
+setup(ext_modules=modules, cmdclass={"build_ext": BuildNoted, "build_py": BuildWithExtras})

@@ -47,9 +47,9 @@ def locked_files() -> Iterator[tuple[Path, str]]:
 
 def build_wheel(packages: list[str], folder: Path, work: Path) -> Path:
     """Build from a copy of the source: setuptools would pack what an earlier build left in ``build/``."""
-    for package in packages:
-        shutil.copytree(ROOT / package, work / package, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
+    for name in (*packages, "docs", "protos"):
+        shutil.copytree(ROOT / name, work / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "setup.py", "README.md", "CHANGELOG.md", "LICENSE"):
         shutil.copy(ROOT / name, work)
     script = "import sys, setuptools.build_meta as it; print(it.build_wheel(sys.argv[1]))"
     command = [sys.executable, "-c", script, str(folder.absolute())]

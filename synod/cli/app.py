@@ -127,6 +127,16 @@ class Sections(click.Group):
             with formatter.section(title):
                 formatter.write_dl(rows)
 
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from pathlib import Path
+
+        super().format_epilog(ctx, formatter)
+        package = Path(__file__).parents[1]
+        manual = package / "docs" if (package / "docs").is_dir() else package.parent / "docs"  # a checkout's
+        formatter.write_paragraph()
+        formatter.write_text("The manual, which messages refer to as docs/, is in:")
+        formatter.write(f"  {manual}\n")  # not wrapped, so that it can be copied
+
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a command's name without importing the commands."""
         from click.shell_completion import CompletionItem

@@ -87,8 +87,10 @@ def copy_source(release: str = "") -> None:
     source = CACHE / "builder/source"
     shutil.rmtree(source, ignore_errors=True)
     (source / "scripts").mkdir(parents=True)
-    for name in (*ENVIRONMENT, *PACKAGING):
+    for name in (*ENVIRONMENT, *PACKAGING, "CHANGELOG.md"):
         shutil.copy(ROOT / name, source / name)
+    for name in ("docs", "protos"):
+        shutil.copytree(ROOT / name, source / name)
     if release:
         run("tar", "-xf", ROOT / f"tests/released/{release}/source.tar.xz", "-C", source)
         (source / "journal/moved.py").write_text("NEW_PATHS = {}\n")  # setup.py reads it

@@ -64,6 +64,12 @@ def test_help_lists_workloads_first_and_cuts_off_no_summary(
     assert re.findall(r"^(\S.*):$", capsys.readouterr().out, re.M)[:2] == ["Options", "Workloads"]
 
 
+def test_help_ends_with_the_directory_of_the_manual(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--help"]) == 0
+    manual = Path(capsys.readouterr().out.splitlines()[-1].strip())
+    assert (manual / "guides/security.md").is_file()
+
+
 def test_help_imports_nothing_heavy() -> None:
     program = (
         "import sys\nfrom synod.cli.app import run\nrun(['--help'])\nrun(['put', '--help'])\n"
