@@ -7,7 +7,10 @@ import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
+
+from tests.dockerd import IMAGE, Dockerd
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
@@ -20,10 +23,58 @@ def block(language: str) -> str:
     return text
 
 
-def recipe(target: str) -> list[str]:
-    """Return the command that the README's ``make TARGET`` runs, in the tests' own virtual environment."""
+def recipe(target: str, venv: str = sys.prefix) -> list[str]:
+    """Return the command that the README's ``make TARGET`` runs, in that virtual environment."""
     [words] = [command.split() for command, _ in STEPS if command.split()[:2] == ["make", target]]
-    options = ["--dry-run", f"VENV={sys.prefix}", "STAMP="]
+    options = ["--dry-run", f"VENV={venv}", "STAMP="]
     # The variables of a make that runs these tests, such as ARGS, must not reach this one.
     environment = {"PATH": os.environ["PATH"]}
     return shlex.split(subprocess.check_output([*words, *options], cwd=ROOT, env=environment, text=True))
+
+
+ELSEWHERE = ("make test", "make chaos")
+"""Run by ``.ci/run`` and by ``chaos/test_run.py``."""
+WEB_SERVER = "sh -c 'echo welcome > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait'"
+FILES = {
+    "claim.py": block("python").replace(":740", ":1000"),
+    "nightly.yaml": block("yaml").replace("count: 200", "count: 4"),  # tests/hosts runs all 200
+    "fetch.sh": "#!/bin/sh\n",
+    "crunch.sh": '#!/bin/sh\n[ "$1" -lt 4 ]\n',
+    "report.py": "",
+}
+
+
+def adapted(command: str) -> str:
+    if command == "make up":
+        return f"{shlex.join(recipe('up', '.venv'))} --detach --base-port 10000 --timeout 120"
+    if "--image nginx" in command:
+        command = f"{command.replace('nginx', IMAGE)} -- {WEB_SERVER}"
+    return command.replace("8080", "10880").replace("curl", "curl --fail --noproxy localhost")
+
+
+def follow(docker: Dockerd, folder: Path, venv: str, words_for: Callable[[str], list[str]]) -> None:
+    """Run the commands in ``folder`` and check their output. ``words_for`` says how to start each one."""
+    (folder / ".venv").symlink_to(venv)
+    for name, text in FILES.items():
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755)
+    environment = os.environ | {
+        "PATH": f"{venv}/bin:{os.environ['PATH']}",
+        "DOCKER_HOST": f"unix://{docker.socket}",
+        "SYNOD_DETECT": "1",
+    }
+
+    def run(command: str) -> subprocess.CompletedProcess[str]:
+        words = words_for(command)
+        return subprocess.run(words, cwd=folder, env=environment, input="", capture_output=True, text=True)
+
+    assert dict(STEPS)["python claim.py"]
+    try:
+        for command, shown in STEPS:
+            if not command.startswith(ELSEWHERE):
+                done = run(adapted(command))
+                assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+                assert not shown or done.stdout.strip() == shown.strip(), done
+    finally:
+        run("synod down")
+        docker.remove_containers()
