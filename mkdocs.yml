@@ -16,6 +16,7 @@ theme:
   font: false
   features: [navigation.footer, search.highlight]
   palette:
+    - {media: "(prefers-color-scheme)"}  # follow the system, or the scheme of the first visit would stay
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
 
