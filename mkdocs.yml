@@ -16,6 +16,7 @@ theme:
   font: false
   features: [navigation.footer, search.highlight]
   palette:
+    - {media: "(prefers-color-scheme)"}  # follow the system, or the scheme of the first visit would stay
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
 
@@ -24,8 +25,4 @@ markdown_extensions:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # GitHub's anchors
   - pymdownx.highlight
-  - pymdownx.superfences:
-      custom_fences:
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
