@@ -37,6 +37,7 @@ TICK_S = 10.0
 CLOCK_STEP_S = 1.0
 """A larger step of the wall clock makes every timer wrong."""
 WAKE_MIN_S = 0.001
+LONG_ROUND_S, REST_PER_ROUND, REST_S_MAX = 0.05, 3, 5.0
 LABELS_LOGGED = 8
 SHELL_AGAIN_S = 5.0
 SHELL_RECOVERED_S = 60.0
@@ -190,6 +191,8 @@ class Worker:
                 self.queue.forget(now)
             if attempts := await self._decide(now):
                 await self._submit(attempts)
+            elif not isinstance(self.controller, Reading):
+                await _rest_after(trio.current_time() - now)
             came_round()
             self._news = trio.Event()
             with trio.move_on_at(min(self.queue.next_at(), tick_at)):
@@ -356,6 +359,13 @@ class Worker:
             log.error("controller.failing", controller=name, key=shown(each), reason=after[each])
         for each in sorted(before.keys() - after.keys()):
             log.info("controller.recovered", controller=name, key=shown(each))
+
+
+async def _rest_after(round_s: float) -> None:
+    """After a long round without offers, let the feed catch up. Else another such round would follow each of
+    its messages, and all controllers would act on an ever older state."""
+    if round_s >= LONG_ROUND_S:
+        await trio.sleep(min(REST_PER_ROUND * round_s, REST_S_MAX))
 
 
 def _checked(given: Iterable[Key]) -> Iterator[Key]:

@@ -447,3 +447,22 @@ def test_a_copy_that_lost_yields_while_the_winner_makes_steps_and_no_longer():
 def test_a_heartbeat_says_how_many_errors_it_leaves_out():
     errors = abridged(["x" * 10_000] * 1_000)
     assert len(errors) == ERRORS_MAX and errors[-1] == "and 991 more failing keys" and len(errors[0]) <= 300
+
+
+async def test_a_controller_with_long_fruitless_rounds_leaves_most_time_to_the_feed(tmp_path, autojump_clock):
+    class Slow(Controller):
+        name, rounds = "slow", 0
+
+        def keys(self, context):
+            return [("k",)]
+
+        def reconcile(self, context, key):
+            self.rounds += 1
+            autojump_clock.jump(0.1)
+            return Result(wake_at=context.now)
+
+    slow = Slow()
+    async with stage(tmp_path) as here:
+        with trio.move_on_after(4):
+            await run_controllers(here.journal, [slow])
+    assert 5 < slow.rounds <= 11
