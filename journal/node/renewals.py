@@ -21,7 +21,7 @@ from journal.paxos.core import Paxos
 from journal.space import Space
 from journal.types import Slot
 
-GATHER_S = 0.5
+GATHER_S = 1.0
 GATHERED_TTL_MS_MIN = 9_000
 """A shorter lease has no time to spare."""
 ELECTION_S = 2.0

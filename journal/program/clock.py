@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 TICK_S = 0.5
 INTERVAL_S = 2.0
 """Between two heartbeats of a process that the nodes list."""
-UNLISTED_INTERVAL_S = 30.0
+UNLISTED_INTERVAL_S = 60.0
 """Between two comparisons by an agent or balancer whose clock is right and does not jump."""
 COMPARISONS_PER_S, PROBLEMS_PER_S = 2, 50
 """Of all agents together."""
