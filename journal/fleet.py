@@ -63,6 +63,10 @@ class Fleet:
         """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""
         return max(usual_s, self.size / per_s)
 
+    def patience_s(self, usual_s: float) -> float:
+        """Return how long to wait for an answer. If all leave a busy node, they overrun the next."""
+        return self.interval_s(usual_s, MOVES_PER_S)
+
     def term_s(self, least_s: float) -> float:
         return self.interval_s(least_s, TERMS_PER_S)
 

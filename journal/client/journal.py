@@ -46,7 +46,6 @@ from journal.connection import (
 )
 from journal.endpoints import parse_endpoints, split
 from journal.errors import InvalidRequest, JournalError, Unavailable
-from journal.fleet import Fleet
 from journal.offers import Delete, LeaseRevoke, Offer, Put, Rejected, Verdict
 from journal.paxos.changes import MemberChange
 from journal.types import NodeId, Revision
@@ -86,7 +85,7 @@ class Journal:
 
     def __init__(self, router: Router, nursery: trio.Nursery, pin: Pin | None = None) -> None:
         self._pin = pin or Pin()
-        self._router = router
+        self._router, self.fleet = router, router.fleet
         self._nursery = nursery
         self._reads = Reads(router)
         self._submitter = Submitter(router)
@@ -536,17 +535,14 @@ class Journal:
         return SnapshotReader(self._router, self._timeout(timeout_s))
 
     @property
-    def fleet(self) -> Fleet:
-        """What a quiet client knows of the others like it."""
-        return self._router.fleet
-
-    @property
     def counters(self) -> Counters:
         """This client's statistics: messages, retries, redirects, conflicts."""
         return self._router.counters
 
     def _timeout(self, timeout_s: Timeout) -> float | None:
-        return self._router.config.timeout_s if isinstance(timeout_s, _Default) else timeout_s
+        return (
+            self.fleet.term_s(self._router.config.timeout_s) if isinstance(timeout_s, _Default) else timeout_s
+        )
 
 
 class connect(AbstractAsyncContextManager[Journal]):

@@ -57,7 +57,7 @@ async def follow_members(router: Router) -> None:
         await router.close_retired()
         router.began_forwarding, leader, generation = trio.Event(), None, fleet.generation
         try:
-            status = await router.anywhere(ask, interval_s, leader_first=True)
+            status = await router.anywhere(ask, fleet.term_s(interval_s), leader_first=True)
         except JournalError:
             status, generation = None, 0  # whoever uses the client is told; here it is asked again
         else:

@@ -608,13 +608,13 @@ class Router:
                 if self.closed:
                     raise NotSent("this client is closed")
                 endpoint = self._leader if leader_first and tries == 0 and self._confirmed else self.home
-                delay = 0.0
+                delay, attempt_s = 0.0, self.fleet.patience_s(self.config.attempt_timeout_s)
                 try:
-                    with trio.move_on_after(self.config.attempt_timeout_s):
+                    with trio.move_on_after(attempt_s):
                         result = await call(await self.connection(endpoint))
                         self.heard(endpoint)
                         return result
-                    error = NoAnswer(f"{endpoint} did not answer within {self.config.attempt_timeout_s:g} s")
+                    error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s")
                 except Overloaded as overloaded:
                     error = overloaded
                     self.counters.overloads += 1

@@ -408,7 +408,9 @@ class Submitter:
             if message.tries:
                 self._counters.resubmissions += 1
             message.tries += 1
-            timeout_s = self._config.attempt_timeout_s * 2 ** min(message.timeouts, 2)
+            timeout_s = self._router.fleet.patience_s(self._config.attempt_timeout_s) * 2 ** min(
+                message.timeouts, 2
+            )
             if message.tries > TRIES_UNPACED_MAX:
                 # The router paces the search for a leader; this paces a leader that fails quickly.
                 await trio.sleep(self._config.backoff_max_s * self._router.rng.uniform(0.5, 1.0))

@@ -245,7 +245,7 @@ class Tail(Generic[E]):
         self._advanced_at, self._target = now, Revision(0)
         # One scope for the whole stream, whose deadline is put off with each message: the
         # stream is left as it was entered.
-        with trio.CancelScope(deadline=now + config.tail_silence_max_s) as silence:
+        with trio.CancelScope(deadline=now + self._router.fleet.term_s(config.tail_silence_max_s)) as silence:
             connection = await self._router.connection(endpoint)
             wanted = self.interest
             is_quiet = (

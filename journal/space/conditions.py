@@ -8,7 +8,7 @@ revisions are arguments.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -224,13 +224,19 @@ class Conditions:
                 return Rejected(Reason.RANGE, f"ranges[{index}]", changed, self._modified(changed))
         return None
 
-    def is_unchanged(self, at: int, start: bytes, end: bytes) -> bool:
-        """Say whether one step shows that a range has not changed after ``at``."""
-        try:
-            next(self._recent.changed_after(at, start, end, self._modified))
-        except StopIteration as over:
-            return over.value is None
-        return False
+    def changed_keys(self, at: int, start: bytes, end: bytes) -> Iterator[bytes | None]:
+        """Yield the keys of a range that have changed after ``at``; None if the next is slow to find."""
+        while True:
+            try:
+                next(self._recent.changed_after(at, start, end, self._modified))
+            except StopIteration as over:
+                if over.value is None:
+                    return
+                start = over.value + b"\0"
+                yield over.value
+            else:
+                yield None
+                return
 
 
 def bad_at(at: int, compacted: int, revision: int) -> Rejected:

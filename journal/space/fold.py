@@ -46,7 +46,7 @@ from journal.space.conditions import Changed, Conditions
 from journal.space.ground import Aside
 from journal.space.leases import Lease, LeaseTable
 from journal.space.recent import RecentKeys
-from journal.space.record import PAYLOAD, VERSION
+from journal.space.record import MODIFIED, PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
@@ -515,11 +515,26 @@ class Space:
         self.versions.trim()
         return self.conditions.doomed(offer, self.compacted, self.revision)
 
-    def is_unchanged(self, ranges: Sequence[tuple[bytes, bytes]], after: int) -> bool:
-        """Say whether it is quickly certain that no key in ``ranges`` has changed after a revision."""
+    def unchanged_until(
+        self, ranges: Sequence[tuple[bytes, bytes]], after: int, changes_max: int
+    ) -> Revision:
+        """Return up to where it is quickly certain that no key in ``ranges`` has changed after a revision.
+
+        Raises ``RecordDamaged``.
+        """
         if self._is_broken or not max(self._recent.floor, self.compacted) <= after <= self.revision:
-            return False
-        return all(self.conditions.is_unchanged(after, start, end) for start, end in ranges)
+            return Revision(after)
+        until: int = self.revision
+        for key in (key for bounds in ranges for key in self.conditions.changed_keys(after, *bounds)):
+            if key is None:
+                return Revision(after)
+            record = self.versions.at(key, self.versions.current(key), self.revision)
+            while (changes_max := changes_max - 1) >= 0 and record[MODIFIED] > after:
+                until = min(until, record[MODIFIED] - 1)
+                record = self.versions.at(key, record, record[MODIFIED] - 1)
+            if changes_max < 0:
+                return Revision(after)
+        return Revision(until)
 
     # -- reads ----------------------------------------------------------------------
 

@@ -41,6 +41,9 @@ less often. They cost the node as much as others do."""
 SILENCE_S_MAX = 3.0
 """So long a tail is silent at most, where its reader does not wish for more, however many there are: a reader
 that hears nothing takes the node for dead some time (``ClientConfig.tail_silence_max_s``)."""
+BEHIND_MIN, BEHIND_READ_BYTES, SKIP_CHANGES_MAX = 100, 32 * 1024, 64
+"""A quiet tail that is so many revisions behind reads so much at a time. It skips to its own next change
+if it has missed no more than about so many."""
 _ENCODED_CHUNKS_MAX = 16
 _ENCODED_BYTES_MAX = 256 * 1024
 _SNAPSHOT_KEYS = 500
@@ -71,6 +74,7 @@ class Tails:
         self._heartbeats = heartbeats or Heartbeats()
         self._encoded: OrderedDict[tuple[object, ...], list[Piece]] = OrderedDict()
         self._round = _Round(edge)
+        self._catching_up = asyncio.Lock()
         edge.closing.add_done_callback(lambda _closing: self._round.ring_all())
 
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
@@ -98,9 +102,6 @@ class Tails:
         progress_s = max(PROGRESS_MS_MIN, request.progress_ms or edge.limits.progress_ms) / 1000
         bell = _Bell(edge.loop, after)
         watch = node.tails.watch(wanted, bell.ring, after)
-        if request.quiet and wanted and node.space.is_unchanged(wanted.ranges(), after):
-            watch.take()  # thousands resume together, minutes behind: they cannot each read what they missed
-            watch.delivered()
         self._round.join(bell, is_quiet=request.quiet)
         try:
             await self._follow(request, watch, bell, progress_s, writer)
@@ -115,10 +116,12 @@ class Tails:
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
         bytes_max = self._edge.node.config.limits.tail_message_bytes_max
         while not edge.closing.done():
-            begin = watch.take()
+            begin, read_bytes = watch.take(), bytes_max
+            if begin is not None and request.quiet and watch.interest and space.revision - begin > BEHIND_MIN:
+                begin, read_bytes = await self._skip_ahead(watch, begin), min(bytes_max, BEHIND_READ_BYTES)
             if begin is not None:
                 try:
-                    chunk = hub.read(Revision(begin - 1), bytes_max)
+                    chunk = hub.read(Revision(begin - 1), read_bytes)
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
@@ -150,6 +153,24 @@ class Tails:
                 self._round.told(bell, space.revision)
                 await writer.write(message)
         raise edge.stopping()
+
+    async def _skip_ahead(self, watch: Watch, begin: Revision) -> Revision | None:
+        """Return where a quiet tail that is behind has to read; None: nowhere.
+
+        Thousands resume together, minutes behind. They cannot each read all that they missed, and those that
+        must read go one at a time, so that heartbeats and renewals come in between.
+        """
+        space, ranges = self._edge.node.space, watch.interest.ranges()
+        watch.note(begin)
+        if space.unchanged_until(ranges, begin - 1, 0) < space.revision:
+            async with self._catching_up:
+                await asyncio.sleep(0)
+        watch.take()  # what was noted meanwhile is covered by this look
+        until = space.unchanged_until(ranges, begin - 1, SKIP_CHANGES_MAX)
+        if until < space.revision:
+            return Revision(until + 1)
+        watch.delivered()
+        return None
 
     def _pieces(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> list[Piece]:
         """Return a chunk's commits, encoded: from the last few made, where they are there. None of them

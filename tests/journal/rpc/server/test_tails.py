@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -463,6 +464,7 @@ async def test_a_tail_does_not_begin_on_a_closed_server() -> None:
 
 @guest
 async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_own(monkeypatch) -> None:
+    monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
     async with served() as here:
         for key in (b"own/1", b"other", b"other"):
             await here.put(key)
@@ -479,6 +481,28 @@ async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_ow
             assert (await anext(tail))[:2] == (4, 5)
         async with here.connection.tail(4, [b"a", b"own/"], **quiet) as tail:
             assert [commit.revision for commit in await read_to(tail, 5, after=4)] == [5]
+
+
+@guest
+async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_none(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "BEHIND_MIN", -1)
+    monkeypatch.setattr(tails, "BEHIND_READ_BYTES", 1)
+    rng, prefixes = random.Random(1), [b"a", b"c"]
+    async with served() as here:
+        for _ in range(80):
+            key = rng.choice([b"a", b"a\0", b"c1", b"b", b"b", b"b", b"d", b"d"])
+            await here.offer(Put(b"other", b""), Put(key, b"") if rng.random() < 0.7 else Delete(key))
+        async with here.connection.tail(0, prefixes) as tail:
+            own = await read_to(tail, 80, after=0)
+        read, original = [], here.node.tails.read
+        monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
+        for after, changes_max in ((0, 64), (33, 64), (70, 64), (0, 5)):
+            monkeypatch.setattr(tails, "SKIP_CHANGES_MAX", changes_max)
+            read.clear()
+            async with here.connection.tail(after, prefixes, progress_interval_s=0.1, is_quiet=True) as tail:
+                missed = [commit for commit in own if commit.revision > after]
+                assert await read_to(tail, 80, after=after) == missed
+            assert (len(read) == len(missed)) == (changes_max == 64)
 
 
 @guest
