@@ -64,27 +64,40 @@ class Losses:
         """When the grace of each began, or will."""
         self._left_at: dict[tuple[str, str], float] = {}
         self._back_at: dict[tuple[str, str], float] = {}
-        self._absent: set[tuple[str, str]] = set()
-        """In all clusters, at the last look."""
+        self._absent: dict[tuple[str, str], float] = {}
+        """Since when, in all clusters."""
+        self._looked_at = -inf
 
     def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> None:
         """Take note of who is away in ``state``."""
-        absent = {(cluster, name) for cluster in state.cluster_names() for name in state.absent_ids(cluster)}
-        self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
-        self._back_at |= {where: now for where in self._absent - absent if self._has_returned(state, where)}
-        self._absent, away = absent, dict[tuple[str, str], float]()
-        is_journal_upset = self._is_upset(
-            state, state.cluster_names(), now
-        )  # its clusters overrun it together
+        everywhere, away = state.cluster_names(), dict[tuple[str, str], float]()
+        timed = [cluster for cluster in clusters if _connected(state, cluster)]
+        self._note_changes(state, timed, now)
         retried_at, longest_s = now + _backoff_s(state), max(PUT_OFF_S, recovery_s(state))
-        for cluster in clusters:
-            is_upset = is_journal_upset or self._is_upset(state, [cluster], now)
-            for name in state.absent_ids(cluster) if _connected(state, cluster) else ():
+        lost = [
+            where
+            for where, since in self._absent.items()
+            if now >= (self._away.get(where, inf) if where[0] in timed else since + longest_s) + self.grace_s
+        ]
+        is_journal_upset = self._is_upset(state, everywhere, lost, now)  # its clusters overrun it together
+        for cluster in timed:
+            is_upset = is_journal_upset or self._is_upset(state, [cluster], lost, now)
+            for name in state.absent_ids(cluster):
                 where = cluster, name
                 away[where] = self._away.get(where, now)
                 if is_upset and now < away[where] + self.grace_s:
                     away[where] = min(retried_at, self._left_at.get(where, now) + longest_s)
         self._away, self._left_at = away, {where: self._left_at.get(where, now) for where in away}
+
+    def _note_changes(self, state: ClusterState, clusters: Collection[str], now: float) -> None:
+        """Only changes in ``clusters`` cause a look, so those in others may be old."""
+        absent = [(cluster, name) for cluster in state.cluster_names() for name in state.absent_ids(cluster)]
+        is_recent, self._looked_at = now < self._looked_at + RETURNS_WITHIN_S, now
+        self._back_at = {where: at for where, at in self._back_at.items() if now < at + RETURNS_WITHIN_S}
+        for where in self._absent.keys() - absent:
+            if (is_recent or where[0] in clusters) and self._has_returned(state, where):
+                self._back_at[where] = now
+        self._absent = {where: self._absent.get(where, now) for where in absent}
 
     def _has_returned(self, state: ClusterState, where: tuple[str, str]) -> bool:
         """A new instance, too, is absent for a moment: it registers before it connects."""
@@ -93,10 +106,11 @@ class Losses:
             view and view.alive and not 0 < view.alive.record.connected_at - view.record.registered_at < NEW_S
         )
 
-    def _is_upset(self, state: ClusterState, clusters: Collection[str], now: float) -> bool:
+    def _is_upset(
+        self, state: ClusterState, clusters: Collection[str], lost: Iterable[tuple[str, str]], now: float
+    ) -> bool:
         """Say whether one of many has just come back, or most are away. Those that are lost do not count."""
-        lost = (where for where, since in self._away.items() if now >= since + self.grace_s)
-        views = (state.instance(*where) for where in lost if where[0] in clusters and where in self._absent)
+        views = (state.instance(*where) for where in lost if where[0] in clusters)
         size = sum(map(state.instance_count, clusters))
         size -= sum(view is not None and view.status is not InstanceStatus.INACTIVE for view in views)
         returns = [at for (cluster, _), at in self._back_at.items() if cluster in clusters]

@@ -11,6 +11,7 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
+from time import thread_time
 from typing import NamedTuple
 
 import trio
@@ -182,7 +183,7 @@ class Worker:
         offset = wall() - tick_at
         self.queue.add(ALL)
         while True:
-            now = trio.current_time()
+            now, cpu_s = trio.current_time(), thread_time()
             before, offset = offset, wall() - now
             if abs(offset - before) > CLOCK_STEP_S:
                 self.queue.add(ALL)
@@ -192,7 +193,7 @@ class Worker:
             if attempts := await self._decide(now):
                 await self._submit(attempts)
             elif not isinstance(self.controller, Reading):
-                await _rest_after(trio.current_time() - now)
+                await _rest_after(min(trio.current_time() - now, thread_time() - cpu_s))
             came_round()
             self._news = trio.Event()
             with trio.move_on_at(min(self.queue.next_at(), tick_at)):

@@ -86,7 +86,8 @@ class Keeper:
                         until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
                     )
                 self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
-                looked_for = generation
+                # After a change it looks twice: the first node may not have had the new CA's key yet.
+                looked_for = generation if looked_for in (0, generation) else 0
             except (JournalError, OSError) as error:
                 self._say(error)
                 pause_s, failures = SOON_S * 2 ** min(failures, 8), failures + 1

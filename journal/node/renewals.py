@@ -22,6 +22,7 @@ from journal.space import Space
 from journal.types import Slot
 
 GATHER_S = 1.0
+"""Between two batches. Among few clients, a renewal seldom waits."""
 GATHERED_TTL_MS_MIN = 9_000
 """A shorter lease has no time to spare."""
 ELECTION_S = 2.0
@@ -47,7 +48,7 @@ class Renewals:
         """When ``pass_on`` has work."""
         self._core, self._space, self._folding, self._now = core, space, folding, now
         self._gathered: list[_Renewal] = []
-        self._unanswered = 0
+        self._unanswered, self._passed_at = 0, -inf
         self._behind: tuple[Slot, float] | None = None
         """A chosen slot that is not folded yet, and since when that is known."""
 
@@ -60,7 +61,7 @@ class Renewals:
             raise Unavailable(f"this node is more than {STUCK_S:g} s behind, at slot {self._space.applied}")
         term = self._space.leases.get(lease)
         may_wait = term is not None and term.ttl_ms >= GATHERED_TTL_MS_MIN
-        self.due_at = min(self.due_at, now + GATHER_S if may_wait else now)
+        self.due_at = min(self.due_at, max(now, self._passed_at + GATHER_S) if may_wait else now)
         self._gathered.append(_Renewal(lease, reply, now))
         self._unanswered += 1
 
@@ -75,6 +76,7 @@ class Renewals:
 
     def pass_on(self, at_leader: Serve) -> None:
         gathered, self._gathered, self.due_at = self._gathered, [], inf
+        self._passed_at = self._now()
         for start in range(0, len(gathered), BATCH_MAX):
             batch = gathered[start : start + BATCH_MAX]
             leases = [renewal.lease for renewal in batch]

@@ -524,6 +524,7 @@ class Space:
         """
         if self._is_broken or not max(self._recent.floor, self.compacted) <= after <= self.revision:
             return Revision(after)
+        self.versions.trim()
         until: int = self.revision
         for key in (key for bounds in ranges for key in self.conditions.changed_keys(after, *bounds)):
             if key is None:

@@ -449,7 +449,9 @@ def test_a_heartbeat_says_how_many_errors_it_leaves_out():
     assert len(errors) == ERRORS_MAX and errors[-1] == "and 991 more failing keys" and len(errors[0]) <= 300
 
 
-async def test_a_controller_with_long_fruitless_rounds_leaves_most_time_to_the_feed(tmp_path, autojump_clock):
+async def test_a_controller_with_long_fruitless_rounds_leaves_most_time_to_the_feed(
+    tmp_path, autojump_clock, monkeypatch
+):
     class Slow(Controller):
         name, rounds = "slow", 0
 
@@ -461,6 +463,7 @@ async def test_a_controller_with_long_fruitless_rounds_leaves_most_time_to_the_f
             autojump_clock.jump(0.1)
             return Result(wake_at=context.now)
 
+    monkeypatch.setattr("cluster.controller.runtime.thread_time", trio.current_time)
     slow = Slow()
     async with stage(tmp_path) as here:
         with trio.move_on_after(4):

@@ -139,3 +139,8 @@ def test_a_small_cluster_waits_as_long_as_the_whole_journal_needs() -> None:
     here.disconnect("b")
     losses.look(here.truth, [CLUSTER], 0)
     assert losses.wake_at(0) == 32 + 60
+    here.connect("b")
+    losses.look(here.truth, [CLUSTER], 10)
+    here.disconnect("b")
+    losses.look(here.truth, [CLUSTER], 1_000)
+    assert losses.wake_at(1_000) == 1_060, "by now the large cluster is just switched off"

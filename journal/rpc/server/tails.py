@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgpack
 
 from journal.commits import Interest, interest
-from journal.errors import InvalidRequest, RevisionCompacted
+from journal.errors import InvalidRequest, RecordDamaged, RevisionCompacted
 from journal.heartbeats import Heartbeats
 from journal.limits import KEY_BYTES_MAX
 from journal.rpc.codec import pack_record
@@ -161,12 +161,19 @@ class Tails:
         must read go one at a time, so that heartbeats and renewals come in between.
         """
         space, ranges = self._edge.node.space, watch.interest.ranges()
+
+        def unchanged_until(changes_max: int) -> int:
+            try:
+                return space.unchanged_until(ranges, begin - 1, changes_max)
+            except RecordDamaged:  # perhaps an old version, which the tail does not need
+                return begin - 1
+
         watch.note(begin)
-        if space.unchanged_until(ranges, begin - 1, 0) < space.revision:
+        if unchanged_until(0) < space.revision:
             async with self._catching_up:
                 await asyncio.sleep(0)
         watch.take()  # what was noted meanwhile is covered by this look
-        until = space.unchanged_until(ranges, begin - 1, SKIP_CHANGES_MAX)
+        until = unchanged_until(SKIP_CHANGES_MAX)
         if until < space.revision:
             return Revision(until + 1)
         watch.delivered()

@@ -178,7 +178,7 @@ async def test_one_of_thousands_asks_seldom_but_hears_of_new_members_and_cas(aut
         await trio.sleep(25)
         assert len(looks) == 1 and not asked
         await submit(world.leader, Offer((Put(AUTHORITIES, b""),)))
-        await world.cluster.until(lambda: len(looks) == 2 and asked, 45)
+        await world.cluster.until(lambda: len(looks) == 3 and asked, 45)
         await world.call(world.leader.change_members, AddLearner(4, "node-4:7401"))
         await world.cluster.until(lambda: "node-4:7401" in router.endpoints, 45)
         nursery.cancel_scope.cancel()
