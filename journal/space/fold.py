@@ -515,6 +515,10 @@ class Space:
         self.versions.trim()
         return self.conditions.doomed(offer, self.compacted, self.revision)
 
+    def is_unchanged(self, ranges: Sequence[tuple[bytes, bytes]], after: int) -> bool:
+        """Say whether it is quickly certain that no key in ``ranges`` has changed after a revision."""
+        return self.unchanged_until(ranges, after, 0) == self.revision
+
     def unchanged_until(
         self, ranges: Sequence[tuple[bytes, bytes]], after: int, changes_max: int
     ) -> Revision:
@@ -527,7 +531,7 @@ class Space:
         self.versions.trim()
         until: int = self.revision
         for key in (key for bounds in ranges for key in self.conditions.changed_keys(after, *bounds)):
-            if key is None:
+            if key is None or not changes_max:
                 return Revision(after)
             record = self.versions.at(key, self.versions.current(key), self.revision)
             while (changes_max := changes_max - 1) >= 0 and record[MODIFIED] > after:

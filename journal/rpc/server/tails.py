@@ -161,19 +161,15 @@ class Tails:
         must read go one at a time, so that heartbeats and renewals come in between.
         """
         space, ranges = self._edge.node.space, watch.interest.ranges()
-
-        def unchanged_until(changes_max: int) -> int:
-            try:
-                return space.unchanged_until(ranges, begin - 1, changes_max)
-            except RecordDamaged:  # perhaps an old version, which the tail does not need
-                return begin - 1
-
         watch.note(begin)
-        if unchanged_until(0) < space.revision:
+        if not space.is_unchanged(ranges, begin - 1):
             async with self._catching_up:
                 await asyncio.sleep(0)
         watch.take()  # what was noted meanwhile is covered by this look
-        until = unchanged_until(SKIP_CHANGES_MAX)
+        try:
+            until = space.unchanged_until(ranges, begin - 1, SKIP_CHANGES_MAX)
+        except RecordDamaged:  # perhaps an old version, which the tail does not need
+            return begin
         if until < space.revision:
             return Revision(until + 1)
         watch.delivered()
