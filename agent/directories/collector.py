@@ -32,6 +32,7 @@ READ_JOBS_MAX = 8
 """A job's record may have half a MiB."""
 DELETED_AT_ONCE_MAX = 100
 """A call to the shared file system has a time limit."""
+EVICTION_ROUNDS_MAX = 20
 
 
 class Collector:
@@ -73,19 +74,26 @@ class Collector:
             return False
         try:
             left = await self.collect()
-            async with self._turn:
-                sizes = await trio.to_thread.run_sync(store.sizes)
-                teams = await self._teams_of(list(sizes))
-                ended = {job: it.ended_at or 0.0 for job, it in left.items() if it.state.has_ended}
-                holdings = [Holding(job, teams[job], sizes[job], ended.get(job, inf)) for job in sizes]
-                for each in evictions(holdings, team, size, store.used + size - store.limit(size)):
-                    self._log.warning(
-                        "job.data_evicted", job=each.job, why="the room for jobs' data is used up"
-                    )
-                    if each.has_ended:
-                        await trio.to_thread.run_sync(store.delete_job, each.job)
-                    else:
-                        await trio.to_thread.run_sync(store.shrink, each.job, each.size)
+            for _ in range(EVICTION_ROUNDS_MAX):  # another task's save may take the room that was just made
+                async with self._turn:
+                    sizes = await trio.to_thread.run_sync(store.sizes)
+                    teams = await self._teams_of(list(sizes))
+                    ended = {job: it.ended_at or 0.0 for job, it in left.items() if it.state.has_ended}
+                    holdings = [Holding(job, teams[job], sizes[job], ended.get(job, inf)) for job in sizes]
+                    used = store.used
+                    doomed = evictions(holdings, team, size, used + size - store.limit(size))
+                    for each in doomed:
+                        self._log.warning(
+                            "job.data_evicted", job=each.job, why="the room for jobs' data is used up"
+                        )
+                        if each.has_ended:
+                            await trio.to_thread.run_sync(store.delete_job, each.job)
+                        else:
+                            await trio.to_thread.run_sync(store.shrink, each.job, each.size)
+                if store.used + size <= store.limit(size):
+                    return True
+                if store.used <= used - sum(each.size for each in doomed):
+                    break  # nobody took it, so deleting more may not help either
         except (JournalError, OSError) as error:
             self._log.warning("job.data_not_collected", reason=str(error))
         return store.used + size <= store.limit(size)

@@ -347,3 +347,21 @@ async def test_a_machine_that_does_not_answer_delays_one_copy_and_not_each(tmp_p
 async def test_a_machine_with_a_bad_address_in_its_record_is_only_away(address):
     with pytest.raises(AgentAway, match="not HOST:PORT"):
         await reach(Mock(), address, "other")
+
+
+async def test_room_that_another_task_takes_at_once_is_made_again(tmp_path, monkeypatch):
+    def save(job):
+        keeper.store.save(ARCHIVE._replace(job=job), lambda file: file.write(bytes(100_000)))
+
+    def delete_and_refill(job):
+        monkeypatch.undo()
+        keeper.store.delete_job(job)
+        save("rival")
+
+    async with keeping(tmp_path, kept_max=300_000) as (journal, keeper):
+        await submit(journal, "rival")
+        for job in ("old-1", "old-2", "old-3"):
+            await submit(journal, job, state=JobState.SUCCEEDED, ended_at=1.0)
+            save(job)
+        monkeypatch.setattr(keeper.store, "delete_job", delete_and_refill)
+        assert await reason_after_saving(keeper, task(0), 95_000) is None
