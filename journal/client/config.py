@@ -56,7 +56,8 @@ class ClientConfig:
     programs; they need write access to the identity's directory."""
     is_quiet: bool = False
     """For a program that runs on every machine: it reads, tails and renews its leases at a follower, and an
-    idle tail hears of the journal's progress only every two minutes."""
+    idle tail hears of the journal's progress only every two minutes. Among hundreds of such clients, its
+    timeouts and backoffs grow with their number."""
 
     def validate(self) -> None:
         """Raise ValueError that names the field that is wrong."""
