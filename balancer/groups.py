@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from functools import cached_property, reduce
 from typing import NamedTuple
 
+from balancer.detours import routed_clusters, with_detours_refused
 from balancer.holds import place_of
 from balancer.slots import Place
 from balancer.wanted import AliasPort, Wanted
@@ -56,13 +57,14 @@ def with_groups(state: ClusterState, wanted: Wanted, machine: Machine) -> Wanted
                 else:  # they share the group's slots, and the others must not lose the target
                     barred |= {(it, group): why for it, why in reasons.items()}
     troubles = (f"{it} sends nothing to group {group}: {why}" for (it, group), why in barred.items())
-    return wanted._replace(
+    judged = wanted._replace(
         clients={it.port: ranges for it in wanted.listeners if (ranges := judge.of_listener(it)) is not None},
         aliases=tuple(it._replace(clients=judge.of_alias(it)) for it in wanted.aliases),
         refused=refused,
         barred=frozenset(barred),
         troubles=(*wanted.troubles, *troubles),
     )
+    return with_detours_refused(state, judged, machine.addresses)
 
 
 class _Judge:
@@ -180,13 +182,7 @@ class _Judge:
 
     @cached_property
     def _routed(self) -> set[str]:
-        """The clusters whose task subnets this machine is part of. Others may use the same addresses."""
-        return {
-            cluster
-            for cluster in self._state.cluster_names()
-            for it in self._state.instances(cluster)
-            if it.registration and it.record.task_subnet and it.record.address in self._own
-        }
+        return routed_clusters(self._state, self._own)
 
 
 def _common(left: frozenset[str], right: frozenset[str]) -> frozenset[str]:

@@ -46,7 +46,7 @@ class Wanted(NamedTuple):
     clients: Mapping[int, frozenset[str]] = MappingProxyType({})
     """By the port of a listener that has security groups, the ranges and addresses that may connect."""
     refused: Mapping[Place, str] = MappingProxyType({})
-    """The targets that security groups keep from all of their load balancers, and why."""
+    """The targets that security groups or routes keep from all of their load balancers, and why."""
     barred: frozenset[tuple[str, str]] = frozenset()
     """(load balancer, target group): the group has a target that only other load balancers may reach."""
     splits: Sequence[Split] = ()

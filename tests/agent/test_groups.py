@@ -246,6 +246,34 @@ def test_a_registered_target_is_not_mistaken_for_another_clusters_task(near, far
     assert not with_groups(state_of(records), wanted, Machine("h", lambda: SITE.addresses, str)).refused
 
 
+@pytest.mark.parametrize(
+    ("cluster", "address", "is_refused"),
+    [
+        ("far", "10.5.1.2", True),
+        ("far", "10.6.15.2", True),
+        ("far", "10.6.16.2", False),
+        ("far", "10.7.0.2", False),
+        ("far", "fd00::1", False),
+        ("near", "10.6.15.2", False),
+    ],
+)
+def test_a_task_gets_no_requests_while_its_address_leads_to_another_cluster(cluster, address, is_refused):
+    instance = ContainerInstance(address="10.0.0.3", registered_resources=resources(1, 1))
+    records = {
+        keys.instance("near", "own"): replace(instance, address="10.0.0.1", task_subnet="10.5.1.0/24"),
+        keys.instance("near", "i"): replace(instance, task_subnet="10.6.0.0/20"),
+        keys.instance("near", "bare"): instance,
+        keys.instance("near", "gone"): replace(
+            instance, task_subnet="10.7.0.0/20", status=InstanceStatus.INACTIVE
+        ),
+        keys.instance("far", "i"): replace(instance, task_subnet="10.6.0.0/16"),
+    }
+    wanted = Wanted((), {}, {"g": [Target("g", "", address, 80, cluster, "i", "t")]}, ())
+    judged = with_groups(state_of(records), wanted, Machine("h", lambda: {"10.0.0.1"}, str))
+    assert list(judged.refused) == [("g", (address, 80))] * is_refused
+    assert ("give instance i of cluster far" in str(judged.troubles)) is is_refused
+
+
 def test_tasks_go_on_admitting_a_load_balancer_whose_record_is_invalid():
     before = Member(membership=Membership(groups=(DEFAULT_GROUP.id,)), listeners=(80,))
     process = {keys.balancer_process("p"): BalancerProcess()}
