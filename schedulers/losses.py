@@ -123,7 +123,7 @@ class Losses:
         self, now: float, grace_s: float | None = None, among: Iterable[tuple[str, str]] | None = None
     ) -> float:
         """Return when the next instance is lost (inf: none is away). ``grace_s``: if not the scheduler's."""
-        since, grace_s = self._counted_from(grace_s), self._grace(grace_s)
+        since, grace_s = self._away, self._grace(grace_s)
         due = (since.get(where, inf) + grace_s for where in (since if among is None else among))
         return min((at for at in due if at > now), default=inf)
 
@@ -139,20 +139,14 @@ class Losses:
         self, state: ClusterState, cluster: str, instance: str, now: float, grace_s: float | None = None
     ) -> bool:
         """Say whether the tasks of an instance are to be replaced."""
-        since = self._since(state, cluster, instance, grace_s)
+        since = self._since(state, cluster, instance)
         return since is not None and now >= since + self._grace(grace_s)
 
-    def _since(
-        self, state: ClusterState, cluster: str, instance: str, grace_s: float | None = None
-    ) -> float | None:
+    def _since(self, state: ClusterState, cluster: str, instance: str) -> float | None:
         view = state.instance(cluster, instance)
         if view is None or view.status is InstanceStatus.INACTIVE:
             return -inf
-        return None if view.connected else self._counted_from(grace_s).get((cluster, instance))
-
-    def _counted_from(self, own_s: float | None) -> dict[tuple[str, str], float]:
-        """A service that asks for a quick failover gets it."""
-        return self._left_at if self._grace(own_s) < self.grace_s else self._away
+        return None if view.connected else self._away.get((cluster, instance))
 
     def _grace(self, own_s: float | None) -> float:
         return self.grace_s if own_s is None else own_s

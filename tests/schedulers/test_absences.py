@@ -108,7 +108,6 @@ def test_the_grace_is_put_off_for_a_limited_time_while_many_agents_come_back(ret
             here.connect(names[step])
         losses.look(here.truth, [CLUSTER], 10.0 * step)
         assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step) == (10 * step >= lost_at)
-        assert losses.lost(here.truth, CLUSTER, "i0", 10.0 * step, 20.0) == (step >= 2)
 
 
 @pytest.mark.parametrize(
@@ -120,6 +119,7 @@ def test_the_grace_is_put_off_while_most_of_a_large_cluster_is_away(machines, aw
     for now in range(0, 1_100, 30):
         losses.look(state, ["c"], now)
         assert losses.lost(state, "c", "i0", now) == (now >= lost_at)
+        assert losses.lost(state, "c", "i0", now, 5.0) == (now >= lost_at - 55), "a service's own grace"
 
 
 def test_machines_that_were_lost_long_ago_do_not_delay_the_next_loss() -> None:
