@@ -25,7 +25,7 @@ TERM_SLACK = 1.5
 
 def longest_backoff_s(size: int) -> float:
     """Return how long one of so many clients may wait between two attempts."""
-    return min(size / MOVES_PER_S * SLOWDOWN_MAX, WINDOW_S_MAX)
+    return Fleet(size, slowdown=SLOWDOWN_MAX, is_known=True).window_s()
 
 
 @dataclass(slots=True)

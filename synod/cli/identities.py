@@ -281,17 +281,20 @@ def rotate(target: Target, now: bool, look: bool) -> None:
         raise misuse("--now and --look cannot be combined")
     credentials = credentials_of(target)
     step = RotateRequest.STEP_LOOK if look else RotateRequest.STEP_BEGIN
-    said, deadline = "", RenewalDeadline()
+    said, deadline = "", None
     while True:
         try:
             client.refresh(credentials, target.endpoints)
+            if now and deadline is None:
+                states = [known.state(time.time()) for known in with_journal(target, all_identities)]
+                deadline = RenewalDeadline(states.count("valid"))
             told = client.rotate(credentials, target.endpoints, step)
         except Unavailable:
             if look or step == RotateRequest.STEP_BEGIN:
                 raise
             time.sleep(ROTATION_LOOK_S)  # it has begun, and goes on under the next leader
             continue
-        if now and told.signs and deadline.is_over(len(told.waits_for), time.monotonic()):
+        if deadline and told.signs and deadline.is_over(len(told.waits_for), time.monotonic()):
             late = told.waits_for
             told = client.rotate(credentials, target.endpoints, RotateRequest.STEP_FINISH)
             if late:
@@ -313,17 +316,15 @@ def rotate(target: Target, now: bool, look: bool) -> None:
 class RenewalDeadline:
     """When every process that runs has renewed. Thousands hear of a rotation later, and may back off."""
 
-    def __init__(self) -> None:
+    def __init__(self, identities: int) -> None:
         self._at = self._fewest = math.inf
-        self._most = 0
+        self._patience_s = LOOK_S_MAX / 4 + longest_backoff_s(identities)
 
     def is_over(self, awaited: int, now: float) -> bool:
-        self._most = max(self._most, awaited)
         if self._at == math.inf:
             self._at = now + 1.5 * LOOK_S_MAX
         if awaited < self._fewest:
-            patience_s = LOOK_S_MAX / 4 + longest_backoff_s(self._most)
-            self._at, self._fewest = max(self._at, now + patience_s), awaited
+            self._at, self._fewest = max(self._at, now + self._patience_s), awaited
         return now > self._at
 
 

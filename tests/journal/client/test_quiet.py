@@ -283,3 +283,16 @@ async def test_a_node_that_is_down_is_told_from_one_that_does_not_answer(monkeyp
                 await link.open()
             assert raised.type is expected
             port.listen()
+
+
+@pytest.mark.parametrize("size", [0, 5_000])
+async def test_one_of_thousands_stays_with_a_slow_node(autojump_clock, size):
+    async def slow(_connection):
+        await trio.sleep(20)
+
+    async with fleet(1) as (_, [(lease, _)]):
+        router = lease._router
+        router.fleet.size, before = size, router.counters.troubles
+        with nullcontext() if size else pytest.raises(Unavailable):
+            await router.anywhere(slow, 60)
+        assert (router.counters.troubles == before) == bool(size)
