@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +11,7 @@ from cluster.controller import Context
 from cluster.offers import create_cluster, register_instance
 from journal.offers import Offer, Rejected
 from schedulers.losses import Losses
+from schedulers.pools.members import Census
 from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.controllers import offers_of
@@ -120,6 +122,12 @@ def test_the_grace_is_put_off_while_most_of_a_large_cluster_is_away(machines, aw
         losses.look(state, ["c"], now)
         assert losses.lost(state, "c", "i0", now) == (now >= lost_at)
         assert losses.lost(state, "c", "i0", now, 5.0) == (now >= lost_at - 55), "a service's own grace"
+
+
+@pytest.mark.parametrize(("machines", "wait_s"), [(3, 120), (1_000, 960)])
+def test_a_pool_waits_for_the_backoff_of_a_large_fleet(machines, wait_s) -> None:
+    census = Census(state_of(**{f"i{number}": {} for number in range(machines)}), "c", 0)
+    assert census.lost_at(SimpleNamespace(away_since=10), 120) == 10 + wait_s
 
 
 def test_machines_that_were_lost_long_ago_do_not_delay_the_next_loss() -> None:
