@@ -13,4 +13,4 @@ Nothing here decides anything about consensus, the space or placement.
 
 from __future__ import annotations
 
-__version__ = "0.3.0.dev0"
+__version__ = "1.0.0"
