@@ -506,6 +506,30 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
 
 
 @guest
+async def test_quiet_tails_that_resume_together_read_in_separate_turns_of_the_loop(monkeypatch) -> None:
+    def read(*asked):
+        this_turn.append(asked)
+        reads_per_turn.append(len(this_turn))
+        bridge.host().loop.call_soon(this_turn.clear)
+        return original(*asked)
+
+    async def resume():
+        async with here.connection.tail(0, [b"own"], progress_interval_s=600, is_quiet=True) as tail:
+            assert len(await read_to(tail, 5, after=0)) == 5
+
+    monkeypatch.setattr(tails, "BEHIND_MIN", -1)
+    monkeypatch.setattr(tails, "BEHIND_READ_BYTES", 1)
+    async with served() as here, trio.open_nursery() as nursery:
+        for _ in range(5):
+            await here.put(b"own")
+        this_turn, reads_per_turn, original = [], [], here.node.tails.read
+        monkeypatch.setattr(here.node.tails, "read", read)
+        for _ in range(10):
+            nursery.start_soon(resume)
+    assert reads_per_turn == [1] * 50
+
+
+@guest
 async def test_a_lease_is_renewed_while_tails_take_all_calls() -> None:
     async with served(edge=EdgeLimits(direct_calls_max=2)) as here:
         await here.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(lease=7, ttl_ms=60_000))
