@@ -12,6 +12,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network
 
 from balancer.holds import place_of
+from balancer.slots import Place
 from balancer.wanted import Wanted
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
@@ -32,27 +33,33 @@ def with_detours_refused(state: ClusterState, wanted: Wanted, addresses: Callabl
     if len(state.cluster_names()) < 2:
         return wanted
     routed = routed_clusters(state, addresses())
-    targets = (target for group in wanted.targets.values() for target in group)
-    foreign = [target for target in targets if target.task and target.cluster not in routed]
-    subnets = frozenset(_subnets(state, routed) if foreign else ())
-    lengths = {subnet.partition("/")[2] for subnet in subnets}
-    refused = {
-        place_of(target): f"The balancer's machine routes {subnet} to another cluster's tasks:"
-        f" give instance {target.instance} of cluster {target.cluster} a different --task-subnet"
-        for target in foreign
-        if target.leaving_since is None
-        for bits in lengths
-        if (subnet := _range_around(target.address, bits)) in subnets
-    }
+    targets = [
+        target
+        for group in wanted.targets.values()
+        for target in group
+        if target.task and target.leaving_since is None
+    ]
+    refused: dict[Place, str] = {}
+    for cluster in sorted(routed):
+        foreign = [target for target in targets if target.cluster != cluster]
+        subnets = set(_subnets(state, cluster) if foreign else ())
+        lengths = {subnet.partition("/")[2] for subnet in subnets}
+        refused |= {
+            place_of(target): f"The balancer's machine routes {subnet} to cluster {cluster}: give instance"
+            f" {target.instance} of cluster {target.cluster} another --task-subnet, or remove its machine"
+            " and join it again"
+            for target in foreign
+            for bits in lengths
+            if (subnet := _range_around(target.address, bits)) in subnets
+        }
     troubles = (*wanted.troubles, *sorted(set(refused.values())))
     return wanted._replace(refused={**wanted.refused, **refused}, troubles=troubles)
 
 
-def _subnets(state: ClusterState, clusters: Set[str]) -> Iterator[str]:
-    for cluster in clusters:
-        for view in state.instances(cluster):
-            if view.registration and view.status is not InstanceStatus.INACTIVE:
-                yield view.record.task_subnet
+def _subnets(state: ClusterState, cluster: str) -> Iterator[str]:
+    for view in state.instances(cluster):
+        if view.registration and view.status is not InstanceStatus.INACTIVE:
+            yield view.record.task_subnet
 
 
 @lru_cache(maxsize=20_000)

@@ -9,7 +9,7 @@ from cluster.network.targets import Target
 from cluster.records import SeenTarget, TargetGroup, TargetState
 
 DENIED = "DENIED"
-"""The failure of a check that security groups forbid. The reason follows a slash."""
+"""The failure of a check that security groups or routes forbid. The reason follows a slash."""
 _REASONS = {
     DENIED: ("Target.FailedHealthChecks", "{code}"),
     "L7STS": ("Target.ResponseCodeMismatch", "Health checks failed with these codes: [{code}]"),

@@ -272,6 +272,8 @@ def test_a_task_gets_no_requests_while_its_address_leads_to_another_cluster(clus
     judged = with_groups(state_of(records), wanted, Machine("h", lambda: {"10.0.0.1"}, str))
     assert list(judged.refused) == [("g", (address, 80))] * is_refused
     assert ("give instance i of cluster far" in str(judged.troubles)) is is_refused
+    in_both = with_groups(state_of(records), wanted, Machine("h", lambda: {"10.0.0.3"}, str))
+    assert bool(in_both.refused) is (is_refused or cluster == "near")
 
 
 def test_tasks_go_on_admitting_a_load_balancer_whose_record_is_invalid():
