@@ -19,14 +19,16 @@ from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
-from journal.fleet import longest_backoff_s
+from journal.fleet import Fleet, longest_backoff_s
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
 """A task that finds no replacement for this long after its grace is given up: it ties up quota."""
 RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
-"""Many are coming back: so many, and such a share of a cluster's instances, within so long."""
+"""Many are coming back: this share of all has been away, and so many of those, and that share again, have
+returned within so long. A backoff spreads their returns over minutes."""
 NEW_S = 10.0
+TERM_S_MIN = 10.0
 LARGE_MIN, CONNECTED_SHARE = 20, 0.4
 """Most are away: of at least so many instances, less than this share is connected."""
 PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
@@ -35,11 +37,11 @@ PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
 
 def recovery_s(state: ClusterState) -> float:
     """Return how long the agents may take to come back after they have overrun the nodes."""
-    return PUT_OFF_WINDOWS * _backoff_s(state)
+    return PUT_OFF_WINDOWS * longest_backoff_s(_size(state))
 
 
-def _backoff_s(state: ClusterState) -> float:
-    return longest_backoff_s(sum(map(state.instance_count, state.cluster_names())))
+def _size(state: ClusterState) -> int:
+    return sum(map(state.instance_count, state.cluster_names()))
 
 
 def _connected(state: ClusterState, cluster: str) -> int:
@@ -53,6 +55,8 @@ class Absences(NamedTuple):
     """See ``Losses.away_s``. The default is for readers that only explain or plan, and give nothing up."""
     grace_s: float = GRACE_S_DEFAULT
     """For work that sets none of its own."""
+    least_s: float = 0.0
+    """See ``Losses.least_s``."""
 
 
 class Losses:
@@ -60,6 +64,8 @@ class Losses:
 
     def __init__(self, grace_s: float = GRACE_S_DEFAULT) -> None:
         self.grace_s = grace_s
+        self.least_s = 0.0
+        """The shortest grace. Leases end one by one, so it takes a term to tell an overload from a loss."""
         self._away: dict[tuple[str, str], float] = {}
         """When the grace of each began, or will."""
         self._left_at: dict[tuple[str, str], float] = {}
@@ -73,7 +79,9 @@ class Losses:
         everywhere, away = state.cluster_names(), dict[tuple[str, str], float]()
         timed = [cluster for cluster in clusters if _connected(state, cluster)]
         self._note_changes(state, timed, now)
-        retried_at, longest_s = now + _backoff_s(state), max(PUT_OFF_S, recovery_s(state))
+        size = _size(state)
+        self.least_s = min(self.grace_s, Fleet(size).term_s(TERM_S_MIN)) if size >= LARGE_MIN else 0.0
+        retried_at, longest_s = now + longest_backoff_s(size), max(PUT_OFF_S, recovery_s(state))
         lost = [
             where
             for where, since in self._absent.items()
@@ -114,9 +122,11 @@ class Losses:
         size = sum(map(state.instance_count, clusters))
         size -= sum(view is not None and view.status is not InstanceStatus.INACTIVE for view in views)
         returns = [at for (cluster, _), at in self._back_at.items() if cluster in clusters]
-        if now in returns and len(returns) >= max(RETURNS_MIN, RETURNS_SHARE * size):
-            return True
         connected = sum(_connected(state, cluster) for cluster in clusters)
+        affected = size - connected + len(returns)
+        are_returning = now in returns and len(returns) >= max(RETURNS_MIN, RETURNS_SHARE * affected)
+        if are_returning and affected >= RETURNS_SHARE * size:
+            return True
         return size >= LARGE_MIN and connected < CONNECTED_SHARE * size
 
     def wake_at(
@@ -149,4 +159,4 @@ class Losses:
         return None if view.connected else self._away.get((cluster, instance))
 
     def _grace(self, own_s: float | None) -> float:
-        return self.grace_s if own_s is None else own_s
+        return self.grace_s if own_s is None else max(own_s, self.least_s)

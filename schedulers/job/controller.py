@@ -140,7 +140,7 @@ class JobController(Controller):
         def away_s(instance: str) -> float | None:
             return memory.losses.away_s(state, cluster, instance, monotonic)
 
-        done = Round(context, memory.backlog, Absences(away_s, self._grace_s))
+        done = Round(context, memory.backlog, Absences(away_s, self._grace_s, memory.losses.least_s))
         parts, wake_at = done.run(total), done.wake_at
         size = memory.backlog.queue_count and memory.backlog.queue_count + state.instance_count(cluster)
         is_cheap = size < 100 or done.has_only_offered

@@ -130,6 +130,16 @@ def test_a_pool_waits_for_the_backoff_of_a_large_fleet(machines, wait_s) -> None
     assert census.lost_at(SimpleNamespace(away_since=10), 120) == 10 + wait_s
 
 
+@pytest.mark.parametrize(("away", "is_waited_for"), [(200, True), (20, False)])
+def test_a_large_part_of_a_fleet_may_trickle_back(away, is_waited_for) -> None:
+    losses = Losses(60.0)
+    for now, back in ((0, 0), (16, 10)):
+        state = state_of(**{f"i{number}": {"alive": number >= away - back} for number in range(1_000)})
+        losses.look(state, ["c"], now)
+        assert not losses.lost(state, "c", "i0", now + 3, 1.0), "not even with a short grace"
+    assert losses.lost(state, "c", "i0", 20, 1.0) == losses.lost(state, "c", "i0", 320) != is_waited_for
+
+
 def test_machines_that_were_lost_long_ago_do_not_delay_the_next_loss() -> None:
     losses, fields = Losses(60.0), {f"i{number}": {"alive": number >= 30} for number in range(40)}
     losses.look(state_of(**fields), ["c"], 0)

@@ -230,6 +230,17 @@ def test_a_step_has_a_grace_of_its_own(grace_s):
     assert machines(world) == ["m2"]
 
 
+def test_among_many_machines_a_steps_grace_is_at_least_a_leases_term():
+    world = started(1, grace_s=1.0)
+    for _ in range(19):
+        world.machine(1)
+    world.disconnect("m0")
+    world.run(9)
+    assert machines(world) == ["m0"]
+    world.run(2)
+    assert len(machines(world)) == 1 and machines(world) != ["m0"]
+
+
 def test_a_long_grace_delays_neither_a_cancellation_nor_the_removal_of_a_machine():
     world = started(1, 1, count=2, grace_s=86_400.0)
     world.disconnect("m0"), world.disconnect("m1")
