@@ -268,7 +268,7 @@ def list_(target: Target) -> None:
 @option(
     "--now",
     is_flag=True,
-    help="Revoke identities that have not renewed: after 90 seconds, once renewals stop.",
+    help="Revoke identities that have not renewed: after 90 seconds, or minutes in a large fleet.",
 )
 @option("--look", is_flag=True, help="Only show progress.")
 def rotate(target: Target, now: bool, look: bool) -> None:
