@@ -4,18 +4,31 @@ from __future__ import annotations
 
 import functools
 import os
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from synod.cli.common import LOCAL_FOLDER, Target, load_local, machine_here, machine_identity, target_options
+from journal.endpoints import endpoint_of, parse_endpoints
+from synod.cli.common import (
+    LOCAL_FOLDER,
+    Target,
+    load_local,
+    machine_here,
+    machine_identity,
+    target_options,
+    with_journal,
+)
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
+from synod.cli.output import warn
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
+CONNECT_S = 3.0
+NAME_THE_API = "Name a running API with --endpoint-url https://HOST:8400 or --profile."
 NO_SERVER = "this machine is no server, and has no API", "Run it on one, or name one with --endpoint-url."
 
 
@@ -86,6 +99,44 @@ def url_of(target: Target) -> str | None:
     return local_url(LOCAL_FOLDER) if here and target.identity == here.identity("operator") else None
 
 
+def servers_url(target: Target) -> str | None:
+    """Return the URL of the API on a server of `synod machine`, a reachable one if possible."""
+    from synod.machine import roster
+    from synod.machine.plan import API_PORT
+
+    def is_reachable(address: str) -> bool:
+        with suppress(OSError), socket.create_connection((address, API_PORT), CONNECT_S):
+            return True
+        return False
+
+    addresses = [server.address for server in with_journal(target, roster.servers).values()]
+    if not addresses:
+        return None
+    return f"https://{endpoint_of(next(filter(is_reachable, addresses), addresses[0]), API_PORT)}"
+
+
+def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | None:
+    """Return the URL of the local cluster's API or this machine's; without either, go by SYNOD_ENDPOINTS."""
+    from synod.local.state import NoCluster
+
+    named = os.environ.get("SYNOD_ENDPOINTS", "")
+    try:
+        url = local_url(folder)
+    except NoCluster as error:
+        if not named:
+            error.hint = f"Start one with `synod up`. {NAME_THE_API}"
+            raise
+        endpoints = parse_endpoints(named, "SYNOD_ENDPOINTS")
+        if url := servers_url(Target(endpoints, None, timeout_s, as_json=False, identity=identity)):
+            return url
+        raise unavailable(f"the nodes at {named} do not know where their API is", NAME_THE_API) from None
+    if url and named:
+        own = here.endpoints() if (here := machine_here(folder)) else load_local(folder).endpoints
+        if not any(endpoint in named for endpoint in own):
+            warn(f"using the local API at {url}, not SYNOD_ENDPOINTS; --endpoint-url names another")
+    return url
+
+
 def check_url(url: str) -> str:
     """Return an API's URL. Raises ``CommandFailed`` where it is none."""
     with suppress(ValueError):
@@ -98,7 +149,7 @@ def check_url(url: str) -> str:
 def api_target(
     url: str | None, folder: Path, identity: Path | None, profile: str | None, timeout_s: float
 ) -> KeyTarget:
-    """Return the API at ``url``, else the profile's, else that of the local cluster.
+    """Return the API at ``url``, else the profile's, else the ``default_url``.
 
     The key is the profile's, else the environment's. Without one of Synod's, the API goes by the identity's
     certificate.
@@ -109,7 +160,7 @@ def api_target(
     settings = settings_of(profile)
     if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
         identity = machine_identity(here)
-    url = url or settings.get("endpoint_url") or local_url(folder)
+    url = url or settings.get("endpoint_url") or default_url(folder, identity, timeout_s)
     if not url and machine_here(folder):
         raise unavailable(*NO_SERVER)
     if not url:

@@ -98,7 +98,7 @@ DESCRIBED_MAX = 10
     "--endpoint-url",
     envvar=["AWS_ENDPOINT_URL_ECS", "AWS_ENDPOINT_URL"],
     metavar="URL",
-    help="URL of the API (env AWS_ENDPOINT_URL).  [default: that of the cluster in --dir]",
+    help="URL of the API (env AWS_ENDPOINT_URL).  [default: that of --dir, else of SYNOD_ENDPOINTS]",
 )
 @option("--profile", metavar="NAME", help="AWS profile from `synod user create` (env AWS_PROFILE).")
 @identity_option(f"Operator's certificate directory, in place of an access key (env {IDENTITY_VARIABLE}).")

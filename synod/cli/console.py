@@ -11,13 +11,12 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
-from synod.cli.api_client import NO_SERVER, check_url, local_url, settings_of
-from synod.cli.common import load_local, machine_here
+from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url, local_url, settings_of
+from synod.cli.common import DEFAULT_TIMEOUT_S, load_local, machine_here
 from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
 from synod.cli.output import warn
 
-CONNECT_S = 3.0
 DAY_S = 24 * 3_600
 
 
@@ -77,6 +76,8 @@ def _local(folder: Path) -> str:
         if url := local_url(folder):
             return url
         raise unavailable(*NO_SERVER)
+    if not folder.exists() and (url := default_url(folder, None, DEFAULT_TIMEOUT_S)):
+        return url
     local = load_local(folder)
     if "api" not in local.running():
         hint = "Start it with `synod up`, or name another with --endpoint-url."

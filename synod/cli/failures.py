@@ -145,6 +145,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
     hint = getattr(error, "hint", "") or _hint(kind.__name__ for kind in type(error).__mro__)
     if not hint and message.startswith(("agent/", "balancer/")) and " may not " in message:
         hint = "Run it on a server, or give an operator's --identity."  # elsewhere commands have these
+    if "call it with an identity" in message:
+        hint = "Give --identity DIR or SYNOD_IDENTITY: see docs/guides/deploy.md."
     if as_json:
         kind = error.kind if isinstance(error, RemoteFailure) else type(error).__name__
         kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # as released
@@ -159,9 +161,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
 
 
 _HINTS = {
-    "NoCluster": "Start one with `synod up`, or name a running one with --endpoints or --dir. The commands"
-    " that docs/guides/access.md lists also take an access key (AWS_PROFILE); all others need a node's"
-    " endpoint.",
+    "NoCluster": "Start one with `synod up`, or name a running one with --dir, or with --endpoints and"
+    " --identity. The commands that docs/guides/access.md lists also take an access key (AWS_PROFILE).",
     "ChangeRefused": "Nothing was changed. `synod member list` shows the members and their status.",
     "NotCaughtUp": "Run the command again to resume.",
     "Unavailable": SEE_STATUS,

@@ -145,7 +145,7 @@ def start() -> None:
 @machine.command("list", epilog=examples("synod machine list --json | jq -r '.machines[].name'"))
 @target_options
 def list_(target: Target) -> None:
-    """List the machines, with their roles and health."""
+    """List the machines, with their roles, agents' versions and health."""
 
     async def ask(journal: Journal) -> list[dict[str, Any]]:
         known = await leaving.machines(journal)
@@ -155,10 +155,10 @@ def list_(target: Target) -> None:
             health, reasons = it.health(nodes[it.member] if it.member else "not a member")
             node = it.member and f"{it.member.node} ({'voter' if it.member.voter else 'learner'})"
             facts = {"name": it.name, "address": it.address, "roles": it.roles, "node": node}
-            rows.append({**facts, "health": health, "reasons": reasons})
+            rows.append({**facts, "agent": it.agent_version, "health": health, "reasons": reasons})
         return rows
 
-    rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "health")
+    rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "agent", "health")
     shown = ({**row, "roles": ",".join(row["roles"])} for row in rows)
     cells = [[row[column] or "-" for column in columns] for row in shown]
     emit_table(target.as_json, {"machines": rows}, columns, cells)

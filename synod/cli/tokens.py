@@ -194,6 +194,9 @@ def join_cluster(
         )
     if not join(join_token, "", folder, endpoints):
         click.echo(f"{folder} already holds the identity from this token", err=True)
+    if check_token(join_token, "").role in (Role.OPERATOR, Role.READER):
+        variables = f"SYNOD_ENDPOINTS={','.join(endpoints)}", f"SYNOD_IDENTITY={folder.absolute()}"
+        click.echo(f"To use it:\n  export {shlex.join(variables)}", err=True)
 
 
 @click.command(

@@ -24,7 +24,7 @@ from journal.security.credentials import TRUSTED, Credentials
 from journal.text import printable
 from synod.admin import users
 from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
-from synod.cli.api_client import check_url, url_of
+from synod.cli.api_client import check_url, servers_url, url_of
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option, options
@@ -154,7 +154,7 @@ def _delivery(
     except ProfileRefused as error:
         raise CommandFailed(str(error), hint=other) from None
     before = written.settings if written else {}
-    url = endpoint_url or url_of(target) or before.get("endpoint_url")
+    url = endpoint_url or url_of(target) or before.get("endpoint_url") or servers_url(target)
     if profile is None and before.get("endpoint_url", url) != url:
         raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
     settings = {"region": before.get("region", REGION_DEFAULT)}

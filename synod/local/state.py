@@ -48,6 +48,9 @@ class LocalClusterError(Exception):
 class NoCluster(LocalClusterError):
     """There is no cluster in the folder."""
 
+    hint = ""
+    """In place of the usual one."""
+
 
 class PortInUse(LocalClusterError):
     """Another process listens where a node should."""

@@ -55,6 +55,11 @@ class Known:
     def address(self) -> str:
         return self.server.address if self.server else self.instance.record.address if self.instance else ""
 
+    @property
+    def agent_version(self) -> str:
+        info = self.instance.record.version_info if self.instance else None
+        return info.agent_version if info else ""
+
     def health(self, node: NodeStatus | str) -> tuple[str, list[str]]:
         """Return its state and the reasons. ``node``: a server's status, or why there is none."""
         agent = instance_health(self.instance) if self.instance else Health(State.ACTIVE)

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import pytest
 
+from synod import __version__
 from tests.support.waiting import until
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
@@ -160,6 +161,19 @@ def test_a_program_reads_only_its_own_keys(site: Site, program: str) -> None:
     readable = f"find {DATA}/identity {DISK} -type f -readable -exec grep -l -e PRIVATE -e MANIFEST {{}} +"
     files = site.m3.run(f"cd / && setpriv --reuid {user} --regid {user} --init-groups {readable}").out.split()
     assert {str(Path(file).parent) for file in files} == {f"{DATA}/identity/{program}"}
+
+
+def test_a_laptop_needs_only_what_joining_prints(site: Site) -> None:
+    invitation = site.m1.ok(manual("synod token create operator"))
+    [join] = re.findall(r"synod join .*", invitation.out + invitation.err)
+    [export] = re.findall(
+        r"export .*", site.m4.ok(f"mkdir '/run/my work' && cd '/run/my work' && {join}").err
+    )
+    assert "web" in site.m4.ok(f"{export}; synod apply --dry-run -", json.dumps(WEB["taskDefinition"])).out
+    for command in ("console --print", "user create me --read-only --no-profile"):
+        assert f"https://{site.m1.address}:8400" in site.m4.ok(f"{export}; synod {command}").out
+    assert site.m4.ok(f"{export}; synod machine list").out.count(f" {__version__} ") == 3
+    assert "SYNOD_IDENTITY" in site.m4.run(f"{export}; unset SYNOD_IDENTITY; synod get a").err
 
 
 def test_a_token_admits_no_more_than_it_says(site: Site) -> None:

@@ -1,0 +1,41 @@
+"""Which API a command uses if none is named. ``tests/synod/machine`` has the case of a laptop."""
+
+import socket
+
+import pytest
+
+from synod.cli import api_client
+from synod.machine import roster
+
+DEFINITION = '{"family": "f", "containerDefinitions": [{"name": "c", "image": "i", "memory": 8}]}'
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "code", "why"),
+    [("", 3, "--endpoint-url"), ("{}", 3, "do not know where their API is"), ("a:b", 64, "SYNOD_ENDPOINTS")],
+)
+def test_without_an_api_the_error_names_what_to_give(
+    cluster, synod, monkeypatch, tmp_path, endpoints, code, why
+):
+    monkeypatch.setenv("SYNOD_DIR", str(tmp_path / "none"))
+    monkeypatch.setenv("SYNOD_ENDPOINTS", endpoints.format(cluster.endpoints[0]))
+    done = synod("apply", "-", stdin=DEFINITION)
+    assert done.code == code and why in done.err and "--endpoints" not in done.err, done
+
+
+@pytest.mark.parametrize("is_another", [True, False])
+def test_it_says_when_the_local_cluster_is_not_that_of_other_commands(
+    cluster, monkeypatch, capsys, is_another
+):
+    monkeypatch.setattr(api_client, "local_url", lambda _folder: "http://127.0.0.1:1")
+    monkeypatch.setenv("SYNOD_ENDPOINTS", "127.0.0.2:1" if is_another else cluster.endpoints[1])
+    assert api_client.default_url(cluster.folder, None, 1) == "http://127.0.0.1:1"
+    assert ("not SYNOD_ENDPOINTS" in capsys.readouterr().err) is is_another
+
+
+def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
+    servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
+    monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
+    with socket.create_server(("127.0.0.3", 0)) as listener:
+        monkeypatch.setattr("synod.machine.plan.API_PORT", port := listener.getsockname()[1])
+        assert api_client.servers_url(None) == f"https://127.0.0.3:{port}"
