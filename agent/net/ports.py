@@ -6,6 +6,7 @@ import errno
 import os
 import random
 import socket
+import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -14,15 +15,15 @@ from agent.decide.admission import Port
 from cluster.records import Protocol
 
 PICK_TRIES = 20
-CLAIMS_MAX = 128
+CLAIMS_MAX, CLAIM_S = 128, 120.0
 EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 RESERVED = EPHEMERAL.with_name("ip_local_reserved_ports")
 EPHEMERAL_DEFAULT = 32_768, 60_999
 
 _picked: deque[int] = deque(maxlen=512)
 """The latest ports that were given away: their tasks may not have bound them yet."""
-_claims: deque[int] = deque()
-"""For the latest of those, the open sockets that keep other agents of this machine from picking them."""
+_claims: deque[tuple[int, float]] = deque()
+"""For the latest of those, a socket that keeps other agents here from picking it, and until when."""
 
 
 def busy_ports(ports: Iterable[Port]) -> frozenset[Port]:
@@ -74,14 +75,15 @@ def _candidates(protocol: Protocol) -> Iterator[int]:
 
 def _claim(protocol: Protocol, number: int) -> bool:
     """Say whether no other agent has just picked a port. Abstract names belong to a network, as ports do."""
+    now = time.monotonic()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as claim:
         try:
             claim.bind(f"\0synod-port-{protocol}-{number}")
         except OSError as error:
             return error.errno != errno.EADDRINUSE
-        _claims.append(claim.detach())
-    if len(_claims) > CLAIMS_MAX:
-        os.close(_claims.popleft())
+        _claims.append((claim.detach(), now + CLAIM_S))
+    while len(_claims) > CLAIMS_MAX or _claims[0][1] < now:
+        os.close(_claims.popleft()[0])
     return True
 
 

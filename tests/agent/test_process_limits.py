@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -387,6 +388,15 @@ def test_a_port_that_its_task_has_not_bound_yet_goes_to_nobody_else() -> None:
     for _ in range(1000):
         with socket.create_server(("127.0.0.1", 0)) as server:
             assert server.getsockname()[1] not in picked
+
+
+def test_old_claims_of_ports_keep_no_files_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ports, "_claims", deque())
+    monkeypatch.setattr(ports, "CLAIM_S", 0)
+    picked = [ports.pick_port(Protocol.TCP) for _ in range(10)]
+    held = Path("/proc/net/unix").read_text()
+    os.close(ports._claims[-1][0])
+    assert [port for port in picked if f"@synod-port-tcp-{port}\n" in held] == picked[-1:]
 
 
 def test_no_port_is_picked_that_the_machine_reserves(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
