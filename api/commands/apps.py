@@ -16,7 +16,7 @@ from api.marathon.change import Change
 from api.marathon.fields import Fields
 from api.marathon.requests import put_app, put_group
 from api.marathon.spec import app_id
-from cluster.deployments.projects import failure_of, is_up
+from cluster.deployments.projects import earlier_failures, failure_of, is_up
 from cluster.keys import check_name
 from cluster.state import ClusterState
 from cluster.status.health import service_health
@@ -81,15 +81,19 @@ async def wait_apps(session: Session, *, cluster: str, names: tuple[str, ...]) -
     for name in services:
         await session.permissions.require("ecs:DescribeServices", f"service/{cluster}/{name}", cluster)
     await session.send({"resume": ("WaitApps", {"cluster": cluster, "names": names})})
+    state = (await session.feed()).state
+    earlier = earlier_failures(filter(None, (service_of(state, cluster, name) for name in services)))
     state = await wait_showing(
         session,
-        lambda state: _outcome(state, cluster, services) is not None,
+        lambda state: _outcome(state, cluster, services, earlier) is not None,
         lambda state: progress_lines(state, cluster, services),
     )
-    return {"cluster": cluster, "failure": _outcome(state, cluster, services) or ""}
+    return {"cluster": cluster, "failure": _outcome(state, cluster, services, earlier) or ""}
 
 
-def _outcome(state: ClusterState, cluster: str, services: Mapping[str, str]) -> str | None:
+def _outcome(
+    state: ClusterState, cluster: str, services: Mapping[str, str], earlier: Mapping[str, int]
+) -> str | None:
     """Return why an app will not be up; "" if all are up; None until either is known."""
     deployments = [at.record for at in deployments_of(state, cluster).values()]
     pending = {action.service for each in deployments for action in each.pending}
@@ -98,7 +102,7 @@ def _outcome(state: ClusterState, cluster: str, services: Mapping[str, str]) -> 
         if (view := service_of(state, cluster, name)) is None:
             return f"app {services[name]} is not up: it was deleted"
         health = service_health(state, view, view.service.desired_count)
-        if failure := failure_of(state, view, health):
+        if failure := failure_of(state, view, health, earlier):
             return f"app {services[name]} is not up: {failure}"
         is_ready &= is_up(health, is_one_shot=False)
     return "" if is_ready else None

@@ -26,6 +26,7 @@ from api.compose.project import FEATURES, ProjectSpec
 from cluster import offers
 from cluster.containers.runtimes import needs_container, no_docker
 from cluster.deployments.projects import (
+    earlier_failures,
     failure_of,
     is_active,
     is_up,
@@ -252,9 +253,10 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
     await list_projects(session, cluster=cluster, name=name)
     await session.send({"resume": ("WaitProject", {"cluster": cluster, "name": name})})
     row: Json = {}
+    earlier = earlier_failures(services_of((await session.feed()).state, cluster, name))
 
     def is_settled(state: ClusterState) -> bool:
-        row.update(_row(state, cluster, _find(session, state, cluster, name)))
+        row.update(_row(state, cluster, _find(session, state, cluster, name), earlier))
         return bool(row["state"] != STARTING)
 
     def lines(state: ClusterState) -> list[str]:
@@ -328,11 +330,11 @@ def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Pro
     raise ProjectNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
 
 
-def _row(state: ClusterState, cluster: str, project: Project) -> Json:
+def _row(state: ClusterState, cluster: str, project: Project, earlier: dict[str, int] | None = None) -> Json:
     views = {view.name: view for view in services_of(state, cluster, project.name)}
     once = one_shots(list(views.values()))
     members = [
-        {"name": each.name, "service": each.service, **_member(state, views.get(each.service), once)}
+        {"name": each.name, "service": each.service, **_member(state, views.get(each.service), once, earlier)}
         for each in project.members
     ]
     failed = [each for each in members if each["failure"]]
@@ -350,7 +352,9 @@ def _row(state: ClusterState, cluster: str, project: Project) -> Json:
     }
 
 
-def _member(state: ClusterState, view: ServiceView | None, once: set[str]) -> Json:
+def _member(
+    state: ClusterState, view: ServiceView | None, once: set[str], earlier: dict[str, int] | None
+) -> Json:
     if view is None:
         gone = {"health": "deleted", "health_reason": "", "failure": "it was deleted"}
         return {"definition": "", "desired": 0, "running": 0, "is_up": False, **gone}
@@ -364,5 +368,5 @@ def _member(state: ClusterState, view: ServiceView | None, once: set[str]) -> Js
         "is_up": is_up(health, is_one_shot=view.name in once and desired > 0),
         "health": str(health.state),
         "health_reason": health.reason,
-        "failure": failure_of(state, view, health),
+        "failure": failure_of(state, view, health, earlier),
     }

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from cluster.deployments.fallback import FAILURES_MIN
 from cluster.keys import Kind
-from cluster.records import ServiceStatus
+from cluster.records import RolloutState, ServiceStatus
 from cluster.records.projects import Project
 from cluster.records.services import BY_USER, Condition
 from cluster.state import At, ClusterState, ServiceView
@@ -67,10 +67,19 @@ def why_rolled_back(view: ServiceView) -> str:
     )
 
 
-def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
+def earlier_failures(views: Iterable[ServiceView]) -> dict[str, int]:
+    """Return the failed tasks of each complete deployment. A wait ignores them: the cause may be mended."""
+    complete = (each for each in map(progress_of, views) if each.rollout_state is RolloutState.COMPLETED)
+    return {rollout.id: rollout.failed_tasks for rollout in complete}
+
+
+def failure_of(
+    state: ClusterState, view: ServiceView, health: Health, earlier: Mapping[str, int] | None = None
+) -> str:
     """Return why a member will not be up unless somebody changes something; "" if it still may.
 
     One that is restarted may fail a few times: programs often exit until their database answers.
+    ``earlier``: see ``earlier_failures``.
     """
     if not is_active(view):
         return "it was deleted"
@@ -82,6 +91,9 @@ def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
     if health.state in (State.EXITED, State.FAILED, State.UNHEALTHY):
         return health.reason or str(health.state)
     if health.state is State.FAILING:
+        rollout = progress_of(view)
+        if earlier and earlier.get(rollout.id) == rollout.failed_tasks:
+            return ""
         return keeps_failing(state, view, max(FAILURES_MIN, view.service.desired_count + 1))
     wait = awaited(state, view) if view.service.desired_count else None
     return f"it {wait.reason}" if wait and wait.is_hopeless else ""

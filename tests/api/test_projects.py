@@ -12,11 +12,12 @@ import pytest
 import trio
 
 from api.auth.policy.principals import Attached
-from api.commands.projects import apply_compose
+from api.commands.projects import apply_compose, wait_project
 from api.commands.services import progress_lines
 from api.commands.session import Misused
 from api.compose.project import GRACE, GRACE_S
 from cluster.containers.confinement import CONFINES
+from cluster.feed import share
 from cluster.fit.demands import MESOS_SANDBOXES
 from cluster.records import HealthStatus, ServiceStatus
 from cluster.records.definitions import PINNED, YES
@@ -160,6 +161,25 @@ async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
         assert sorted(task.task.service for task in it.running()) == ["shop-both", f"shop-{winner}"]
         record = it.shared.state.definition(it.service("shop-both").task_definition).record
         assert record.container_definitions[0].command == (winner,)
+
+
+@pytest.mark.parametrize("is_mended", [True, False])
+async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, autojump_clock, is_mended):
+    async def crash():
+        await it.shared.here.until(lambda _: it.running() and it.running()[0].last_status == "RUNNING")
+        await it.end("web", 3)
+
+    async with site(tmp_path) as it, share(it.shared.here.journal) as feed, trio.open_nursery() as nursery:
+        await it.apply(member("web"))
+        while not (await it.row())["failure"]:
+            await crash()
+        if not is_mended:
+            nursery.start_soon(crash)
+        session = AsyncMock(**{"feed.return_value": feed, "require_cluster.return_value": feed.state})
+        session.permissions.visible = lambda *_: bool
+        with trio.fail_after(300):
+            result = await wait_project(session, cluster=CLUSTER, name="shop")
+        assert result["project"]["state"] == ("up" if is_mended else "failed")
 
 
 async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_clock):
