@@ -68,7 +68,7 @@ class Peers:
             if self._access is None:
                 return await send(f"http://{peer.address}{path}")
             return await self._ask_by_tls(self._access, peer, path, send)
-        except (httpx.RequestError, httpx.InvalidURL) as error:
+        except (httpx.RequestError, httpx.InvalidURL, AgentAway) as error:
             raise AgentAway(f"{peer.address}: {str(error) or type(error).__name__}") from error
 
     async def _ask_by_tls(
@@ -85,7 +85,7 @@ class Peers:
             if not _speaks_plain(error):
                 raise
             if not _may_be_plain(access, address):
-                raise AgentAway(f"{address}: {SPEAKS_PLAIN}") from None
+                raise AgentAway(SPEAKS_PLAIN) from None
             return await send(f"http://{address}{path}")
         tls: ssl.SSLObject = response.extensions["network_stream"].get_extra_info("ssl_object")
         check_peer(tls.getpeercert(), peer.role, peer.name)

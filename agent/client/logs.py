@@ -13,6 +13,7 @@ from agent.client.reach import AgentAway
 from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.serve import MOVED_PATH, PATH, PUSHED_PATH, STREAMS_PATH
+from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.storage.log_homes import homes_of, may_hold, was_released
 from cluster.update import resolved
@@ -80,6 +81,8 @@ class LogReader(trio.abc.AsyncResource):
         try:
             response = await self._agents.get(instance, PATH, query)
         except AgentAway as error:
+            if instance.status is InstanceStatus.INACTIVE:
+                where += " was deregistered, and"
             raise LogsAway(f"{where} does not answer at {error}") from error
         if response.status_code == httpx.codes.NOT_FOUND:
             raise LogsRemoved(f"{where} has no logs of task {view.id} any more")

@@ -322,7 +322,7 @@ class Whereabouts:
         view = self._state.instance(self._cluster, instance)
         what = f"instance {instance[:SHOWN]}"
         if view is None or view.status is InstanceStatus.INACTIVE:
-            return f"{what} (deregistered; see `synod volume pin` and `synod volume rm --forget`)"
+            return f"{what} (deregistered; see `synod volume restore --to`, `pin` and `rm --forget`)"
         if not view.connected:
             return f"{what} (its agent is disconnected)"
         if view.status is InstanceStatus.DRAINING:

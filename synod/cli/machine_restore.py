@@ -84,6 +84,8 @@ def restore(
         running.wait_ready(folder, manager, "node", say)
         _finish(folder, manager)
         say("Run `synod machine restore` on each other server. Workers and edges follow by themselves.")
+        if keys_dir is not None:
+            say("For machines that are gone, and what was on them, see docs/guides/backup-and-recovery.md.")
         if (it := folder.read()).at(NODE_PORT) not in backup.endpoints:
             say(f"This address may be new to them: then run it with `--server {it.address}` on all.")
         if keys_dir is not None and not it.keys_dir:
