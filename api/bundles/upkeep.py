@@ -116,7 +116,9 @@ class BundleUpkeep(Calling):
             bundle = await confirmed(*call, bundle)
         copies, why = await add_copies(*call, bundle, excused=self._excused.get(cluster, ()))
         if why:
-            raise StoreError(f"{'one machine has' if copies else 'no machine has'} these files: {why}")
+            users = (user for used, user in bundles.uses(state, cluster) if used == name.encode())
+            user = f"job {bundle.job}" if bundle.job else next(users, "removed work")
+            raise StoreError(f"{'one' if copies else 'no'} machine has the files of {user}: {why}")
 
 
 async def _is_forged(journal: Journal, state: ClusterState, cluster: str, name: str, bundle: Bundle) -> bool:

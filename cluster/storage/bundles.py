@@ -104,22 +104,34 @@ def all_of(state: ClusterState, cluster: str) -> Iterator[tuple[bytes, At[Bundle
 
 
 def in_use(state: ClusterState, cluster: str) -> set[bytes]:
-    """Return the keys of the files that a task may yet need. A job that has succeeded cannot be retried."""
+    """Return the keys of the files that a task may yet need."""
+    return {key for key, _ in uses(state, cluster)}
+
+
+def uses(state: ClusterState, cluster: str) -> Iterator[tuple[bytes, str]]:
+    """Yield those keys, each with what needs it. A job that has succeeded cannot be retried."""
     statuses = state.records(Kind.JOB_STATUS, cluster)
-    jobs: list[Job | None] = [
-        at.record
+    jobs = [(f"schedule {name}", view.schedule.job) for name, view in state.schedules(cluster).items()]
+    jobs += ((f"template {name}", at.record) for name, at in state.templates(cluster).items())
+    jobs += (
+        (f"job {name}", at.record)
         for name, at in state.jobs(cluster).items()
         if at.record.files and status_of(at.record, statuses.get(name)).state is not JobState.SUCCEEDED
-    ]
-    jobs += (at.record for at in state.templates(cluster).values())
-    jobs += (view.schedule.job for view in state.schedules(cluster).values())
-    used = {files_key(cluster, job.team, job.files.digest) for job in jobs if job and job.files}
-    views = (view for view in state.services(cluster) if view.service.project)
-    deployments = [it for view in views for it in (*view.service.deployments, *view.rollout.retired)]
-    projects = (at.record for at in state.records(Kind.PROJECT, cluster).values())
-    deployments += (member.release for it in projects for member in it.earlier if member.release)
-    mounted = (deployment.project_files for deployment in deployments)
-    return used | {files_key(cluster, "", files.digest) for files in mounted if files and files.digest}
+    )
+    for user, job in jobs:
+        if job and job.files:
+            yield files_key(cluster, job.team, job.files.digest), user
+    views = [view for view in state.services(cluster) if view.service.project]
+    releases = [(f"service {view.name}", release) for view in views for release in view.service.deployments]
+    releases += (
+        (f"an earlier release of {view.name}", old) for view in views for old in view.rollout.retired
+    )
+    for name, at in state.records(Kind.PROJECT, cluster).items():
+        earlier = filter(None, (member.release for member in at.record.earlier))
+        releases += ((f"an earlier release of project {name}", release) for release in earlier)
+    for user, release in releases:
+        if (files := release.project_files) and files.digest:
+            yield files_key(cluster, "", files.digest), user
 
 
 def resumable(state: ClusterState, cluster: str) -> set[bytes]:

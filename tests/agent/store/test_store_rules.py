@@ -190,6 +190,17 @@ def test_a_directory_of_the_same_name_is_not_yet_the_real_one(tmp_path, there, i
     assert is_real(files, None) == is_it
 
 
+async def test_the_warning_of_lost_files_says_what_needs_them(monkeypatch):
+    world = World(1)
+    for name, digest in (("other", "b" * 64), ("sum", DIGEST)):
+        world.submit(name, world.step("s"), files=JobFiles(digest=digest))
+    monkeypatch.setattr("api.bundles.upkeep.add_copies", AsyncMock(return_value=([], "gone")))
+    monkeypatch.setattr("api.bundles.upkeep.BUNDLES", Mock(get=AsyncMock(return_value=Bundle(digest=DIGEST))))
+    key = world.cluster, files_key(world.cluster, "", DIGEST).decode()
+    with pytest.raises(StoreError, match="no machine has the files of job sum: gone"):
+        await BundleUpkeep(60)._copy(Mock(feed=Mock(state=world.state)), key)
+
+
 def test_records_go_once_no_job_can_need_them():
     world = World(2)
     world.submit("j", world.step("s"), files=JobFiles(digest=DIGEST))
