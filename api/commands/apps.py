@@ -16,7 +16,7 @@ from api.marathon.change import Change
 from api.marathon.fields import Fields
 from api.marathon.requests import put_app, put_group
 from api.marathon.spec import app_id
-from cluster.deployments.projects import earlier_failures, failure_of, is_up
+from cluster.deployments.projects import earlier_failures, failed_only_earlier, failure_of, is_up
 from cluster.keys import check_name
 from cluster.state import ClusterState
 from cluster.status.health import service_health
@@ -102,9 +102,10 @@ def _outcome(
         if (view := service_of(state, cluster, name)) is None:
             return f"app {services[name]} is not up: it was deleted"
         health = service_health(state, view, view.service.desired_count)
-        if failure := failure_of(state, view, health, earlier):
+        is_excused = failed_only_earlier(view, earlier)
+        if failure := failure_of(state, view, health, is_excused=is_excused):
             return f"app {services[name]} is not up: {failure}"
-        is_ready &= is_up(health, is_one_shot=False)
+        is_ready &= is_up(health, is_one_shot=False, is_excused=is_excused)
     return "" if is_ready else None
 
 

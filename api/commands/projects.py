@@ -27,6 +27,7 @@ from cluster import offers
 from cluster.containers.runtimes import needs_container, no_docker
 from cluster.deployments.projects import (
     earlier_failures,
+    failed_only_earlier,
     failure_of,
     is_active,
     is_up,
@@ -360,13 +361,14 @@ def _member(
         return {"definition": "", "desired": 0, "running": 0, "is_up": False, **gone}
     desired = desired_count(state, view)
     health = service_health(state, view, desired)
+    is_excused = failed_only_earlier(view, earlier or {})
     tasks = state.service_tasks(view.cluster, view.name)
     return {
         "definition": view.service.task_definition,
         "desired": desired,
         "running": sum(task.phase is Phase.RUNNING for task in tasks),
-        "is_up": is_up(health, is_one_shot=view.name in once and desired > 0),
+        "is_up": is_up(health, is_one_shot=view.name in once and desired > 0, is_excused=is_excused),
         "health": str(health.state),
         "health_reason": health.reason,
-        "failure": failure_of(state, view, health, earlier),
+        "failure": failure_of(state, view, health, is_excused=is_excused),
     }

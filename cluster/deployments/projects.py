@@ -52,8 +52,10 @@ def one_shots(views: list[ServiceView]) -> set[str]:
     return {each.service for each in waits if each.condition is Condition.SUCCEEDED}
 
 
-def is_up(health: Health, *, is_one_shot: bool) -> bool:
-    return health.state is State.FINISHED or (health.state is State.STEADY and not is_one_shot)
+def is_up(health: Health, *, is_one_shot: bool, is_excused: bool = False) -> bool:
+    """``is_excused``: see ``failed_only_earlier``."""
+    runs = health.state is State.STEADY or (is_excused and health.state is State.RECOVERING)
+    return health.state is State.FINISHED or (runs and not is_one_shot)
 
 
 def why_rolled_back(view: ServiceView) -> str:
@@ -73,13 +75,16 @@ def earlier_failures(views: Iterable[ServiceView]) -> dict[str, int]:
     return {rollout.id: rollout.failed_tasks for rollout in complete}
 
 
-def failure_of(
-    state: ClusterState, view: ServiceView, health: Health, earlier: Mapping[str, int] | None = None
-) -> str:
+def failed_only_earlier(view: ServiceView, earlier: Mapping[str, int]) -> bool:
+    """Say whether no task has failed since ``earlier_failures`` were counted."""
+    rollout = progress_of(view)
+    return earlier.get(rollout.id) == rollout.failed_tasks
+
+
+def failure_of(state: ClusterState, view: ServiceView, health: Health, *, is_excused: bool = False) -> str:
     """Return why a member will not be up unless somebody changes something; "" if it still may.
 
     One that is restarted may fail a few times: programs often exit until their database answers.
-    ``earlier``: see ``earlier_failures``.
     """
     if not is_active(view):
         return "it was deleted"
@@ -90,10 +95,7 @@ def failure_of(
         return ""
     if health.state in (State.EXITED, State.FAILED, State.UNHEALTHY):
         return health.reason or str(health.state)
-    if health.state is State.FAILING:
-        rollout = progress_of(view)
-        if earlier and earlier.get(rollout.id) == rollout.failed_tasks:
-            return ""
+    if health.state is State.FAILING and not is_excused:
         return keeps_failing(state, view, max(FAILURES_MIN, view.service.desired_count + 1))
     wait = awaited(state, view) if view.service.desired_count else None
     return f"it {wait.reason}" if wait and wait.is_hopeless else ""

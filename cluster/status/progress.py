@@ -81,7 +81,7 @@ def service_progress(state: ClusterState, view: ServiceView, desired: int) -> st
     if not tasks and health.state in (State.FINISHED, State.EXITED):
         return f"{view.name}: {health.reason or health.state}"
     is_blocked = health.state is State.WAITING and not health.reason.endswith("not placed yet")
-    if is_blocked or health.state in (State.FAILING, State.UNHEALTHY, State.DEGRADED):
+    if is_blocked or health.state in (State.RECOVERING, State.FAILING, State.UNHEALTHY, State.DEGRADED):
         parts.append(health.reason)
     elif (
         held := preparing(state, view)

@@ -182,6 +182,15 @@ async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, a
         assert result["project"]["state"] == ("up" if is_mended else "failed")
 
 
+async def test_a_wait_passes_a_service_that_runs_again_after_an_earlier_crash(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("web"))
+        await it.end("web", 3)
+        assert "1 task of shop-web:1 failed" in progress_lines(it.shared.state, CLUSTER, ["shop-web"])[0]
+        project = (await it.command("admin", "WaitProject", name="shop"))["project"]
+        assert (project["state"], project["members"][0]["health"]) == ("up", "recovering")
+
+
 async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_clock):
     members = member("seed", restart=ONCE), member("web", after={"seed": "SUCCEEDED"}, restart=ONCE)
     async with site(tmp_path) as it:
