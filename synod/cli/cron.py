@@ -8,19 +8,20 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from journal.text import printable
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import misuse
 from synod.cli.job_file import submission_params
 from synod.cli.options import WholeDuration, examples, option, team_option
-from synod.cli.output import emit, emit_table
+from synod.cli.output import emit, emit_table, warn
 from synod.cli.tasks import command_options
 
 OVERLAPS = ("allow", "forbid", "replace")
 DEADLINE_S_MAX = 366 * 86_400
 
 
-@click.group(epilog=examples('synod cron add "0 3 * * *" -- ./backup.sh', "synod cron list"))
+@click.group(epilog=examples('synod cron add "0 3 * * *" -- /opt/backup.sh', "synod cron list"))
 def cron() -> None:
     """Run tasks and jobs on a schedule.
 
@@ -31,11 +32,11 @@ def cron() -> None:
 
 @cron.command(
     epilog=examples(
-        'synod cron add "0 3 * * *" --timezone Europe/Berlin -- ./backup.sh',
-        'synod cron add "rate(5 minutes)" --name probe --overlap forbid -- ./probe.sh',
+        'synod cron add "0 3 * * *" --timezone Europe/Berlin -- /opt/backup.sh',
+        'synod cron add "rate(5 minutes)" --name probe --overlap forbid -- /opt/probe.sh',
         'synod cron add "cron(0 18 ? * MON-FRI *)" --definition report',
         'synod cron add "@daily" --job nightly.yaml --overlap forbid',
-        'synod cron add "at(2030-01-31T03:00:00)" -- ./once.sh',
+        'synod cron add "at(2030-01-31T03:00:00)" -- /opt/once.sh',
     )
 )
 @workload_options
@@ -84,6 +85,11 @@ def add(
     else:
         params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
         row = call(target, "synod", "PutSchedule", params)
+        if relative := next((word for word in command[:2] if word.startswith("./")), None):
+            warn(
+                f"each run starts in an empty directory, without {printable(relative)}:"
+                " give its path on the workers, or send files with --job"
+            )
     emit(
         target.as_json,
         row,

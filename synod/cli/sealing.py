@@ -57,7 +57,8 @@ def rotate_key(target: Target, status: bool) -> int:
         done._asdict() | {"unreadable": unreadable},
         f"key {done.key} is in use on every node ({', '.join(map(str, done.nodes))});"
         f" values encrypted with it and verified: {done.values}",
-        "Back up a node's identity directory again: older copies cannot restore new snapshots.",
+        "Back up a node's identity directory again, as `synod machine backup --keys` does:"
+        " older copies cannot restore new snapshots.",
         f"The old key can still decrypt earlier history, until `synod compact {done.revision}`.",
     )
     if unreadable:

@@ -25,7 +25,7 @@ from synod.cli.options import (
     option,
     timeout_option,
 )
-from synod.cli.output import emit_json, next_table, progress, size, table
+from synod.cli.output import emit_json, next_table, progress, size, table, warn
 from synod.cli.status_warnings import (
     agent_warnings,
     is_agent,
@@ -99,6 +99,8 @@ def status(
     if not is_agent(access):
         warnings += agent_warnings(views, timeout_s, access)
     show_views(views, cluster_id, as_json, api, programs, warnings)
+    if endpoints is not None and not all(view.said for view in views) and (unasked := _unasked(views)):
+        warn(f"the endpoints may be outdated: they lack the members at {', '.join(unasked)}")
     target = partial(find_target, endpoints, folder, None, timeout_s, as_json, identity, tls)
     for alarm in () if is_agent(access) else journal_alarms(views, target):
         click.echo(f"alarm: {alarm}", err=True)
@@ -127,11 +129,17 @@ def _wait_ready(
 def _ask_members(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
     """Also ask the members that have joined since this machine last updated its endpoints."""
     views = _ask_strangers(endpoints, timeout_s, access)
+    joined = _unasked(views)
+    return views + _ask_strangers(joined, timeout_s, access) if joined else views
+
+
+def _unasked(views: Sequence[NodeView]) -> list[str]:
+    """Return the endpoints of the members that are not among these."""
+    asked = {view.endpoint for view in views}
     answered = {view.node for view in views}
     newest = max((view.said for view in views if view.said), key=lambda said: said.applied, default=None)
     members = newest.members if newest else ()
-    joined = sorted({member.endpoint for member in members if member.node not in answered} - {*endpoints})
-    return views + _ask_strangers(joined, timeout_s, access) if joined else views
+    return sorted({member.endpoint for member in members if member.node not in answered} - asked)
 
 
 def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:

@@ -75,7 +75,7 @@ placement_options = options(
         "synod run --wait --cwd . -- ./job.sh       exit code 1 if the job's is not 0",
         "synod run --strategy binpack:memory --attributes rack=a -- sleep 60",
         "synod run --strategy spread:attribute:rack --constraint 'attribute:rack in [a,b]' -- sleep 60",
-        "synod run --wait-for-capacity --priority 5 -- ./job.sh     queued until there is capacity",
+        "synod run --wait-for-capacity --priority 5 -- /opt/job.sh  queued until there is capacity",
         "synod run --sandbox --limit timeout=5 --wait -- python3 -c 'print(6 * 7)'",
         "synod run --env GREETING=hello --port 8080 -- python3 -m http.server 8080",
     ),

@@ -231,6 +231,21 @@ def test_leases(synod: Synod) -> None:
     assert f"lease {lease} does not exist" in gone.err and "synod lease grant" in gone.err
 
 
+def test_status_names_the_member_that_outdated_endpoints_lack(synod: Synod, here: LocalCluster) -> None:
+    *known, new = here.endpoints
+    assert (
+        f"lack the members at {new}" in synod("status", "--endpoints", ",".join([*known, "127.0.0.1:1"])).err
+    )
+    assert "lack the members" not in synod("status", "--endpoints", known[0]).err
+
+
+@pytest.mark.parametrize("command", ["./a.sh", "sh ./a.sh", "/opt/a.sh"])
+def test_a_schedule_warns_of_a_script_that_its_runs_will_not_have(synod, here, monkeypatch, command) -> None:
+    monkeypatch.setattr("synod.cli.cron.call", lambda *_: {"name": "a", "next": ""})
+    done = synod("cron", "add", "@yearly", "--", *command.split())
+    assert done.code == 0 and ("empty directory, without ./a.sh" in done.err) == ("./" in command)
+
+
 def test_status(synod: Synod, here: LocalCluster) -> None:
     data = synod("status", "--json").json
     assert data["cluster"] == here.cluster_id
