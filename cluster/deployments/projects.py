@@ -10,7 +10,7 @@ from cluster.records import RolloutState, ServiceStatus
 from cluster.records.projects import Project
 from cluster.records.services import BY_USER, Condition
 from cluster.state import At, ClusterState, ServiceView
-from cluster.status.health import TARGET_CHECK, Health, State
+from cluster.status.health import TARGET_CHECK, Health, State, why_unplaced
 from cluster.status.lifecycle import awaited, progress_of
 from cluster.status.progress import keeps_failing
 
@@ -76,9 +76,9 @@ def earlier_failures(views: Iterable[ServiceView]) -> dict[str, int]:
 
 
 def failed_only_earlier(view: ServiceView, earlier: Mapping[str, int]) -> bool:
-    """Say whether no task has failed since ``earlier_failures`` were counted."""
+    """Say whether no task has failed since ``earlier_failures`` were counted, and another can be tried."""
     rollout = progress_of(view)
-    return earlier.get(rollout.id) == rollout.failed_tasks
+    return earlier.get(rollout.id) == rollout.failed_tasks and not why_unplaced(view)
 
 
 def failure_of(state: ClusterState, view: ServiceView, health: Health, *, is_excused: bool = False) -> str:

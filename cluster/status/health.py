@@ -232,12 +232,17 @@ def _failure(
     return Health(State.RECOVERING if is_whole and rollout.failed_tasks <= desired else State.FAILING, reason)
 
 
-def _waiting(view: ServiceView, missing: int, missing_of_newest: int) -> Health | None:
-    """A rolling update lacks new tasks by design: it waits only if the scheduler's last event says so."""
+def why_unplaced(view: ServiceView) -> str:
+    """Return the scheduler's last event, if that says why no task starts."""
     events = (each.message.removeprefix(f"(service {view.name}) ") for each in view.rollout.events)
     event = next((each for each in events if not each.startswith((SCALED, STAYS, WARNING))), "")
-    if missing_of_newest > 0 and event.startswith((UNABLE, STUCK)):
-        return Health(State.WAITING, event.removeprefix("was "), unplaced=missing_of_newest)
+    return event.removeprefix("was ") if event.startswith((UNABLE, STUCK)) else ""
+
+
+def _waiting(view: ServiceView, missing: int, missing_of_newest: int) -> Health | None:
+    """A rolling update lacks new tasks by design: it waits only if the scheduler's last event says so."""
+    if missing_of_newest > 0 and (why := why_unplaced(view)):
+        return Health(State.WAITING, why, unplaced=missing_of_newest)
     return (
         Health(State.WAITING, f"{_tasks(missing)} not placed yet", unplaced=missing) if missing > 0 else None
     )

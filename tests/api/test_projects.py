@@ -163,8 +163,8 @@ async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
         assert record.container_definitions[0].command == (winner,)
 
 
-@pytest.mark.parametrize("is_mended", [True, False])
-async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, autojump_clock, is_mended):
+@pytest.mark.parametrize("sequel", ["runs", "crashes", "has no room"])
+async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, autojump_clock, sequel):
     async def crash():
         await it.shared.here.until(lambda _: it.running() and it.running()[0].last_status == "RUNNING")
         await it.end("web", 3)
@@ -173,13 +173,20 @@ async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, a
         await it.apply(member("web"))
         while not (await it.row())["failure"]:
             await crash()
-        if not is_mended:
+        if sequel == "crashes":
             nursery.start_soon(crash)
+        elif sequel == "has no room":
+            await it.aws(
+                "admin",
+                "UpdateContainerInstancesState",
+                containerInstances=list(it.runtimes),
+                status="DRAINING",
+            )
         session = AsyncMock(**{"feed.return_value": feed, "require_cluster.return_value": feed.state})
         session.permissions.visible = lambda *_: bool
         with trio.fail_after(300):
             result = await wait_project(session, cluster=CLUSTER, name="shop")
-        assert result["project"]["state"] == ("up" if is_mended else "failed")
+        assert result["project"]["state"] == ("up" if sequel == "runs" else "failed")
 
 
 async def test_a_wait_passes_a_service_that_runs_again_after_an_earlier_crash(tmp_path, autojump_clock):
