@@ -18,7 +18,7 @@ from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.fleet import TERMS_PER_S
+from journal.fleet import TERM_SLACK, TERMS_PER_S
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet
@@ -147,7 +147,9 @@ class Scenes:
             written_at = trio.current_time()
             await self.feed.reached(revision)
             # By then, the lease of an agent that has not come back is over.
-            judged_at = written_at + max(LEASE_S_MIN, self.fleet.machines / TERMS_PER_S) + EXPIRY_S
+            judged_at = (
+                written_at + max(LEASE_S_MIN, TERM_SLACK * self.fleet.machines / TERMS_PER_S) + EXPIRY_S
+            )
             whole_since = None
             for number in count():
                 leases, open_tails = len(self._connected()), await self._tails()
