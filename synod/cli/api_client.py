@@ -99,7 +99,7 @@ def url_of(target: Target) -> str | None:
     return local_url(LOCAL_FOLDER) if here and target.identity == here.identity("operator") else None
 
 
-def servers_url(target: Target) -> str | None:
+def servers_url(target: Target, preferred: str | None = None) -> str | None:
     """Return the URL of the API on a server of `synod machine`, a reachable one if possible."""
     from synod.machine import roster
     from synod.machine.plan import API_PORT
@@ -112,7 +112,10 @@ def servers_url(target: Target) -> str | None:
     addresses = [server.address for server in with_journal(target, roster.servers).values()]
     if not addresses:
         return None
-    return f"https://{endpoint_of(next(filter(is_reachable, addresses), addresses[0]), API_PORT)}"
+    urls = {address: f"https://{endpoint_of(address, API_PORT)}" for address in addresses}
+    return (
+        preferred if preferred in urls.values() else urls[next(filter(is_reachable, addresses), addresses[0])]
+    )
 
 
 def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | None:
@@ -123,7 +126,7 @@ def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | 
     try:
         url = local_url(folder)
     except NoCluster as error:
-        if not named:
+        if not named or folder != LOCAL_FOLDER:  # a mistyped --dir must not lead to another cluster
             error.hint = f"Start one with `synod up`. {NAME_THE_API}"
             raise
         endpoints = parse_endpoints(named, "SYNOD_ENDPOINTS")

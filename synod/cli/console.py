@@ -32,7 +32,7 @@ DAY_S = 24 * 3_600
     "url",
     envvar="AWS_ENDPOINT_URL",
     metavar="URL",
-    help="URL of the API (env AWS_ENDPOINT_URL).  [default: the profile's, else that of --dir]",
+    help="URL of the API (env AWS_ENDPOINT_URL).  [default: the profile's, else as for apply]",
 )
 @option("--profile", metavar="NAME", help="AWS profile to sign in with.")
 @option("--print", "prints", is_flag=True, help="Only print the link. Anyone who has it is signed in.")
@@ -76,7 +76,7 @@ def _local(folder: Path) -> str:
         if url := local_url(folder):
             return url
         raise unavailable(*NO_SERVER)
-    if not folder.exists() and (url := default_url(folder, None, DEFAULT_TIMEOUT_S)):
+    if (url := default_url(folder, None, DEFAULT_TIMEOUT_S)) and not folder.exists():
         return url
     local = load_local(folder)
     if "api" not in local.running():

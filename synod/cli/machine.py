@@ -145,7 +145,7 @@ def start() -> None:
 @machine.command("list", epilog=examples("synod machine list --json | jq -r '.machines[].name'"))
 @target_options
 def list_(target: Target) -> None:
-    """List the machines, with their roles, agents' versions and health."""
+    """List the machines, with their roles, health and agents' versions."""
 
     async def ask(journal: Journal) -> list[dict[str, Any]]:
         known = await leaving.machines(journal)
@@ -158,7 +158,7 @@ def list_(target: Target) -> None:
             rows.append({**facts, "agent": it.agent_version, "health": health, "reasons": reasons})
         return rows
 
-    rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "agent", "health")
+    rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "health", "agent")
     shown = ({**row, "roles": ",".join(row["roles"])} for row in rows)
     cells = [[row[column] or "-" for column in columns] for row in shown]
     emit_table(target.as_json, {"machines": rows}, columns, cells)

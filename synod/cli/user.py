@@ -140,7 +140,9 @@ class Delivery(NamedTuple):
 profile_options = options(
     option("--profile", metavar="NAME", help="The AWS profile to write.  [default: the user's name]"),
     option("--no-profile", is_flag=True, help="Only print the key."),
-    option("--endpoint-url", metavar="URL", help="URL of the API.  [default: that of the cluster in --dir]"),
+    option(
+        "--endpoint-url", metavar="URL", help="URL of the API.  [default: the local cluster's, or a server's]"
+    ),
 )
 
 
@@ -154,7 +156,9 @@ def _delivery(
     except ProfileRefused as error:
         raise CommandFailed(str(error), hint=other) from None
     before = written.settings if written else {}
-    url = endpoint_url or url_of(target) or before.get("endpoint_url") or servers_url(target)
+    stored = before.get("endpoint_url")
+    is_own = target.identity and before.get("ca_bundle") == str(bundle_of(Credentials(target.identity)))
+    url = endpoint_url or url_of(target) or (is_own and stored) or servers_url(target, stored) or stored
     if profile is None and before.get("endpoint_url", url) != url:
         raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
     settings = {"region": before.get("region", REGION_DEFAULT)}

@@ -1,10 +1,13 @@
 """Which API a command uses if none is named. ``tests/synod/machine`` has the case of a laptop."""
 
 import socket
+from types import SimpleNamespace
 
 import pytest
 
-from synod.cli import api_client
+from synod.cli import api_client, user
+from synod.cli.common import Target
+from synod.cli.failures import CommandFailed
 from synod.machine import roster
 
 DEFINITION = '{"family": "f", "containerDefinitions": [{"name": "c", "image": "i", "memory": 8}]}'
@@ -17,10 +20,12 @@ DEFINITION = '{"family": "f", "containerDefinitions": [{"name": "c", "image": "i
 def test_without_an_api_the_error_names_what_to_give(
     cluster, synod, monkeypatch, tmp_path, endpoints, code, why
 ):
-    monkeypatch.setenv("SYNOD_DIR", str(tmp_path / "none"))
+    monkeypatch.delenv("SYNOD_DIR", raising=False)
+    monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SYNOD_ENDPOINTS", endpoints.format(cluster.endpoints[0]))
     done = synod("apply", "-", stdin=DEFINITION)
     assert done.code == code and why in done.err and "--endpoints" not in done.err, done
+    assert "there is no cluster in" in synod("apply", "-", "--dir", "typo", stdin=DEFINITION).err
 
 
 @pytest.mark.parametrize("is_another", [True, False])
@@ -39,3 +44,16 @@ def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
     with socket.create_server(("127.0.0.3", 0)) as listener:
         monkeypatch.setattr("synod.machine.plan.API_PORT", port := listener.getsockname()[1])
         assert api_client.servers_url(None) == f"https://127.0.0.3:{port}"
+
+
+def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch):
+    def url_given(stored):
+        monkeypatch.setattr(user, "Profile", lambda _name: SimpleNamespace(settings={"endpoint_url": stored}))
+        return user._delivery(Target((), None, 1, False), "me", None, False, None).settings["endpoint_url"]
+
+    servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
+    monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
+    monkeypatch.setattr("synod.machine.plan.API_PORT", 1)
+    assert url_given("https://127.0.0.3:1") == "https://127.0.0.3:1"
+    with pytest.raises(CommandFailed, match="is for another API"):
+        url_given("https://127.0.0.9:1")

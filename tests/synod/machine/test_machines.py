@@ -172,7 +172,7 @@ def test_a_laptop_needs_only_what_joining_prints(site: Site) -> None:
     assert "web" in site.m4.ok(f"{export}; synod apply --dry-run -", json.dumps(WEB["taskDefinition"])).out
     for command in ("console --print", "user create me --read-only --no-profile"):
         assert f"https://{site.m1.address}:8400" in site.m4.ok(f"{export}; synod {command}").out
-    assert site.m4.ok(f"{export}; synod machine list").out.count(f" {__version__} ") == 3
+    assert site.m4.ok(f"{export}; synod machine list").out.count(f" {__version__}") == 3
     assert "SYNOD_IDENTITY" in site.m4.run(f"{export}; unset SYNOD_IDENTITY; synod get a").err
 
 

@@ -64,7 +64,7 @@ export const schedulesPage = () =>
     title("Schedules", count(schedules().length, "schedule")),
     schedules().length
       ? list("schedules", schedules(), scheduleTexts, COLUMNS)
-      : empty("A schedule runs a task at given times.", `${synod('cron add "0 3 * * *"')} -- ./backup.sh`),
+      : empty("A schedule runs a task at given times.", `${synod('cron add "0 3 * * *"')} -- /opt/backup`),
   );
 
 /** @param {string} id */
