@@ -145,7 +145,7 @@ def start() -> None:
 @machine.command("list", epilog=examples("synod machine list --json | jq -r '.machines[].name'"))
 @target_options
 def list_(target: Target) -> None:
-    """List the machines, with their roles, health and agents' versions."""
+    """List the machines, with their roles and health."""
 
     async def ask(journal: Journal) -> list[dict[str, Any]]:
         known = await leaving.machines(journal)
