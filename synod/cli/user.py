@@ -158,7 +158,8 @@ def _delivery(
     before = written.settings if written else {}
     stored = before.get("endpoint_url")
     is_own = target.identity and before.get("ca_bundle") == str(bundle_of(Credentials(target.identity)))
-    url = endpoint_url or url_of(target) or (is_own and stored) or servers_url(target, stored) or stored
+    kept = stored if is_own or profile else None  # it may be a proxy's
+    url = endpoint_url or url_of(target) or kept or servers_url(target, stored) or stored
     if profile is None and before.get("endpoint_url", url) != url:
         raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
     settings = {"region": before.get("region", REGION_DEFAULT)}

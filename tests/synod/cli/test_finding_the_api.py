@@ -47,13 +47,14 @@ def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
 
 
 def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch):
-    def url_given(stored):
+    def url_given(stored, profile=None):
         monkeypatch.setattr(user, "Profile", lambda _name: SimpleNamespace(settings={"endpoint_url": stored}))
-        return user._delivery(Target((), None, 1, False), "me", None, False, None).settings["endpoint_url"]
+        return user._delivery(Target((), None, 1, False), "me", profile, False, None).settings["endpoint_url"]
 
     servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
     monkeypatch.setattr("synod.machine.plan.API_PORT", 1)
     assert url_given("https://127.0.0.3:1") == "https://127.0.0.3:1"
+    assert url_given("https://127.0.0.9:1", profile="me") == "https://127.0.0.9:1"
     with pytest.raises(CommandFailed, match="is for another API"):
         url_given("https://127.0.0.9:1")
