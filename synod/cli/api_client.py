@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from journal.endpoints import endpoint_of, parse_endpoints
+from journal.errors import InvalidRequest
 from synod.cli.common import (
     LOCAL_FOLDER,
     Target,
@@ -135,8 +136,10 @@ def default_url(folder: Path, identity: Path | None, timeout_s: float) -> str | 
         raise unavailable(f"the nodes at {named} do not know where their API is", NAME_THE_API) from None
     if url and named:
         own = here.endpoints() if (here := machine_here(folder)) else load_local(folder).endpoints
-        if not any(endpoint in named for endpoint in own):
-            warn(f"using the local API at {url}, not SYNOD_ENDPOINTS; --endpoint-url names another")
+        with suppress(InvalidRequest):  # it is not used here, so it need not be valid
+            if set(own) & set(parse_endpoints(named)):
+                return url
+        warn(f"using the local API at {url}, not SYNOD_ENDPOINTS; --endpoint-url names another")
     return url
 
 

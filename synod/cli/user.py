@@ -7,7 +7,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -156,10 +156,10 @@ def _delivery(
     except ProfileRefused as error:
         raise CommandFailed(str(error), hint=other) from None
     before = written.settings if written else {}
-    stored = before.get("endpoint_url")
-    is_own = target.identity and before.get("ca_bundle") == str(bundle_of(Credentials(target.identity)))
-    kept = stored if is_own or profile else None  # it may be a proxy's
-    url = endpoint_url or url_of(target) or kept or servers_url(target, stored) or stored
+    url, stored = endpoint_url or url_of(target), before.get("endpoint_url")
+    if not url and stored and (profile or _is_for(target, name, before)):
+        url = stored  # it may be a proxy's
+    url = url or servers_url(target, stored) or stored
     if profile is None and before.get("endpoint_url", url) != url:
         raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
     settings = {"region": before.get("region", REGION_DEFAULT)}
@@ -175,6 +175,15 @@ def _delivery(
             update_bundle(credentials, create=True)
             settings["ca_bundle"] = str(bundle_of(credentials))
     return Delivery(written, settings)
+
+
+def _is_for(target: Target, name: str, settings: Mapping[str, str]) -> bool:
+    """Say whether a user's profile is for this cluster, or at least holds no key of another."""
+    key_id, identity = settings.get("aws_access_key_id"), target.identity
+    if not key_id or (identity and settings.get("ca_bundle") == str(bundle_of(Credentials(identity)))):
+        return True
+    owner = with_journal(target, lambda journal: users.TABLE.get(journal, name))
+    return owner is not None and any(key.id == key_id for key in owner.keys)
 
 
 def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery) -> None:

@@ -28,12 +28,12 @@ def test_without_an_api_the_error_names_what_to_give(
     assert "there is no cluster in" in synod("apply", "-", "--dir", "typo", stdin=DEFINITION).err
 
 
-@pytest.mark.parametrize("is_another", [True, False])
+@pytest.mark.parametrize(("named", "is_another"), [("x{}", True), ("a:b", True), ("a:1,{}", False)])
 def test_it_says_when_the_local_cluster_is_not_that_of_other_commands(
-    cluster, monkeypatch, capsys, is_another
+    cluster, monkeypatch, capsys, named, is_another
 ):
     monkeypatch.setattr(api_client, "local_url", lambda _folder: "http://127.0.0.1:1")
-    monkeypatch.setenv("SYNOD_ENDPOINTS", "127.0.0.2:1" if is_another else cluster.endpoints[1])
+    monkeypatch.setenv("SYNOD_ENDPOINTS", named.format(cluster.endpoints[1]))
     assert api_client.default_url(cluster.folder, None, 1) == "http://127.0.0.1:1"
     assert ("not SYNOD_ENDPOINTS" in capsys.readouterr().err) is is_another
 
@@ -47,13 +47,16 @@ def test_a_server_whose_api_is_down_is_passed_over(monkeypatch):
 
 
 def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch):
-    def url_given(stored, profile=None):
-        monkeypatch.setattr(user, "Profile", lambda _name: SimpleNamespace(settings={"endpoint_url": stored}))
+    def url_given(stored, profile=None, key="FOREIGN"):
+        settings = {"endpoint_url": stored, "aws_access_key_id": key}
+        monkeypatch.setattr(user, "Profile", lambda _name: SimpleNamespace(settings=settings))
         return user._delivery(Target((), None, 1, False), "me", profile, False, None).settings["endpoint_url"]
 
     servers = {node: roster.Server(node, f"127.0.0.{node}", 0, 0) for node in (2, 3)}
     monkeypatch.setattr(api_client, "with_journal", lambda *_: servers)
     monkeypatch.setattr("synod.machine.plan.API_PORT", 1)
+    monkeypatch.setattr(user, "with_journal", lambda *_: SimpleNamespace(keys=[SimpleNamespace(id="OWN")]))
+    assert url_given("https://proxy", key="OWN") == url_given("https://proxy", key="") == "https://proxy"
     assert url_given("https://127.0.0.3:1") == "https://127.0.0.3:1"
     assert url_given("https://127.0.0.9:1", profile="me") == "https://127.0.0.9:1"
     with pytest.raises(CommandFailed, match="is for another API"):
