@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
@@ -85,7 +87,7 @@ def add(
     else:
         params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
         row = call(target, "synod", "PutSchedule", params)
-        if relative := next((word for word in command[:2] if word.startswith("./")), None):
+        if relative := _relative_script(command):
             warn(
                 f"each run starts in an empty directory, without {printable(relative)}:"
                 " give its path on the workers, or send files with --job"
@@ -95,6 +97,16 @@ def add(
         row,
         f"schedule {row['name']}" + (f": next at {row['next']}" if row["next"] else " is due now"),
     )
+
+
+def _relative_script(command: Sequence[str]) -> str | None:
+    """Return a command's program or first argument if that is a relative path, as in `bin/x` or `sh x.sh`."""
+    for position, word in enumerate(command[:2]):
+        is_here = os.path.isfile(word)  # noqa: PTH113  # Path's raises if a word is too long for a name
+        is_path = (is_here or word.startswith("./")) if position else "/" in word
+        if is_path and not word.startswith("/"):
+            return word
+    return None
 
 
 @cron.command("list", epilog=examples("synod cron list", "synod cron list --json | jq '.schedules[].next'"))

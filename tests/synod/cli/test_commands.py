@@ -239,11 +239,21 @@ def test_status_names_the_member_that_outdated_endpoints_lack(synod: Synod, here
     assert "lack the members" not in synod("status", "--endpoints", known[0]).err
 
 
-@pytest.mark.parametrize("command", ["./a.sh", "sh ./a.sh", "/opt/a.sh"])
-def test_a_schedule_warns_of_a_script_that_its_runs_will_not_have(synod, here, monkeypatch, command) -> None:
+@pytest.mark.parametrize(
+    ("command", "warns"),
+    [
+        *((command, True) for command in ("./b.sh", "sh ./b.sh", "bin/b", "sh a.sh")),
+        *((command, False) for command in ("/opt/a.sh", "sh /bin/sh", "a.sh", "curl host/a")),
+    ],
+)
+def test_a_schedule_warns_of_a_script_that_its_runs_will_not_have(
+    synod, here, monkeypatch, tmp_path, command, warns
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a.sh").touch()
     monkeypatch.setattr("synod.cli.cron.call", lambda *_: {"name": "a", "next": ""})
     done = synod("cron", "add", "@yearly", "--", *command.split())
-    assert done.code == 0 and ("empty directory, without ./a.sh" in done.err) == ("./" in command)
+    assert done.code == 0 and (f"empty directory, without {command.split()[-1]}" in done.err) is warns
 
 
 def test_status(synod: Synod, here: LocalCluster) -> None:
