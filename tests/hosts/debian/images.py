@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -21,7 +22,7 @@ CACHE = ROOT / "build/hosts"
 RECIPE = Path(__file__).with_name("make-image")
 MACHINE = f"systemd-{os.environ['SYSTEMD']}" if os.environ.get("SYSTEMD") else "machine"
 """The name of the tree and the disk that boot."""
-RELEASE = "735d3f7d"
+RELEASE, RELEASE_VERSION = "735d3f7d", "0.3.0.dev0"
 ENVIRONMENT = ("requirements.lock", "requirements-dev.lock", "scripts/setup")
 PACKAGING = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "scripts/dist.py", "scripts/install")
 DISK_SIZE = "12G"
@@ -94,6 +95,10 @@ def copy_source(release: str = "") -> None:
     if release:
         run("tar", "-xf", ROOT / f"tests/released/{release}/source.tar.xz", "-C", source)
         (source / "journal/moved.py").write_text("NEW_PATHS = {}\n")  # setup.py reads it
+        project = source / "pyproject.toml"
+        project.write_text(
+            re.sub(r"(?m)^version = .*", f'version = "{RELEASE_VERSION}"', project.read_text())
+        )
         return
     for package in PACKAGES:
         shutil.copytree(
