@@ -32,6 +32,7 @@ from cluster.containers.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
+from journal.fleet import TERM_S_DEFAULT
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
 
@@ -71,7 +72,7 @@ class AgentOptions(ProgramOptions):
     attributes: Mapping[str, str] = field(default_factory=dict)
     file_systems: Mapping[str, str] = field(default_factory=dict)
     """Shared file systems that volumes name, by id: the folders where they are on this machine."""
-    lease_ttl_s: float = 10.0
+    lease_ttl_s: float = TERM_S_DEFAULT
     """How long after its last word an agent counts as connected."""
     keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT
     """How long stopped tasks and their logs are kept."""

@@ -20,6 +20,8 @@ A handshake that times out has cost as much as one that succeeds, so at too high
 WINDOW_S_MAX = 400.0
 SIZE_ASSUMED = 25
 """By a client that has only found overrun nodes since it started, as after a power cut."""
+TERM_S_DEFAULT = 10.0
+"""Of an agent's lease, until the fleet is so large that it needs a longer one."""
 TERM_SLACK = 1.5
 
 

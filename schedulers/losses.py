@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
-from journal.fleet import Fleet, longest_backoff_s
+from journal.fleet import TERM_S_DEFAULT, Fleet, longest_backoff_s
 
 GRACE_S_DEFAULT = 60.0
 UNREACHABLE_S_MAX = 3_600.0
@@ -28,7 +28,6 @@ RETURNS_MIN, RETURNS_SHARE, RETURNS_WITHIN_S = 5, 0.05, 60.0
 """Many are coming back: this share of all has been away, and so many of those, and that share again, have
 returned within so long. A backoff spreads their returns over minutes."""
 NEW_S = 10.0
-TERM_S_MIN = 10.0
 LARGE_MIN, CONNECTED_SHARE = 20, 0.4
 """Most are away: of at least so many instances, less than this share is connected."""
 PUT_OFF_S, PUT_OFF_WINDOWS = 300.0, 3
@@ -58,6 +57,10 @@ class Absences(NamedTuple):
     least_s: float = 0.0
     """See ``Losses.least_s``."""
 
+    def grace_for(self, own_s: float | None) -> float:
+        """Return the grace of work that asks for ``own_s``, or for none."""
+        return self.grace_s if own_s is None else max(own_s, self.least_s)
+
 
 class Losses:
     """Remembers since when each instance is away. ``now``: monotonic seconds."""
@@ -80,7 +83,7 @@ class Losses:
         timed = [cluster for cluster in clusters if _connected(state, cluster)]
         self._note_changes(state, timed, now)
         size = _size(state)
-        self.least_s = min(self.grace_s, Fleet(size).term_s(TERM_S_MIN)) if size >= LARGE_MIN else 0.0
+        self.least_s = min(self.grace_s, Fleet(size).term_s(TERM_S_DEFAULT)) if size >= LARGE_MIN else 0.0
         retried_at, longest_s = now + longest_backoff_s(size), max(PUT_OFF_S, recovery_s(state))
         lost = [
             where
@@ -159,4 +162,4 @@ class Losses:
         return None if view.connected else self._away.get((cluster, instance))
 
     def _grace(self, own_s: float | None) -> float:
-        return self.grace_s if own_s is None else max(own_s, self.least_s)
+        return Absences(grace_s=self.grace_s, least_s=self.least_s).grace_for(own_s)

@@ -74,6 +74,7 @@ from cluster.state import At
 from journal.client import Journal, at_least
 from journal.client.reach import delayed
 from journal.errors import JournalError
+from journal.fleet import TERM_S_DEFAULT
 from journal.types import Revision
 
 NOTHING = ContainerState()
@@ -112,7 +113,7 @@ class Agent:
         is_time_certain: Callable[[], bool],
         rng: random.Random,
         log: FilteringBoundLogger,
-        lease_ttl_s: float = 10.0,
+        lease_ttl_s: float = TERM_S_DEFAULT,
         keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT,
         measured: Collection[str] = (),
         file_systems: Mapping[str, str] | None = None,

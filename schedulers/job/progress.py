@@ -400,8 +400,7 @@ class Progress:
         self._into.add(abandoning(task, StopCode.TERMINATION_NOTICE, _given_up(task.instance), self._now))
 
     def _grace_s(self, step: StepDraft) -> float:
-        own_s = step.step.grace_s
-        return self._absences.grace_s if own_s is None else max(own_s, self._absences.least_s)
+        return self._absences.grace_for(step.step.grace_s)
 
     def _is_connected(self, instance: str) -> bool:
         view = self._state.instance(self._view.cluster, instance)

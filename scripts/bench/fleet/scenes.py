@@ -18,7 +18,7 @@ from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
 from journal.errors import JournalError
-from journal.fleet import TERM_SLACK, TERMS_PER_S
+from journal.fleet import TERM_S_DEFAULT, TERM_SLACK, TERMS_PER_S
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet
@@ -27,7 +27,7 @@ from scripts.bench.moto import CLUSTER
 
 SERVICE_TASKS = 100
 LOOK_S, WAIT_S_MAX = 0.5, 1_800.0
-LEASE_S_MIN, EXPIRY_S = 10.0, 2.0
+EXPIRY_S = 2.0
 COMMANDS = ("status", "instance list", "service list", "ps")
 
 
@@ -148,7 +148,7 @@ class Scenes:
             await self.feed.reached(revision)
             # By then, the lease of an agent that has not come back is over.
             judged_at = (
-                written_at + max(LEASE_S_MIN, TERM_SLACK * self.fleet.machines / TERMS_PER_S) + EXPIRY_S
+                written_at + max(TERM_S_DEFAULT, TERM_SLACK * self.fleet.machines / TERMS_PER_S) + EXPIRY_S
             )
             whole_since = None
             for number in count():
