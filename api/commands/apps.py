@@ -102,7 +102,7 @@ def _outcome(
         if (view := service_of(state, cluster, name)) is None:
             return f"app {services[name]} is not up: it was deleted"
         health = service_health(state, view, view.service.desired_count)
-        is_excused = failed_only_earlier(view, earlier)
+        is_excused = failed_only_earlier(state, view, view.service.desired_count, earlier)
         if failure := failure_of(state, view, health, is_excused=is_excused):
             return f"app {services[name]} is not up: {failure}"
         is_ready &= is_up(health, is_one_shot=False, is_excused=is_excused)

@@ -361,7 +361,7 @@ def _member(
         return {"definition": "", "desired": 0, "running": 0, "is_up": False, **gone}
     desired = desired_count(state, view)
     health = service_health(state, view, desired)
-    is_excused = failed_only_earlier(view, earlier or {})
+    is_excused = failed_only_earlier(state, view, desired, earlier or {})
     tasks = state.service_tasks(view.cluster, view.name)
     return {
         "definition": view.service.task_definition,

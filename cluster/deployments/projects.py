@@ -75,10 +75,14 @@ def earlier_failures(views: Iterable[ServiceView]) -> dict[str, int]:
     return {rollout.id: rollout.failed_tasks for rollout in complete}
 
 
-def failed_only_earlier(view: ServiceView, earlier: Mapping[str, int]) -> bool:
+def failed_only_earlier(
+    state: ClusterState, view: ServiceView, desired: int, earlier: Mapping[str, int]
+) -> bool:
     """Say whether no task has failed since ``earlier_failures`` were counted, and another can be tried."""
     rollout = progress_of(view)
-    return earlier.get(rollout.id) == rollout.failed_tasks and not why_unplaced(view)
+    tasks = state.counts(view.cluster, started_by=rollout.id)
+    lacks_room = tasks.running + tasks.pending < desired and why_unplaced(view)  # the event may be outdated
+    return earlier.get(rollout.id) == rollout.failed_tasks and not lacks_room
 
 
 def failure_of(state: ClusterState, view: ServiceView, health: Health, *, is_excused: bool = False) -> str:

@@ -189,7 +189,11 @@ async def test_a_wait_judges_a_deployed_project_only_by_new_failures(tmp_path, a
         assert result["project"]["state"] == ("up" if sequel == "runs" else "failed")
 
 
-async def test_a_wait_passes_a_service_that_runs_again_after_an_earlier_crash(tmp_path, autojump_clock):
+@pytest.mark.parametrize("last_event", ["", "unable to place a task"])
+async def test_a_wait_passes_a_service_that_runs_again_after_an_earlier_crash(
+    tmp_path, autojump_clock, monkeypatch, last_event
+):
+    monkeypatch.setattr("cluster.deployments.projects.why_unplaced", lambda _view: last_event)
     async with site(tmp_path) as it:
         await it.apply(member("web"))
         await it.end("web", 3)
