@@ -11,7 +11,7 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
-from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url, local_url, settings_of
+from synod.cli.api_client import CONNECT_S, NO_SERVER, check_url, default_url, settings_of
 from synod.cli.common import DEFAULT_TIMEOUT_S, load_local, machine_here
 from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
@@ -73,7 +73,7 @@ def _check_listening(url: str) -> None:
 
 def _local(folder: Path) -> str:
     if machine_here(folder):
-        if url := local_url(folder):
+        if url := default_url(folder, None, DEFAULT_TIMEOUT_S):
             return url
         raise unavailable(*NO_SERVER)
     if (url := default_url(folder, None, DEFAULT_TIMEOUT_S)) and not folder.exists():

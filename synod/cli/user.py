@@ -159,7 +159,7 @@ def _delivery(
     url, stored = endpoint_url or url_of(target), before.get("endpoint_url")
     if not url and stored and (profile or _is_for(target, name, before)):
         url = stored  # it may be a proxy's
-    url = url or servers_url(target, stored) or stored
+    url = url or servers_url(target, stored)
     if profile is None and before.get("endpoint_url", url) != url:
         raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
     settings = {"region": before.get("region", REGION_DEFAULT)}

@@ -61,3 +61,6 @@ def test_a_new_key_does_not_overwrite_the_profile_of_another_cluster(monkeypatch
     assert url_given("https://127.0.0.9:1", profile="me") == "https://127.0.0.9:1"
     with pytest.raises(CommandFailed, match="is for another API"):
         url_given("https://127.0.0.9:1")
+    servers.clear()  # as in a cluster that was deployed by hand
+    with pytest.raises(CommandFailed, match="is for another API"):
+        url_given("https://127.0.0.9:1")
