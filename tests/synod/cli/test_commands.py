@@ -242,7 +242,7 @@ def test_status_names_the_member_that_outdated_endpoints_lack(synod: Synod, here
 @pytest.mark.parametrize(
     ("command", "warns"),
     [
-        *((command, True) for command in ("./b.sh", "sh ./b.sh", "bin/b", "sh a.sh")),
+        *((command, True) for command in ("./b.sh", "sh ./b.sh", "bin/b", "sh -e a.sh")),
         *((command, False) for command in ("/opt/a.sh", "sh /bin/sh", "a.sh", "curl host/a")),
     ],
 )
