@@ -81,7 +81,7 @@ def restore(
             restoring.restore_node(folder, manager, backup, keys, UnknownTasks(unknown_tasks.upper()))
             say(f"restored revision {backup.header.revision} from {file}")
         manager.start("node", options_of(folder.read(), "node", str(folder.path)))
-        running.wait_ready(folder, manager, "node", say)
+        running.await_probe(folder, manager, "node", say)
         _finish(folder, manager)
         say("Run `synod machine restore` on each other server. Workers and edges follow by themselves.")
         if keys_dir is not None:

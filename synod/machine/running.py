@@ -81,6 +81,12 @@ def explained(said: str, machine: Machine) -> str:
 
 
 def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) -> None:
+    await_probe(folder, manager, program, say)
+    say(f"the {program} is ready")
+
+
+def await_probe(folder: MachineFolder, manager: Manager, program: str, say: Say) -> None:
+    """Wait until a program is ready, and speak only if that takes long."""
     endpoint, hint = folder.read().at(PROBE_PORTS[program]), f"See `{manager.log(program)}`, then try again."
     told_at = time.monotonic()
 
@@ -99,7 +105,6 @@ def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) 
 
     if why := poll(problem, READY_S, LOOK_S):
         raise MachineError(f"the {program} is not ready after {READY_S:g} s: {why}", hint)
-    say(f"the {program} is ready")
 
 
 def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
