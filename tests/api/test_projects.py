@@ -448,6 +448,18 @@ async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_
             assert said["failure"].partition(":")[0] == failure
 
 
+async def test_a_wait_passes_an_app_that_runs_again_after_an_earlier_crash(tmp_path, autojump_clock):
+    app = {"id": "/web", "cmd": "x", "cpus": 0.01, "mem": 8, "constraints": [["mesos", "LIKE", "yes"]]}
+    async with site(tmp_path) as it:
+        await it.start("m", mesos="yes", runtime="process", **{MESOS_SANDBOXES.attribute: ""})
+        await it.command("admin", "ApplyApps", documents={"f": json.dumps(app | {"ports": []})})
+        await trio.sleep(2 * SETTLED_S)
+        [task] = it.running()
+        it.runtimes[task.instance].finish(task.id, task.status.containers[0].name, exit_code=3)
+        await trio.sleep(SETTLED_S)
+        assert (await it.command("admin", "WaitApps", names=["/web"]))["failure"] == ""
+
+
 async def test_a_pasted_file(tmp_path, autojump_clock):
     text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
     async with shared_cluster(tmp_path) as it:  # a site's own agent counts as one with Docker
