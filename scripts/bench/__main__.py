@@ -146,6 +146,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         check_nodes(cluster)
     except (h2load.LoadFailed, RuntimeError) as error:
         console.print(f"bench: {error}")
+        if (logs := folder / "synod/logs").exists():
+            shutil.copytree(logs, options.out / "logs", dirs_exist_ok=True)
+            console.print(f"The nodes' logs are in {options.out / 'logs'}.")
         return 2
     finally:
         cluster.stop()
