@@ -11,6 +11,7 @@ import trio
 
 from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena, ChaosCluster, NoProgress
 from synod.chaos.clients import ClientFailed
+from synod.chaos.fuse.disk import without_merges
 from synod.chaos.network import CLIENTS, Cuts
 from synod.chaos.schedule import Fault, Round
 from synod.local.cluster import LocalClusterError
@@ -251,8 +252,8 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         failed = f"failed {operation}"
         if seen["counts"].get(failed, 0) > before.get(failed, 0):
             await _must_end(arena, node, pid)
-        if seen["after_failed_sync"]:
-            arena.problem(f"node {node} went on after a sync had failed: {seen['after_failed_sync'][:5]}")
+        if afterwards := without_merges(seen["after_failed_sync"], arena.cluster.node_folder(node).name):
+            arena.problem(f"node {node} went on after a sync had failed: {afterwards[:5]}")
         await trio.to_thread.run_sync(disk.heal)
         if f"node-{node}" not in arena.cluster.running():
             await arena.start(node)

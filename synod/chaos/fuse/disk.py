@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import select
 import shutil
 import subprocess
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +19,7 @@ PYTHONS = ("/usr/bin/python3", "python3")
 """Where pyfuse3 may be: it comes with the system's Python."""
 ANSWER_TIMEOUT_S = 20.0
 ROOT = Path(__file__).resolve().parents[3]
+_MERGE_STEP = re.compile(r"(write|sync) (\d+\.ldb|MANIFEST-\d+|LOG)")
 
 
 class FuseMissing(Exception):
@@ -37,6 +40,20 @@ def python() -> str:
         "the FUSE disk needs pyfuse3 for the system's Python;"
         " on Debian, as root: apt-get install python3-pyfuse3"
     )
+
+
+def without_merges(operations: list[str], data_folder: str) -> list[str]:
+    """Return what a node did after its log failed to sync, less the steps of LevelDB's background merge.
+
+    A merge that is under way goes on until the database is closed. It copies older data into new tables
+    and acknowledges nothing. It syncs the directory just before the manifest.
+    """
+    return [
+        operation
+        for operation, following in pairwise([*operations, ""])
+        if not _MERGE_STEP.fullmatch(operation)
+        and not (operation == f"sync {data_folder}" and " MANIFEST-" in following)
+    ]
 
 
 class FuseDisk:

@@ -7,17 +7,18 @@ import json
 import os
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from journal.client import ClientConfig
 from journal.connection import LOCAL, at_least
-from journal.errors import JournalError, SpaceFull
+from journal.errors import JournalError, SpaceFull, StorageFailed
+from journal.files import sync_path
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
-from synod.chaos.fuse.disk import FuseDisk
+from synod.chaos.fuse.disk import FuseDisk, without_merges
 from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
@@ -113,6 +114,42 @@ def test_the_check_for_retries_sees_one(disks: Callable[[int], dict[int, FuseDis
     finally:
         os.close(handle)
     assert disk.look()["after_failed_sync"] == ["sync file"]
+
+
+def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks) -> None:
+    [disk] = disks(1).values()
+    folder = disk.folder / "data"
+    folder.mkdir()
+    sync_path(disk.folder)
+    for number in range(4):  # each opening makes a table of the log, and four tables start a merge
+        with closing(LevelDBStorage(folder)) as storage:
+            storage.write_now([(b"a", b""), (b"key/%d" % number, b"kept")], sync=True)
+    disk.fail("write", 0, files="*.ldb", slow_s=1.0)
+    disk.fail("sync", files="*.log", times=1)
+    with closing(LevelDBStorage(folder)) as storage:
+        for _ in range(2):
+            with pytest.raises(StorageFailed):
+                storage.write_now([(b"refused", b"")], sync=True)
+        until(lambda: "sync MANIFEST" in str(disk.look()["after_failed_sync"]), "the merge ends")
+    assert without_merges(disk.look()["after_failed_sync"], "data") == []
+
+    disk.lose_power()
+    with closing(LevelDBStorage(folder)) as storage:
+        assert [value for _, value in storage.iterate(b"key/", None)] == [b"kept"] * 4
+        disk.heal()
+        disk.fail("sync", files="*.log", times=1)
+        with pytest.raises(StorageFailed):
+            storage.write_now([(b"refused", b"")], sync=True)
+    LevelDBStorage(folder).close()
+    assert without_merges(disk.look()["after_failed_sync"], "data"), "opening it again is no merge"
+
+
+@pytest.mark.parametrize(
+    "operation", ["sync 000017.log", "write 000019.log", "write SYNCED", "sync data", "write 000020.dbtmp"]
+)
+def test_a_merge_hides_no_retry_new_write_or_reopening(operation: str) -> None:
+    merge = ["write 000018.ldb", "sync data", "sync MANIFEST-000015", "write LOG"]
+    assert without_merges([*merge, operation, *merge, operation], "data") == [operation] * 2
 
 
 def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import trio
 
+from journal.files import sync_path
 from journal.storage.leveldb import WRITE_BUFFER_BYTES_MAX, LevelDBStorage
 from synod.chaos.fuse.disk import FuseDisk
 from tests.synod.chaos.conftest import Chaos
@@ -87,7 +87,7 @@ def test_a_log_file_begun_a_moment_ago_is_kept_and_so_is_the_one_before(
     [disk] = disks(1).values()
     folder = disk.folder / "data"
     folder.mkdir()
-    sync_folder(disk.folder)
+    sync_path(disk.folder)
     trio.run(fill_a_log_and_begin_another, folder, disk)
     disk.heal()
     disk.lose_power()
@@ -104,7 +104,7 @@ def test_a_log_file_begun_a_moment_ago_is_kept_and_so_is_the_one_before(
 async def fill_a_log_and_begin_another(folder: Path, disk: FuseDisk) -> None:
     storage = LevelDBStorage(folder)
     await storage.write([(b"before", b"1")], sync=True)
-    sync_folder(folder)
+    sync_path(folder)
     logs = logs_in(folder)
     disk.fail("sync", 0, files="*.ldb", slow_s=3.0)  # so the manifest, and the folder with it, comes later
     value = bytes(range(256)) * 4096
@@ -118,11 +118,3 @@ async def fill_a_log_and_begin_another(folder: Path, disk: FuseDisk) -> None:
 
 def logs_in(folder: Path) -> set[Path]:
     return set(folder.glob("*.log"))
-
-
-def sync_folder(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
