@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from agent.decide.bursts import BURST_S_MAX, Bursts
+from agent.decide.machine_end import Boots
 from agent.decide.model import ContainerState, Given, LocalTask, Phase, Signalled
 from agent.decide.reconcile import (
     KILL_AGAIN_S,
@@ -36,6 +37,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from cluster.records.tasks import MACHINE_RESTARTED, FrameworkTask
 from cluster.state import At
 from journal.types import Revision
 
@@ -398,3 +400,27 @@ def test_a_burst_ends_with_its_last_start_and_later_starts_do_not_prolong_it():
     assert bursts.under_way({("b", "main"): RUNNING}) == {}
     bursts.begin("web", ("c", "main"), 50.0)
     assert bursts.under_way({("c", "main"): starting}) == {"web": 50.0 + BURST_S_MAX}
+
+
+@pytest.mark.parametrize("ledger", [ContainerState(), RUNNING], ids=["lost", "outdated"])
+@pytest.mark.parametrize(
+    ("executor", "written"),
+    [
+        (ended(None), [("one", MACHINE_RESTARTED)]),
+        (ContainerState(phase=Phase.STARTING), []),
+        (ContainerState(), [("two", None)]),
+        (RUNNING, [("two", None)]),
+    ],
+    ids=["ended", "unseen", "never-started", "on-another-machine"],
+)
+def test_after_a_power_cut_a_task_goes_on_only_if_its_executor_does(ledger, executor, written) -> None:
+    task = replace(TASK, framework=FrameworkTask(id="f", task_id="t", executor_id="e", executor="e"))
+    decision = decide(
+        desired=desired(task),
+        local={"t": replace(LOCAL, task=task, boot="one"), "e": replace(LOCAL, id="e", boot="one")},
+        containers={("t", "main"): ledger, ("e", "main"): executor},
+        boots=Boots(current="two"),
+        unsettled={"t"},
+    )
+    assert [(each.local.boot, each.local.task.stopped_reason) for each in decision.actions] == written
+    assert not decision.settled and not decision.steady

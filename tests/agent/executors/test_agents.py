@@ -8,7 +8,8 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,11 @@ import httpx
 import pytest
 import trio
 
+from agent.executors.host import NOTE
 from agent.executors.ledger import PENDING_MAX, UNACKNOWLEDGED_MAX
 from agent.executors.wire import STATUS_BYTES_MAX
 from agent.host.cgroups import Cgroups
+from agent.host.folder import AgentFolder
 from cluster.kinds import Kind
 from cluster.ops import stop_task
 from cluster.records import NetworkMode
@@ -309,6 +312,24 @@ async def test_without_checkpointing_the_tasks_say_why_they_ended(
         assert await puppet.states(task) == ["RUNNING", "LOST"]
         assert "does not set checkpoint" in await reason_of(puppet.console, task)
         await trio.to_thread.run_sync(cluster.wait_agents, DEADLINE_S)
+
+
+async def test_a_task_is_lost_with_its_machine_even_if_its_ledger_is(
+    cluster: LocalCluster, docker: Dockerd
+) -> None:
+    async with running(cluster, docker) as puppet:
+        async with puppet.subscribed() as events:
+            await events.next("SUBSCRIBED")
+            tasks = [await start_task(puppet, events, name) for name in "ab"]
+            await trio.to_thread.run_sync(cluster.kill_agent, 1)
+        os.killpg(pid_of(puppet), signal.SIGKILL)
+        with closing(AgentFolder.open(cluster.agent_folder(1), CLUSTER, "")) as folder:
+            written = folder.tasks()
+            folder.write(*(replace(written[task], boot="earlier") for task in (puppet.name, *tasks)))
+            (folder.task_folder(tasks[0]) / NOTE).unlink()
+        await trio.to_thread.run_sync(cluster.start_agent, 1)
+        for task in (*tasks, puppet.name):
+            assert await reason_of(puppet.console, task) == "The machine was restarted"
 
 
 async def test_tasks_end_with_their_executor(cluster: LocalCluster, docker: Dockerd) -> None:
