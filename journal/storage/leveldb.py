@@ -33,6 +33,7 @@ import errno
 import os
 import re
 import secrets
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -106,6 +107,7 @@ class LevelDBStorage(_Reads):
         ``StorageFailed`` if it cannot be read."""
         self._path = Path(path)
         self._failed: str | None = None
+        self._write_lock = threading.Lock()
         self._is_full = self._is_merging = False
         self._live_bytes_when_tidy = -1
         self._ballast = Ballast(self._path)
@@ -171,11 +173,10 @@ class LevelDBStorage(_Reads):
         await trio.to_thread.run_sync(partial(self.write_now, writes, sync=sync), limiter=self._limiter)
 
     def write_now(self, writes: Iterable[Write], *, sync: bool) -> None:
-        if self._failed is not None:
-            raise self._failure(f"{self._path} is closed to writes: {self._failed}")
-        try:
-            if self._is_merging:
-                self._let_merge_catch_up()
+        if self._is_merging:
+            with self._failing():
+                self._let_merge_catch_up()  # without the lock, which the merge needs
+        with self._writing():
             batch = self._db.write_batch(sync=sync)
             put, delete = batch.put, batch.delete
             for key, value in writes:
@@ -194,6 +195,20 @@ class LevelDBStorage(_Reads):
                 self.synced = synced  # read by other threads: only now is it true
             elif self._is_merging or self._ends_its_log():
                 self._sync_logs()
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """Let one thread at a time write or sync the log, so that none repeats another's failed sync."""
+        with self._write_lock, self._failing():
+            yield
+
+    @contextmanager
+    def _failing(self) -> Iterator[None]:
+        """Close the storage to writes if the block fails; refuse the block if it is closed already."""
+        if self._failed is not None:
+            raise self._failure(f"{self._path} is closed to writes: {self._failed}")
+        try:
+            yield
         except (plyvel.Error, RuntimeError, OSError) as error:
             raise self._fail(error) from error
 
@@ -300,10 +315,10 @@ class LevelDBStorage(_Reads):
     def _merging(self) -> Iterator[None]:
         self._is_merging = True  # a merge begins another log file at once: see ``_ends_its_log``
         try:
-            self._sync_logs()
-            yield
-        except (plyvel.Error, RuntimeError, OSError) as error:
-            raise self._fail(error) from error
+            with self._writing():
+                self._sync_logs()
+            with self._failing():
+                yield
         finally:
             self._is_merging = False
 
@@ -326,9 +341,11 @@ class LevelDBStorage(_Reads):
             if is_empty and self.bytes_in(start, stop) > self._table_bytes // 2:
                 # A view kept records and their deletions together into the last level, where a table is
                 # merged only if something newer falls into it.
-                for key, _stop in split(self, start, stop, self._table_bytes // 8):
-                    self._db.delete(key)
-                self._sync_logs()
+                pieces = list(split(self, start, stop, self._table_bytes // 8))
+                with self._writing():
+                    for key, _stop in pieces:
+                        self._db.delete(key)
+                    self._sync_logs()
                 return self._merge(start, stop)
             return True
 

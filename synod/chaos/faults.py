@@ -252,6 +252,7 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         failed = f"failed {operation}"
         if seen["counts"].get(failed, 0) > before.get(failed, 0):
             await _must_end(arena, node, pid)
+            seen = await trio.to_thread.run_sync(disk.look)
         if afterwards := without_merges(seen["after_failed_sync"], arena.cluster.node_folder(node).name):
             arena.problem(f"node {node} went on after a sync had failed: {afterwards[:5]}")
         await trio.to_thread.run_sync(disk.heal)

@@ -52,7 +52,7 @@ def without_merges(operations: list[str], data_folder: str) -> list[str]:
         operation
         for operation, following in pairwise([*operations, ""])
         if not _MERGE_STEP.fullmatch(operation)
-        and not (operation == f"sync {data_folder}" and " MANIFEST-" in following)
+        and not (operation == f"sync {data_folder}" and following.startswith("sync MANIFEST-"))
     ]
 
 

@@ -7,7 +7,9 @@ import json
 import os
 import signal
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -116,6 +118,24 @@ def test_the_check_for_retries_sees_one(disks: Callable[[int], dict[int, FuseDis
     assert disk.look()["after_failed_sync"] == ["sync file"]
 
 
+@pytest.mark.parametrize("first", ["write", "reclaim"])
+def test_neither_writer_nor_reclaimer_repeats_the_sync_that_is_failing_in_the_other(disks, first) -> None:
+    [disk] = disks(1).values()
+    with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
+        calls = {
+            "write": partial(storage.write_now, [(b"key", b"")], sync=True),
+            "reclaim": partial(storage.reclaim, b"a", b"z", is_empty=False),
+        }
+        syncs = disk.look()["counts"]["sync"]
+        disk.fail("sync", files="*.log", times=1, slow_s=1.0)
+        failing = threads.submit(calls.pop(first))
+        until(lambda: disk.look()["counts"]["sync"] > syncs, "the sync begins")
+        for call in (*calls.values(), failing.result):
+            with pytest.raises(StorageFailed, match="Input/output"):
+                call()
+        assert disk.look()["counts"]["sync"] == syncs + 1
+
+
 def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks) -> None:
     [disk] = disks(1).values()
     folder = disk.folder / "data"
@@ -124,7 +144,7 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
     for number in range(4):  # each opening makes a table of the log, and four tables start a merge
         with closing(LevelDBStorage(folder)) as storage:
             storage.write_now([(b"a", b""), (b"key/%d" % number, b"kept")], sync=True)
-    disk.fail("write", 0, files="*.ldb", slow_s=1.0)
+    disk.fail("write", 0, files="*.ldb", slow_s=3.0)
     disk.fail("sync", files="*.log", times=1)
     with closing(LevelDBStorage(folder)) as storage:
         for _ in range(2):
@@ -148,7 +168,7 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
     "operation", ["sync 000017.log", "write 000019.log", "write SYNCED", "sync data", "write 000020.dbtmp"]
 )
 def test_a_merge_hides_no_retry_new_write_or_reopening(operation: str) -> None:
-    merge = ["write 000018.ldb", "sync data", "sync MANIFEST-000015", "write LOG"]
+    merge = ["write MANIFEST-000015", "sync data", "sync MANIFEST-000015", "write LOG", "write 000018.ldb"]
     assert without_merges([*merge, operation, *merge, operation], "data") == [operation] * 2
 
 
