@@ -65,9 +65,11 @@ def pytest_collection_finish() -> None:
 
 def pytest_sessionstart() -> None:
     """Some tests interrupt processes. A shell starts what is in its background with SIGINT ignored, and all
-    their children inherit that."""
+    their children inherit that. `nohup` does the same with SIGHUP."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)  # a handler is not inherited
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
