@@ -469,14 +469,18 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
     if here.stop_is_written or here.was_stopped or here.is_gone:
         return False
     if boots.is_past(local):
-        # The ledger of a task inside an executor is not synced: it may be gone, or still say RUNNING.
-        # So such a task goes on only if its executor does.
         executor = view.local.get(local.executor)
         tasks = [here, _here(view, executor)] if executor else [here]
         if any(state.phase is Phase.STARTING for each in tasks for state in each.states.values()):
             return True  # not looked at yet
-        # A container that runs has an engine on another machine, or was started by hand.
-        if all(each.is_untouched or each.left for each in tasks):
+        if local.executor:
+            # Its ledger is not synced: that may be gone, or still say RUNNING. Only an executor that
+            # has never started proves that the task was not launched, which must not happen twice.
+            goes_on = executor is not None and all(each.is_untouched for each in tasks)
+        else:
+            # A container that runs has an engine on another machine, or was started by hand.
+            goes_on = here.is_untouched or here.left
+        if goes_on:
             plan.actions.append(WriteDown(replace(local, boot=boots.current)))
             return True
     if (why := boots.loss(local)) is not None:

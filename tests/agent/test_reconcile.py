@@ -402,23 +402,30 @@ def test_a_burst_ends_with_its_last_start_and_later_starts_do_not_prolong_it():
     assert bursts.under_way({("c", "main"): starting}) == {"web": 50.0 + BURST_S_MAX}
 
 
-@pytest.mark.parametrize("ledger", [ContainerState(), RUNNING], ids=["lost", "outdated"])
+LOST = [("one", MACHINE_RESTARTED)]
+
+
 @pytest.mark.parametrize(
-    ("executor", "written"),
+    ("ledger", "executor", "written"),
     [
-        (ended(None), [("one", MACHINE_RESTARTED)]),
-        (ContainerState(phase=Phase.STARTING), []),
-        (ContainerState(), [("two", None)]),
-        (RUNNING, [("two", None)]),
+        pytest.param(ContainerState(), ContainerState(), [("two", None)], id="never-started"),
+        pytest.param(ContainerState(), ContainerState(phase=Phase.STARTING), [], id="unseen"),
+        pytest.param(ContainerState(), ended(None), LOST, id="no-ledger"),
+        pytest.param(ContainerState(), RUNNING, LOST, id="no-ledger-and-restarted-by-hand"),
+        pytest.param(ContainerState(), None, LOST, id="no-ledger-and-no-executor"),
+        pytest.param(RUNNING, ended(None), LOST, id="old-ledger"),
+        pytest.param(RUNNING, RUNNING, LOST, id="old-ledger-and-restarted-by-hand"),
+        pytest.param(RUNNING, ContainerState(), LOST, id="old-ledger-and-no-container"),
+        pytest.param(RUNNING, None, LOST, id="old-ledger-and-no-executor"),
     ],
-    ids=["ended", "unseen", "never-started", "on-another-machine"],
 )
-def test_after_a_power_cut_a_task_goes_on_only_if_its_executor_does(ledger, executor, written) -> None:
+def test_a_power_cut_loses_every_task_that_an_executor_may_have_had(ledger, executor, written) -> None:
     task = replace(TASK, framework=FrameworkTask(id="f", task_id="t", executor_id="e", executor="e"))
+    executors = {"e": replace(LOCAL, id="e", boot="one")} if executor else {}
     decision = decide(
         desired=desired(task),
-        local={"t": replace(LOCAL, task=task, boot="one"), "e": replace(LOCAL, id="e", boot="one")},
-        containers={("t", "main"): ledger, ("e", "main"): executor},
+        local={"t": replace(LOCAL, task=task, boot="one"), **executors},
+        containers={("t", "main"): ledger, ("e", "main"): executor or ContainerState()},
         boots=Boots(current="two"),
         unsettled={"t"},
     )
