@@ -32,6 +32,7 @@ import { command, note, problem, quiet } from "./widgets.js";
  * @property {string[]} suggested
  * @property {string} trouble
  * @property {boolean} isBusy
+ * @property {boolean} [mustSelect] a suggestion has just filled the first field
  * @property {{of: string, view: Child}} [previewed]
  */
 
@@ -51,10 +52,12 @@ export const buttons = (actions, may = []) =>
 async function ask(action) {
   const fields = Object.entries(action.fields ?? {});
   const values = Object.fromEntries(fields.map(([label, { value }]) => [label, String(value ?? "")]));
+  /** @type {Asked} */
   const asked = (open = { action, values, suggested: [""], trouble: "", isBusy: false });
   if (!action.suggest) return;
   try {
     asked.suggested = await action.suggest();
+    asked.mustSelect = !values[fields[0][0]];
     values[fields[0][0]] ||= asked.suggested[0] ?? "";
   } catch (error) {
     asked.trouble = messageOf(error);
@@ -122,7 +125,10 @@ const inputs = (asked) =>
         ...props,
         list: place === 0 && asked.action.suggest && "suggested",
         value: asked.values[label],
-        oninput: (event) => ([asked.values[label], asked.trouble] = [event.target.value, ""]),
+        oninput: (event) => {
+          asked.values[label] = event.target.value;
+          Object.assign(asked, { trouble: "", mustSelect: false });
+        },
       }),
     ),
   );
@@ -137,11 +143,13 @@ export function dialog() {
     if (!asked.isBusy) submit(asked);
   };
   /** What one types replaces the first field's value. @param {HTMLDialogElement} box */
-  function drawn(box) {
-    if (box.open) return;
-    box.showModal();
-    if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();
-  }
+  const drawn = (box) => {
+    if (box.open && !asked.mustSelect) return;
+    if (!box.open) box.showModal();
+    asked.mustSelect = false;
+    const first = box.querySelector("input");
+    if (first === document.activeElement) first?.select();
+  };
   return h(
     "dialog",
     { "aria-labelledby": "asked", oncancel: closeDialog, drawn },

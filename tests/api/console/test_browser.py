@@ -89,6 +89,26 @@ def test_tasks_appear_as_tiles_to_scale_and_can_be_run_and_stopped(me, stage):
     expect(me.the("region", "Why it is not running")).to_contain_text("Stopped in the console")
 
 
+def test_typing_replaces_a_suggestion_that_came_late(me):
+    def is_listing(request):
+        return request.headers.get("x-amz-target", "").endswith("ListTaskDefinitionFamilies")
+
+    held = []
+    me.open("tasks")
+    me.page.route("**/", lambda route: held.append(route) if is_listing(route.request) else route.fallback())
+    me.the("button", "Run a definition").click()
+    field = me.page.get_by_role("dialog").get_by_label("definition")
+    expect(field).to_be_focused()
+    until(lambda: field.input_value() == "" and held)
+    held[0].fallback()
+    expect(field).not_to_have_value("")
+    me.page.unroute("**/")
+    me.page.keyboard.type("other")
+    typed = field.input_value()
+    me.the("button", "Cancel").click()
+    assert typed == "other"
+
+
 def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
     def settles_at(definition, *earlier):
         expect(me.the("table", "deployments").locator("tbody tr")).to_have_text(
