@@ -45,6 +45,8 @@ async def fleet(count, *, at=None):
             lease = await stack.enter_async_context(journal.lease(10, revoke=False))
             clients.append((lease, await stack.enter_async_context(journal.replica(b"a"))))
         await trio.sleep(5)
+        if at is None:  # a client that met a lagging follower stays at the leader until its next look
+            await world.cluster.until(lambda: not world.leader.tails.open, config.members_interval_s)
         yield world, clients
         await stack.aclose()
         await world.cluster.until(lambda: not any(len(node.parts.forwarder) for node in nodes.values()))
