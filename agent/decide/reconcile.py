@@ -471,8 +471,8 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
     if boots.is_past(local):
         executor = view.local.get(local.executor)
         tasks = [here, _here(view, executor)] if executor else [here]
-        if any(state.phase is Phase.STARTING for each in tasks for state in each.states.values()):
-            return True  # not looked at yet
+        if not all(_was_looked_at(view, each) for each in tasks):
+            return True
         if local.executor:
             # Its ledger is not synced: that may be gone, or still say RUNNING. Only an executor that
             # has never started proves that the task was not launched, which must not happen twice.
@@ -495,6 +495,12 @@ def _follow_machine(view: View, plan: _Plan, here: _Here) -> bool:
     if boots.current and not local.boot and (is_running or here.is_untouched):  # from before an upgrade
         plan.actions.append(WriteDown(replace(local, boot=boots.current)))
     return False
+
+
+def _was_looked_at(view: View, here: _Here) -> bool:
+    if here.local.executor:  # its ledger may say STARTING for as long as the executor runs
+        return not any((here.local.id, name) in view.unseen for name in here.states)
+    return not any(state.phase is Phase.STARTING for state in here.states.values())
 
 
 def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: At[TaskStatus]) -> None:

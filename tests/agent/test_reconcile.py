@@ -413,6 +413,8 @@ LOST = [("one", MACHINE_RESTARTED)]
         pytest.param(ContainerState(), ended(None), LOST, id="no-ledger"),
         pytest.param(ContainerState(), RUNNING, LOST, id="no-ledger-and-restarted-by-hand"),
         pytest.param(ContainerState(), None, LOST, id="no-ledger-and-no-executor"),
+        pytest.param(None, ContainerState(), [], id="unseen-ledger"),
+        pytest.param(ContainerState(phase=Phase.STARTING), RUNNING, LOST, id="ledger-says-starting"),
         pytest.param(RUNNING, ended(None), LOST, id="old-ledger"),
         pytest.param(RUNNING, RUNNING, LOST, id="old-ledger-and-restarted-by-hand"),
         pytest.param(RUNNING, ContainerState(), LOST, id="old-ledger-and-no-container"),
@@ -425,7 +427,11 @@ def test_a_power_cut_loses_every_task_that_an_executor_may_have_had(ledger, exec
     decision = decide(
         desired=desired(task),
         local={"t": replace(LOCAL, task=task, boot="one"), **executors},
-        containers={("t", "main"): ledger, ("e", "main"): executor or ContainerState()},
+        containers={
+            ("t", "main"): ledger or ContainerState(phase=Phase.STARTING),
+            ("e", "main"): executor or ContainerState(),
+        },
+        unseen=[] if ledger else [("t", "main")],
         boots=Boots(current="two"),
         unsettled={"t"},
     )
