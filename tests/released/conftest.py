@@ -16,7 +16,7 @@ from synod.cli.values import to_json
 from tests.released.make import unpack
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD = "fb476e4", "45a87bd", "735d3f7d"
+FIRST, SECOND, THIRD, FOURTH = "fb476e4", "45a87bd", "735d3f7d", "95b224d9"
 READY_S = 60.0
 
 

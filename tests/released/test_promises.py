@@ -5,19 +5,18 @@ from __future__ import annotations
 import importlib
 from collections.abc import Iterator
 from inspect import Parameter
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.released.conftest import FIRST, SECOND, THIRD, Released
+from tests.released.conftest import FIRST, FOURTH, SECOND, THIRD, Released
 from tests.released.promises import commands, described, exported, wire
 
 
-@pytest.fixture(params=[FIRST, SECOND, THIRD])
-def release(
-    request: pytest.FixtureRequest, released: Released, second: Released, third: Released
-) -> Released:
-    return {FIRST: released, SECOND: second, THIRD: third}[request.param]
+@pytest.fixture(params=[FIRST, SECOND, THIRD, FOURTH])
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Released:
+    return Released(request.param, tmp_path)
 
 
 @pytest.fixture(scope="module")
