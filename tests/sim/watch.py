@@ -8,7 +8,8 @@ exception, but notes a ``Violation``, which ends the run. What clients saw is ch
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -21,6 +22,7 @@ from journal.node.inbox import INBOX_MESSAGES_MAX
 from journal.offers import Verdict
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Accepted, Envelope, Promise
+from journal.recipes import Held
 from journal.space import Folded
 from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
@@ -56,6 +58,9 @@ class Watch:
         """(The first slot that it rules, membership), as the folded entries say, oldest first."""
         self.leases: dict[int, Lease] = {}
         """Leases that clients hold: the production client's own objects."""
+        self._holders: dict[str, Held] = {}
+        """The clients that are inside the lock's block."""
+        self._fencing_token = 0
         self.told: dict[int, Ballot] = {}
         """The highest ballot that a node has told anybody it promised, or accepted at."""
         self.told_slots: dict[int, dict[int, Ballot]] = {}
@@ -252,18 +257,34 @@ class Watch:
     def _expired(self, life: Life, lease: int) -> None:
         """A lease may not end within a term of a keep-alive that its holder saw confirmed."""
         held = self.leases.get(lease)
-        if held is None:
-            return
-        # Clocks are assumed to run at the same rate but for this.
-        spread = self._world.options.clock_rates
-        asked = held.sure_until - held.ttl_s
-        term = held.ttl_s * (1 - spread) / (1 + spread)
-        if self._world.now < asked + term:
+        if held is not None and self._is_within_term(held):
             self._world.violate(
                 "a lease that is kept alive does not expire",
-                f"lease {lease} of {held.ttl_s:g} s was confirmed for {asked:.3f}, and ended"
-                f" {self._world.now - asked:.3f} s later",
+                f"lease {lease} of {held.ttl_s:g} s was confirmed until {held.sure_until:.3f}",
             )
+
+    def _is_within_term(self, lease: Lease) -> bool:
+        # Clocks are assumed to run at the same rate but for this.
+        spread = self._world.options.clock_rates
+        return self._world.now < lease.sure_until - lease.ttl_s * 2 * spread / (1 + spread)
+
+    @contextmanager
+    def locked(self, name: str, held: Held) -> Iterator[None]:
+        """Client ``name`` is inside the lock's block: nobody else may be, with a lease that is sure."""
+        world = self._world
+        world.log(0, f"lock taken by {name}, with lease {held.lease.id}")
+        is_sure = self._is_within_term(held.lease)
+        for other, earlier in self._holders.items():
+            if is_sure and earlier.lease.sure and self._is_within_term(earlier.lease):
+                world.violate("a lock has at most one sure holder", f"{name} and {other} hold it")
+        if is_sure and held.revision <= self._fencing_token:
+            world.violate("fencing tokens rise", f"{name} has {held.revision}, after {self._fencing_token}")
+        self._fencing_token = max(self._fencing_token, held.revision)
+        self._holders[name], self.leases[held.lease.id] = held, held.lease
+        try:
+            yield
+        finally:
+            del self._holders[name]
 
     # -- answers --------------------------------------------------------------------------------
 
