@@ -2,9 +2,9 @@
 
 Three states of a held lease, and only the last is a fact about the journal:
 
-* *sure*: a keep-alive was answered less than a term ago, counted from before it was sent. The
-  leader's clock started later, so the lease lives at least until ``sure_until``.
-* *unsure*: no keep-alive has been answered for a term (the journal is away, say). The lease may
+* *sure*: a keep-alive was answered less than ``SURE_SHARE`` of a term ago, counted from before it was sent.
+  The leader's clock started later, so the lease lives at least until ``sure_until``.
+* *unsure*: no keep-alive has been answered for so long (the journal is away, say). The lease may
   well live: a new leader gives every lease a full term. What must stop without proof of
   the lease stops here: by looking at ``sure_until``, or by ``hold_surely``.
 * *lost*: the leader says that there is no such lease. Its keys are deleted. ``lost`` is set,
@@ -39,10 +39,17 @@ KEEP_ALIVES_PER_TERM = 3
 HOME_PATIENCE = 0.8
 """Of the interval: so two nodes may hang, and the third is still asked in time."""
 GRANT_ATTEMPTS_MAX = 3
+SURE_SHARE = 0.9
+"""Of a term. The rest allows for a leader's clock that runs faster than this one, as while NTP slews it."""
 
 CANCELLING: ContextVar[list[Lease]] = ContextVar("journal.client.leases")
 """Set by a task that holds something for a block in another thread (``portal``): it collects the leases
 whose loss cancels that task."""
+
+
+def sure_s(ttl_s: float) -> float:
+    """Return how long, by the holder's clock, a confirmed term is certain to last."""
+    return ttl_s * SURE_SHARE
 
 
 class Lease:
@@ -69,6 +76,7 @@ class Lease:
     def sure(self) -> bool:
         """Whether the lease is certain to be alive now.
 
+        That holds while the leader's clock runs at most 10 % faster than this host's.
         It may be wrong for up to one TTL after this host was suspended: its clock stopped meanwhile, and
         the leader's did not.
         """
@@ -160,7 +168,8 @@ class Lease:
     def _until_due(self, interval: float) -> float:
         """Return the time left of ``interval``, counted from the start of the term and not from now: the
         response may have been late, or this process paused."""
-        return min(interval, max(0.0, self.sure_until - self.ttl_s + interval - trio.current_time()))
+        asked = self.sure_until - sure_s(self.ttl_s)
+        return min(interval, max(0.0, asked + interval - trio.current_time()))
 
     async def _renew(self, interval: float) -> None:
         """Have the leader keep it alive for a term from now. Raises ``JournalError``."""
@@ -176,7 +185,7 @@ class Lease:
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)
-        self.sure_until = asked + ttl_ms / 1000
+        self.sure_until = asked + sure_s(ttl_ms / 1000)
         self._renewed.unpark_all()
         if self._ends_in_doubt:
             self.scope.deadline = self.sure_until
@@ -210,6 +219,6 @@ async def grant(
             if rejected.receipt.reason is not Reason.LEASE or attempt + 1 == GRANT_ATTEMPTS_MAX:
                 raise
         else:
-            lease.sure_until = max(lease.sure_until, asked + ttl_ms / 1000)
+            lease.sure_until = max(lease.sure_until, asked + sure_s(ttl_ms / 1000))
             return lease
     raise AssertionError("unreachable")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from journal.client.leases import Lease
+from journal.client.leases import Lease, sure_s
 from journal.commits import Commit, commits
 from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, kind_of, unpack_compaction
 from journal.errors import JournalError
@@ -266,7 +266,8 @@ class Watch:
     def _is_within_term(self, lease: Lease) -> bool:
         # Clocks are assumed to run at the same rate but for this.
         spread = self._world.options.clock_rates
-        return self._world.now < lease.sure_until - lease.ttl_s * 2 * spread / (1 + spread)
+        asked = lease.sure_until - sure_s(lease.ttl_s)
+        return self._world.now < max(lease.sure_until, asked + lease.ttl_s * (1 - spread) / (1 + spread))
 
     @contextmanager
     def locked(self, name: str, held: Held) -> Iterator[None]:

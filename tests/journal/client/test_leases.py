@@ -177,3 +177,10 @@ async def test_a_lease_is_kept_alive_though_its_grant_is_not_answered_yet(autoju
         assert lease.sure
         await trio.sleep(10)
         assert lease.sure
+
+
+async def test_a_lease_is_not_sure_once_a_faster_clock_may_have_ended_it(autojump_clock: object) -> None:
+    async with client(FakeCluster()) as journal, journal.lease(11.0) as lease:
+        for _ in range(100):  # after the grant, and after renewals
+            assert lease.sure and (lease.sure_until - trio.current_time()) * 1.1 <= lease.ttl_s
+            await trio.sleep(0.1)
