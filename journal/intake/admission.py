@@ -28,7 +28,7 @@ time at the leader; the second run, in the fold, is the one that counts.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -42,6 +42,7 @@ from journal.limits import Limits
 from journal.offers import (
     ADJUST,
     DELETE,
+    LEASE_REVOKE,
     PUT,
     SET_ADD,
     SET_REMOVE,
@@ -76,13 +77,15 @@ _UNWON = frozenset((Reason.COMPACTED, Reason.FUTURE))
 class Submission:
     """One client batch on its way, and the verdicts it has so far."""
 
-    __slots__ = ("missing", "raw", "reply", "verdicts")
+    __slots__ = ("missing", "raw", "reply", "revoked", "verdicts")
 
     def __init__(self, raw: RawBatch, reply: Reply) -> None:
         self.raw = raw
         self.reply = reply
         self.verdicts: list[Verdict | None] = [None] * len(raw.offers)
         self.missing = len(raw.offers)
+        # Only the space knows what a revocation costs, so no other batch needs to be searched.
+        self.revoked = _revoked_by(raw) if raw.work >= UNKNOWN else ()
 
 
 @dataclass(slots=True)
@@ -139,6 +142,8 @@ class Admission:
         """Whether the queue waits for a fold, because the entries in flight have a large footprint."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
         """To be answered (``answer_failed``)."""
+        self.revoking = Counter[int]()
+        """The leases that unanswered offers may revoke."""
         self.offers = 0
         self.bytes = 0
         self.waiting_bytes = 0
@@ -180,7 +185,10 @@ class Admission:
         self.bytes += len(raw.data)
         self.waiting_bytes += len(raw.data)
         work = raw.work if raw.work - len(raw.offers) < MEASURED_WORK else UNKNOWN
-        self._queue.append(_Part(Submission(raw, reply), None, work))
+        submission = Submission(raw, reply)
+        for lease in submission.revoked:
+            self.revoking[lease] += 1
+        self._queue.append(_Part(submission, None, work))
 
     def next_entry(self, time_ms: int) -> Proposal | None:
         """Run the early check over the head of the queue and return an entry of what passed.
@@ -451,6 +459,14 @@ class Admission:
     def _release(self, submission: Submission) -> None:
         self.offers -= len(submission.raw.offers)
         self.bytes -= len(submission.raw.data)
+        for lease in submission.revoked:
+            self.revoking[lease] -= 1
+            if not self.revoking[lease]:
+                del self.revoking[lease]
+
+
+def _revoked_by(raw: RawBatch) -> Sequence[int]:
+    return [mutation[1] for offer in raw.offers for mutation in offer[6] if mutation[0] == LEASE_REVOKE]
 
 
 def _within(steps: Steps[Footprint], work_max: int) -> Footprint | None:

@@ -52,8 +52,8 @@ class LeaseClock:
         self._deadlines: dict[int, tuple[LeaseTerm, float]] = {}
         """Of which grant, as an id may be granted again; and by a clock that stands still when the process
         does: ``now`` less ``_stood``."""
-        self._over: dict[int, None] = {}
-        """Met behind their deadline, in the order in which they were, and not renewed since."""
+        self._over: dict[int, LeaseTerm] = {}
+        """The grants that were found past their deadline, in that order, and not renewed since."""
         self._expiring: set[int] = set()
         self._round: Iterator[int] = iter(())
         self._ticked: float | None = None
@@ -124,7 +124,7 @@ class LeaseClock:
             elif known is None or known[0] is not term:
                 deadlines[lease] = term, lived + term.ttl_ms / 1000
             elif known[1] <= lived and lease not in self._expiring:
-                self._over[lease] = None
+                self._over[lease] = term
         return looks
 
     def take(
@@ -137,7 +137,7 @@ class LeaseClock:
         while self._over and len(taken) < leases_max:
             lease = next(iter(self._over))
             term = leases.get(lease)
-            if term is not None and lease not in spared:
+            if term is not None and self._is_same_grant(lease, term) and lease not in spared:
                 keys += len(term.keys)
                 if taken and keys > keys_max:
                     break
@@ -145,3 +145,7 @@ class LeaseClock:
             del self._over[lease]
         self._expiring.update(taken)
         return taken
+
+    def _is_same_grant(self, lease: int, term: LeaseTerm) -> bool:
+        """Say whether ``term`` is the grant that ran out. Its id may be granted again before ``take``."""
+        return self._over[lease] is term

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections import ChainMap, Counter
+from collections.abc import Callable, Container, Sequence
 
 from journal.errors import JournalError, LeaseNotFound, Overloaded, Unavailable
 from journal.intake.admission import Admission
@@ -14,8 +14,9 @@ from journal.node.leader_calls import EXPIRING, NOT_FOUND
 from journal.node.lease_clock import LeaseClock
 from journal.node.standing import Standing
 from journal.offers import LeaseRevoke, Offer, Verdict, pack_nameless
+from journal.paxos.core import Paxos
 from journal.space import Space
-from journal.types import Revision
+from journal.types import Revision, Slot
 
 
 class LeaseKeeper:
@@ -24,6 +25,7 @@ class LeaseKeeper:
     def __init__(
         self,
         env: Environment,
+        core: Paxos,
         space: Space,
         standing: Standing,
         admission: Admission,
@@ -31,6 +33,11 @@ class LeaseKeeper:
         self._leases = LeaseClock(env.config.limits.lease_looks_max)
         self._is_ending = False
         """Whether leases that end are on their way: the next ones wait for them."""
+        self._is_taking_over = False
+        """Whether this node leads, but has not started the clock yet."""
+        self._inherited_slot: Slot | None = None
+        """No later slot holds an entry of an earlier leader. None: not known yet."""
+        self._core = core
         self._space = space
         self._standing = standing
         self._admission = admission
@@ -43,15 +50,29 @@ class LeaseKeeper:
 
     def lead(self, now: float) -> None:
         """This node leads from now on: every lease gets a full term."""
-        self._leases.lead(now)
+        self._is_taking_over, self._inherited_slot = True, None
+        self._take_over(now)
 
     def follow(self) -> None:
+        self._is_taking_over = False
         self._leases.follow()
 
     def tick(self, now: float) -> None:
         """End what has run out, a portion at a time."""
+        self._take_over(now)
         self._leases.tick(self._space.leases, now)
         self._end_some()
+
+    def _take_over(self, now: float) -> None:
+        if self._is_taking_over and self._has_folded_inherited():
+            self._is_taking_over = False
+            self._leases.lead(now)
+
+    def _has_folded_inherited(self) -> bool:
+        """Say whether all entries of earlier leaders are folded. Any of them may grant an id again."""
+        if self._inherited_slot is None and self._core.is_recovered:
+            self._inherited_slot = self._core.chosen
+        return self._inherited_slot is not None and self._space.applied >= self._inherited_slot
 
     def keep_alive(
         self,
@@ -124,6 +145,14 @@ class LeaseKeeper:
         if not self._renewing[lease]:
             del self._renewing[lease]
 
+    def _spared(self) -> Container[int]:
+        """Return the leases that must not expire now: a renewal or a revocation of each is under way.
+
+        An expiry names only an id, in every release. Queued behind a revocation, it could end a later grant
+        of that id. Offers that arrive after it are folded after it, so they need no such care.
+        """
+        return ChainMap(self._renewing, self._admission.revoking)
+
     def _end_some(self) -> None:
         """Offer the end of some leases, unless the last ones are still on their way.
 
@@ -138,7 +167,7 @@ class LeaseKeeper:
             self._space.leases,
             leases_max=min(limits.lease_ends_max, limits.batch_offers_max),
             keys_max=limits.lease_end_keys_max,
-            spared=self._renewing,
+            spared=self._spared(),
         )
         if not leases:
             return

@@ -148,7 +148,7 @@ def build(
         admission=admission,
         pace=Pace(slots_max=config.pipeline_slots_max, full_bytes=limits.batch_bytes_max // 2),
         folding=folding,
-        leases=LeaseKeeper(env, space, standing, admission),
+        leases=LeaseKeeper(env, core, space, standing, admission),
         floor=FloorKeeper(space, standing, admission, limits),
         members=Members(env, core, standing, node.command),
         forwarder=Forwarder(env, core, space, standing, run),
