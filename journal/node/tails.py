@@ -12,7 +12,8 @@ by ``journal.commits.commits`` from the entry and from what the fold recorded ab
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -34,6 +35,9 @@ LABEL_WORK = 10
 OFFERS_READ_BYTES_MAX, SLOT_READ_BYTES = 16 * 1024 * 1024, 4096
 """Of the entries that are decoded to compare one batch with the log, and what each costs beside its size."""
 
+SKIP_CHANGES_MAX = 64
+"""A reader skips to its own next change if it has missed no more than about this many."""
+
 
 class TailChunk(NamedTuple):
     """The commits of revisions ``first`` to ``last``, all of them. Empty: ``last == first - 1``."""
@@ -54,6 +58,8 @@ class _Recent:
     outcome: bytes
     size: int
     """Of both: a small entry may compute large values."""
+    offset: int
+    """The sizes of all slots published so far, including this one."""
     commits: list[Commit] | None = None
 
 
@@ -107,6 +113,7 @@ class TailHub:
                 entry.value,
                 folded.outcome,
                 size,
+                size + (self._recent[-1].offset if self._recent else 0),
             )
         )
         self._recent_bytes += size
@@ -244,6 +251,32 @@ class TailHub:
         if self._recent and self._recent[0].first <= after + 1:
             return self._from_recent(after, bytes_max)
         return self._from_log(after, bytes_max)
+
+    def is_within(self, first: int, bytes_max: int) -> bool:
+        """Say whether revision ``first`` needs no log, and at most ``bytes_max`` follow its slot."""
+        recent = self._recent
+        if not recent or first < recent[0].first:
+            return first > self._space.revision
+        return recent[-1].offset - recent[self._position_of(first)].offset <= bytes_max
+
+    def take(self, watch: Watch, bytes_max: int, only: Sequence[tuple[bytes, bytes]] = ()) -> TailChunk:
+        """Return the next chunk of a watch that has something to take, and move the watch past it.
+
+        With ``only``, revisions that are known to leave these ranges unchanged are skipped unread.
+        Raises as ``read`` does.
+        """
+        first = watch.take()
+        assert first is not None
+        after = Revision(first - 1)
+        if only:
+            with suppress(RecordDamaged):  # perhaps an old version, which the reader does not need
+                after = self._space.unchanged_until(only, after, SKIP_CHANGES_MAX)
+        if after == self._space.revision:
+            return TailChunk(Revision(after + 1), after, [])
+        chunk = self.read(after, bytes_max)
+        if chunk.last < self._space.revision:
+            watch.note(Revision(chunk.last + 1))
+        return chunk
 
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
         """Call ``wake`` once, when there is something after ``after``; at once if there is now.

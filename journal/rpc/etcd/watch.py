@@ -1,16 +1,18 @@
 """Serves Watch. As with a tail, a watch is only a position: nothing queues up for a slow reader.
 
 One task serves all watches of a stream, and is the only one to write. So ``created`` precedes a watch's
-events, and progress never overtakes them.
+events, and progress never overtakes them. Events are read within a share of the loop (``server.shares``).
+While one watch waits for the share of those that catch up, the task serves the stream's other watches.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
 from journal.commits import Commit
 from journal.errors import RevisionCompacted
@@ -21,6 +23,7 @@ from journal.rpc.etcd.events import Wanted, responses
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.server.edge import Conversation
+from journal.rpc.server.shares import Share
 from journal.space import Space
 from journal.types import Revision
 
@@ -47,6 +50,18 @@ class _Watcher:
     """It had no events since the last round of progress notifications."""
 
 
+class _Events(NamedTuple):
+    """The steps of ``events.responses`` for one chunk."""
+
+    ready: list[pb.WatchResponse | None]
+    """The result of the step that was taken last; empty at the end."""
+    rest: Iterator[pb.WatchResponse | None]
+
+
+def _step(steps: Iterator[pb.WatchResponse | None]) -> _Events:
+    return _Events(list(islice(steps, 1)), steps)
+
+
 def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int:
     """Return about the bytes of the values of a watch's events."""
     (start, end), size = wanted.span, 0
@@ -67,6 +82,7 @@ class Watches:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.count = 0
+        self.large_chunk = asyncio.Lock()
 
     async def serve(self, conversation: Conversation, needs_leader: bool) -> None:
         self.backend.check_may_read(conversation.caller)
@@ -85,6 +101,10 @@ class _Stream:
         self._watchers: dict[int, _Watcher] = {}
         self._behind: dict[int, None] = {}
         """Watches that may have events, in the order in which they are served."""
+        self._catching_up: dict[int, None] = {}
+        """Watches that were moved from there because they are far behind, in order too."""
+        self._catch_up_read: asyncio.Future[_Events | int] | None = None
+        """The submitted read of the first of those."""
         self._next_id = 0
         self._owes_progress = False
         self._ticks = self._leaderless_ticks = 0
@@ -103,8 +123,7 @@ class _Stream:
                     request = reading.result()
                     reading = None if request is None else self._read()
                     await self._take(request or pb.WatchRequest())
-                if self._behind:
-                    await self._send_events(next(iter(self._behind)))
+                await self._serve_watches()
                 if loop.time() >= tick.when():
                     tick.cancel()
                     tick = loop.call_later(TICK_S, self._news.set)
@@ -112,6 +131,7 @@ class _Stream:
                 if (
                     self._owes_progress
                     and not self._behind
+                    and not self._catching_up
                     and all(map(self._has_begun, self._watchers.values()))
                 ):
                     self._owes_progress = False
@@ -191,6 +211,10 @@ class _Stream:
     def _remove(self, watch_id: int) -> None:
         self._hub.unwatch(self._watchers.pop(watch_id).watch)
         self._behind.pop(watch_id, None)
+        if self._catch_up_read is not None and watch_id == next(iter(self._catching_up)):
+            self._catch_up_read.cancel()
+            self._catch_up_read = None
+        self._catching_up.pop(watch_id, None)
         self._watches.count -= 1
 
     # -- events and progress ----------------------------------------------------------------------
@@ -199,30 +223,65 @@ class _Stream:
         self._behind[watch_id] = None
         self._news.set()
 
-    async def _send_events(self, watch_id: int) -> None:
-        """Send one chunk's events."""
-        del self._behind[watch_id]
-        watcher, node = self._watchers[watch_id], self._backend.node
-        first = watcher.watch.take()
-        if first is None:
-            return
-        try:
-            chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
-            if (size := _value_bytes(node.space, watcher.wanted, chunk.commits)) > LARGE_BYTES:
-                del chunk  # thousands may wait
-                await self._backend.await_room(size)
-                watcher.watch.note(first)  # with what has come meanwhile, which must not be read twice
-                watcher.watch.take()
-                chunk = self._hub.read(Revision(first - 1), CHUNK_BYTES)
-            if chunk.last < self._hub.revision:
-                watcher.watch.note(Revision(chunk.last + 1))
-            for response in responses(node.space, watcher.wanted, chunk.commits):
-                if response is None:
-                    await asyncio.sleep(0)
+    async def _serve_watches(self) -> None:
+        """Send at most one chunk of a watch that catches up, and one of a watch that is up to date."""
+        shares = self._edge.shares
+        # This comes first: the read may have put its watch into ``_behind`` again, for later revisions.
+        if self._catch_up_read is not None and self._catch_up_read.done():
+            reading, self._catch_up_read = self._catch_up_read, None
+            del self._catching_up[watch_id := next(iter(self._catching_up))]
+            await self._send_events(watch_id, shares.catch_up, reading)
+        if self._behind:
+            del self._behind[watch_id := next(iter(self._behind))]
+            if (first := self._watchers[watch_id].watch.first) is not None:
+                if shares.for_reader(self._hub, first) is shares.current:
+                    await self._send_events(watch_id, shares.current, self._submit(watch_id, shares.current))
                 else:
+                    self._catching_up[watch_id] = None
+        if self._catching_up and self._catch_up_read is None:
+            self._catch_up_read = self._submit(next(iter(self._catching_up)), shares.catch_up)
+            self._catch_up_read.add_done_callback(self._wake)
+
+    def _submit(self, watch_id: int, share: Share) -> asyncio.Future[_Events | int]:
+        watcher = self._watchers[watch_id]
+        assert watcher.watch.first is not None
+        skips = share is self._edge.shares.catch_up
+        return share.submit(watcher.watch.first, partial(self._read_chunk, watcher, skips=skips))
+
+    def _read_chunk(self, watcher: _Watcher, *, skips: bool) -> _Events | int:
+        """Take a watch's next chunk. Put a large one back and return its size: thousands may await room."""
+        space, wanted = self._backend.node.space, watcher.wanted
+        chunk = self._hub.take(watcher.watch, CHUNK_BYTES, [wanted.span] if skips else ())
+        if (size := _value_bytes(space, wanted, chunk.commits)) > LARGE_BYTES:
+            watcher.watch.note(chunk.first)
+            return size
+        return _step(responses(space, wanted, chunk.commits))
+
+    def _read_large_chunk(self, watcher: _Watcher) -> _Events:
+        chunk = self._hub.take(watcher.watch, CHUNK_BYTES)
+        return _step(responses(self._backend.node.space, watcher.wanted, chunk.commits))
+
+    def _continue(self, events: _Events) -> _Events:
+        self._backend.node.check_readable()
+        return _step(events.rest)
+
+    async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events | int]) -> None:
+        """Send one chunk's events."""
+        watcher, node = self._watchers[watch_id], self._backend.node
+        try:
+            events = await reading
+            if isinstance(events, int):
+                # Room must be used at once, so this step cannot queue. The lock admits one in each
+                # iteration of the loop instead.
+                async with self._watches.large_chunk:
+                    await asyncio.sleep(0)
+                await self._backend.await_room(events)
+                events = share.charge(partial(self._read_large_chunk, watcher))
+            while events.ready:
+                if (response := events.ready.pop()) is not None:
                     response.watch_id, watcher.is_idle = watch_id, False
                     await self._send(response)
-                node.check_readable()
+                events = await share.submit_first(partial(self._continue, events))
             watcher.watch.delivered()
         except RevisionCompacted:
             await self._cancel(watch_id, compact_revision=node.space.compacted + 1)
@@ -247,6 +306,7 @@ class _Stream:
                 watcher.notifies
                 and watcher.is_idle
                 and watch_id not in self._behind
+                and watch_id not in self._catching_up
                 and self._has_begun(watcher)
             ):
                 await self._send(pb.WatchResponse(watch_id=watch_id))

@@ -30,6 +30,7 @@ from journal.errors import (
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.shares import ReaderShares
 from journal.security.audit import Audit
 from journal.security.policy import Caller
 from journal.status import Counters
@@ -147,6 +148,7 @@ class Edge:
         self.closing: asyncio.Future[None] = self.loop.create_future()
         """Done when the streams are to end, because the node has stopped."""
         self.counters: Counters = node.counters
+        self.shares = ReaderShares(self.loop)
         self.streams = 0
         self.unsent_offers = 0
         self.unsent_bytes: Callable[[], int] = lambda: 0

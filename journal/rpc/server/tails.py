@@ -1,7 +1,8 @@
 """Tails at the edge: read, filter, send, wait; a position and one message is all a tail holds.
 
 A slow reader is simply read for less often (``journal.node.tails``). Tails that keep up all send
-the same thing at the same time, so the last few chunks are kept encoded for the others.
+the same thing at the same time, so the last few chunks are kept encoded for the others. All reading and
+encoding is done within a share of the loop (``shares``).
 
 A tail over a few keys sleeps until something concerns it (``journal.node.watches``). What was
 committed meanwhile its reader is told together with that, or else when it is its turn.
@@ -13,12 +14,13 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Iterator
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 
 from journal.commits import Interest, interest
-from journal.errors import InvalidRequest, RecordDamaged, RevisionCompacted
+from journal.errors import InvalidRequest, RevisionCompacted
 from journal.heartbeats import Heartbeats
 from journal.limits import KEY_BYTES_MAX
 from journal.rpc.codec import pack_record
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from journal.commits import Change, Commit
     from journal.node.tails import TailChunk
     from journal.node.watches import Watch
+    from journal.rpc.server.shares import Share
 
 PREFIXES_MAX = 1_000
 PROGRESS_MS_MIN = 100
@@ -41,11 +44,12 @@ less often. They cost the node as much as others do."""
 SILENCE_S_MAX = 3.0
 """So long a tail is silent at most, where its reader does not wish for more, however many there are: a reader
 that hears nothing takes the node for dead some time (``ClientConfig.tail_silence_max_s``)."""
-BEHIND_MIN, BEHIND_READ_BYTES, SKIP_CHANGES_MAX = 100, 32 * 1024, 64
-"""A quiet tail that is so many revisions behind reads so much at a time. It skips to its own next change
-if it has missed no more than about so many."""
+BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
+"""A quiet tail that is this many revisions behind skips to its own changes, and reads this much of each."""
 _ENCODED_CHUNKS_MAX = 16
-_ENCODED_BYTES_MAX = 256 * 1024
+_ENCODED_BYTES_MAX = 8 * 1024 * 1024
+"""Of all cached chunks. Large ones must fit: after any delay all tails need the same large chunk, and if each
+encoded it again, the next delay and the next chunk would be larger still."""
 _SNAPSHOT_KEYS = 500
 
 
@@ -54,6 +58,10 @@ class Piece(NamedTuple):
 
     last: Revision
     body: bytes
+
+
+def _bytes_of(pieces: list[Piece]) -> int:
+    return sum([len(piece.body) for piece in pieces])
 
 
 class _Form(Enum):
@@ -73,8 +81,8 @@ class Tails:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
         self._encoded: OrderedDict[tuple[object, ...], list[Piece]] = OrderedDict()
+        self._encoded_bytes = 0
         self._round = _Round(edge)
-        self._catching_up = asyncio.Lock()
         edge.closing.add_done_callback(lambda _closing: self._round.ring_all())
 
     async def stream(self, request: pb.TailRequest, writer: Writer) -> None:
@@ -114,33 +122,30 @@ class Tails:
     ) -> None:
         """Send what concerns a tail as it comes, and say now and then that there was nothing."""
         edge, hub, space = self._edge, self._edge.node.tails, self._edge.node.space
-        bytes_max = self._edge.node.config.limits.tail_message_bytes_max
         while not edge.closing.done():
-            begin, read_bytes = watch.take(), bytes_max
-            if begin is not None and request.quiet and watch.interest and space.revision - begin > BEHIND_MIN:
-                begin, read_bytes = await self._skip_ahead(watch, begin), min(bytes_max, BEHIND_READ_BYTES)
-            if begin is not None:
+            if watch.first is not None:
+                share = edge.shares.for_reader(hub, watch.first)
+                reading = share.submit(watch.first, partial(self._read, request, watch, share))
+                if not reading.done():
+                    await self._await_share(reading, bell, progress_s, writer)
                 try:
-                    chunk = hub.read(Revision(begin - 1), read_bytes)
+                    read_to, pieces = reading.result()
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
                     bell.told = await self._snapshot(watch.interest, writer)
                     watch.note(Revision(bell.told + 1))
                     continue
-                if chunk.last < space.revision:
-                    watch.note(Revision(chunk.last + 1))
-                pieces = self._pieces(chunk, watch.interest, _form_of(request), bytes_max)
                 for last, body in pieces:
                     message = self._covers(bell.told, last) + body
                     self._round.told(bell, last)
                     await writer.write(message)
-                if not pieces and bell.told < chunk.last and bell.has_waited:
-                    message = self._covers(bell.told, chunk.last)
-                    self._round.told(bell, chunk.last)
+                if not pieces and bell.told < read_to and bell.has_waited:
+                    message = self._covers(bell.told, read_to)
+                    self._round.told(bell, read_to)
                     await writer.write(message)
                 elif not pieces:  # it may go on for long: others have their turn
-                    bell.is_due = bell.is_due or bell.told < chunk.last
+                    bell.is_due = bell.is_due or bell.told < read_to
                     await asyncio.sleep(0)
                 watch.delivered()
                 continue
@@ -154,26 +159,29 @@ class Tails:
                 await writer.write(message)
         raise edge.stopping()
 
-    async def _skip_ahead(self, watch: Watch, begin: Revision) -> Revision | None:
-        """Return where a quiet tail that is behind has to read; None: nowhere.
+    def _read(self, request: pb.TailRequest, watch: Watch, share: Share) -> tuple[Revision, list[Piece]]:
+        """Take a tail's next chunk; return its last revision, and what to send of it."""
+        hub, bytes_max = self._edge.node.tails, self._edge.node.config.limits.tail_message_bytes_max
+        assert watch.first is not None
+        if request.quiet and watch.interest and hub.revision - watch.first > BEHIND_MIN:
+            chunk = hub.take(watch, min(bytes_max, BEHIND_READ_BYTES), watch.interest.ranges())
+        else:
+            chunk = hub.take(watch, bytes_max)
+        pieces = self._pieces(chunk, watch.interest, _form_of(request), bytes_max)
+        share.charge_sending(_bytes_of(pieces))
+        return chunk.last, pieces
 
-        Thousands resume together, minutes behind. They cannot each read all that they missed, and those that
-        must read go one at a time, so that heartbeats and renewals come in between.
-        """
-        space, ranges = self._edge.node.space, watch.interest.ranges()
-        watch.note(begin)
-        if not space.is_unchanged(ranges, begin - 1):
-            async with self._catching_up:
-                await asyncio.sleep(0)
-        watch.take()  # what was noted meanwhile is covered by this look
+    async def _await_share(
+        self, reading: asyncio.Future[Any], bell: _Bell, progress_s: float, writer: Writer
+    ) -> None:
+        """Wait for a queued read. Empty messages go on meanwhile, since a client leaves a silent node."""
         try:
-            until = space.unchanged_until(ranges, begin - 1, SKIP_CHANGES_MAX)
-        except RecordDamaged:  # perhaps an old version, which the tail does not need
-            return begin
-        if until < space.revision:
-            return Revision(until + 1)
-        watch.delivered()
-        return None
+            while not reading.done():
+                await asyncio.wait([reading], timeout=self._round.patience_s(progress_s))
+                if not reading.done():
+                    await writer.write(self._covers(bell.told, bell.told))
+        finally:
+            reading.cancel()
 
     def _pieces(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> list[Piece]:
         """Return a chunk's commits, encoded: from the last few made, where they are there. None of them
@@ -186,32 +194,33 @@ class Tails:
             self._encoded.move_to_end(key)
             return found
         found = list(_encode(chunk, wanted, form, bytes_max))
-        if sum([len(piece.body) for piece in found]) <= _ENCODED_BYTES_MAX:
-            self._encoded[key] = found
-            if len(self._encoded) > _ENCODED_CHUNKS_MAX:
-                self._encoded.popitem(last=False)
+        self._encoded[key] = found
+        self._encoded_bytes += _bytes_of(found)
+        while len(self._encoded) > _ENCODED_CHUNKS_MAX or self._encoded_bytes > _ENCODED_BYTES_MAX:
+            self._encoded_bytes -= _bytes_of(self._encoded.popitem(last=False)[1])
         return found
 
     async def _snapshot(self, wanted: Interest, writer: Writer) -> Revision:
         """Send the space as it is now, page by page from one pinned revision; return that."""
-        space, limits = self._edge.node.space, self._edge.node.config.limits
-        revision = Revision(space.revision)
+        revision = self._edge.node.tails.revision
         begin = True
         ranges = wanted.ranges()
         for number, (start, end) in enumerate(ranges):
             position: bytes | None = start
             while position is not None:
-                items, position = space.scan(position, end, revision, _SNAPSHOT_KEYS, limits.scan_bytes_max)
-                last_page = position is None and number == len(ranges) - 1
-                page = pb.SnapshotPage(
-                    begin=begin,
-                    end=last_page,
-                    records=[pack_record(key, record) for key, record in items],
-                )
+                scan = partial(self._scan, position, end, revision)
+                page, position = await self._edge.shares.catch_up.submit(revision, scan)
+                page.begin, page.end = begin, position is None and number == len(ranges) - 1
                 message = pb.TailMessage(snapshot=page).SerializeToString()
                 await writer.write(self._covers(revision, revision) + message)
                 begin = False
         return revision
+
+    def _scan(self, start: bytes, end: bytes, revision: Revision) -> tuple[pb.SnapshotPage, bytes | None]:
+        """Return one page of a snapshot, and the key at which the next one starts."""
+        space, limits = self._edge.node.space, self._edge.node.config.limits
+        items, following = space.scan(start, end, revision, _SNAPSHOT_KEYS, limits.scan_bytes_max)
+        return pb.SnapshotPage(records=[pack_record(key, record) for key, record in items]), following
 
     def _covers(self, told: Revision, last: Revision) -> bytes:
         """Return a message that covers what follows ``told`` up to ``last``, but for its commits: behind it

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from unittest.mock import Mock
@@ -16,9 +17,11 @@ from journal.rpc import methods
 from journal.rpc.etcd import backend, events, watch
 from journal.rpc.pb import admin_pb2
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.server import shares
 from journal.rpc.server.edge import EdgeLimits
 from journal.security.policy import NOBODY
 from tests.journal.rpc.etcd.harness import on_a_node
+from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import until
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -206,3 +209,57 @@ def test_what_is_committed_while_a_watch_waits_for_room_comes_once(node, monkeyp
         assert keys_of(next(stream)) == [b"a", b"b"]
         node.offer(Put(b"etcd/c", b""))
         assert keys_of(next(stream)) == [b"c"]
+
+
+@pytest.fixture
+def catch_up(monkeypatch):
+    return HeldCatchUp(monkeypatch)
+
+
+@pytest.mark.usefixtures("quick_ticks")
+@on_a_node
+def test_a_watch_that_waits_to_catch_up_reports_no_progress_and_delays_no_other(node, catch_up):
+    revisions = [node.etcd.put(b"old") for _ in range(3)]
+    with node.etcd.watch(key=b"old", start_revision=1, progress_notify=True) as stream:
+        stream.send(PROGRESS)
+        stream.send(pb.WatchRequest(create_request={"key": b"new", "progress_notify": True}))
+        assert [next(stream).watch_id for _ in range(5)] == [0, 1, 1, 1, 1]
+        node.etcd.put(b"new")
+        assert keys_of(next(response for response in stream if response.events)) == [b"new"]
+        catch_up.release()
+        missed = next(response for response in stream if response.watch_id != 1)
+        assert [event.kv.mod_revision for event in missed.events] == revisions
+
+
+@on_a_node
+def test_a_watch_can_be_cancelled_while_it_waits_to_catch_up(node, catch_up):
+    for key in (b"a", b"b"):
+        node.etcd.put(key)
+    with node.etcd.watch(key=b"a", start_revision=1) as stream:
+        stream.send(pb.WatchRequest(create_request={"key": b"b", "start_revision": 1}))
+        stream.send(pb.WatchRequest(cancel_request={"watch_id": 0}))
+        assert [next(stream).canceled for _ in range(3)] == [False, False, True]
+        catch_up.release()
+        assert ((response := next(stream)).watch_id, keys_of(response)) == (1, [b"b"])
+
+
+@pytest.mark.parametrize("large_bytes", [0, 10**6])
+@on_a_node
+def test_resumed_watches_read_only_their_own_commits_and_miss_none(node, monkeypatch, large_bytes):
+    monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", -1)
+    monkeypatch.setattr(watch, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(watch, "LARGE_BYTES", large_bytes)
+    rng, keys, live = random.Random(1), [b"a", b"a\0", b"b", b"c"], set()
+    expected, received = {key: [] for key in keys}, {key: [] for key in keys}
+    for key in rng.choices(keys, k=40):
+        live ^= {key}
+        expected[key].append(node.offer(Put(b"etcd/" + key, b"1") if key in live else Delete(b"etcd/" + key)))
+    monkeypatch.setattr(node.here.node.tails, "read", read := Mock(wraps=node.here.node.tails.read))
+    with node.etcd.watch(key=keys[0], start_revision=1) as stream:
+        for key in keys[1:]:
+            stream.send(pb.WatchRequest(create_request={"key": key, "start_revision": 1}))
+        stream.send(PROGRESS)
+        while (response := next(stream)).watch_id != -1:
+            received[keys[response.watch_id]] += [event.kv.mod_revision for event in response.events]
+    assert received == expected
+    assert read.call_count <= (40 if large_bytes else 80)

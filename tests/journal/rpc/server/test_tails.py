@@ -21,10 +21,11 @@ from journal.rpc import bridge, methods
 from journal.rpc.client.connection import TAIL_MESSAGES_AHEAD_MAX
 from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
-from journal.rpc.server import tails
+from journal.rpc.server import shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from tests.journal.rpc.harness import Served, batch, guest, served, way
+from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import eventually
 
 ZERO = Revision(0)
@@ -303,8 +304,9 @@ async def test_a_slow_reader_holds_up_neither_the_node_nor_its_memory() -> None:
         assert len(await read_to(slow, 200)) == 200
 
 
+@pytest.mark.parametrize("size", [1, 1_000_000])
 @guest
-async def test_tails_that_keep_up_share_what_is_encoded() -> None:
+async def test_tails_that_keep_up_share_what_is_encoded(size: int) -> None:
     encoded: list[object] = []
     encode = tails._encode
 
@@ -318,7 +320,7 @@ async def test_tails_that_keep_up_share_what_is_encoded() -> None:
             readers = [await stack.enter_async_context(here.connection.tail(ZERO, [])) for _ in range(5)]
             for reader in readers:
                 await anext(reader)
-            await here.put(b"k")
+            await here.put(b"k", bytes(size))
             for reader in readers:
                 assert len(await read_to(reader, 1)) == 1
     assert encoded == [1]
@@ -497,7 +499,7 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
         read, original = [], here.node.tails.read
         monkeypatch.setattr(here.node.tails, "read", lambda *asked: read.append(asked) or original(*asked))
         for after, changes_max in ((0, 64), (33, 64), (70, 64), (0, 5)):
-            monkeypatch.setattr(tails, "SKIP_CHANGES_MAX", changes_max)
+            monkeypatch.setattr("journal.node.tails.SKIP_CHANGES_MAX", changes_max)
             read.clear()
             async with here.connection.tail(after, prefixes, progress_interval_s=0.1, is_quiet=True) as tail:
                 missed = [commit for commit in own if commit.revision > after]
@@ -505,8 +507,12 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
             assert (len(read) == len(missed)) == (changes_max == 64)
 
 
+@pytest.mark.parametrize("is_quiet", [False, True])
+@pytest.mark.parametrize("current_bytes_max", [-1, 10**6])
 @guest
-async def test_quiet_tails_that_resume_together_read_in_separate_turns_of_the_loop(monkeypatch) -> None:
+async def test_tails_read_no_more_than_a_slice_in_one_iteration_of_the_loop(
+    monkeypatch, is_quiet, current_bytes_max
+) -> None:
     def read(*asked):
         this_turn.append(asked)
         reads_per_turn.append(len(this_turn))
@@ -514,19 +520,47 @@ async def test_quiet_tails_that_resume_together_read_in_separate_turns_of_the_lo
         return original(*asked)
 
     async def resume():
-        async with here.connection.tail(0, [b"own"], progress_interval_s=600, is_quiet=True) as tail:
+        async with here.connection.tail(0, [b"own"], progress_interval_s=600, is_quiet=is_quiet) as tail:
             assert len(await read_to(tail, 5, after=0)) == 5
 
     monkeypatch.setattr(tails, "BEHIND_MIN", -1)
-    monkeypatch.setattr(tails, "BEHIND_READ_BYTES", 1)
-    async with served() as here, trio.open_nursery() as nursery:
+    monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", current_bytes_max)
+    monkeypatch.setattr(shares, "CURRENT_SLICE_S" if current_bytes_max > 0 else "CATCH_UP_SLICE_S", 0)
+    async with served(limits=Limits(tail_message_bytes_max=1)) as here, trio.open_nursery() as nursery:
         for _ in range(5):
             await here.put(b"own")
         this_turn, reads_per_turn, original = [], [], here.node.tails.read
         monkeypatch.setattr(here.node.tails, "read", read)
         for _ in range(10):
             nursery.start_soon(resume)
-    assert reads_per_turn == [1] * 50
+    assert max(reads_per_turn) <= 2  # the end of one slice, and the start of the next
+    assert len(reads_per_turn) == 50
+
+
+@guest
+async def test_a_tail_that_waits_to_catch_up_is_not_silent_and_delays_no_current_one(monkeypatch) -> None:
+    catch_up = HeldCatchUp(monkeypatch)
+    async with served() as here:
+        await here.put(b"a")
+        await here.put(b"b")
+        async with (
+            here.connection.tail(0, [], progress_interval_s=0.1) as behind,
+            here.connection.tail(2, []) as current,
+        ):
+            await here.put(b"c")
+            assert len(await read_to(current, 3, after=2)) == 1
+            assert (await anext(behind))[:2] == (1, 0)
+            catch_up.release()
+            assert len(await read_to(behind, 3)) == 3
+
+
+@guest
+async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) -> None:
+    catch_up = HeldCatchUp(monkeypatch)
+    async with served() as here, plain_tail(here, pb.TailRequest(snapshot=pb.SNAPSHOT_MODE_FIRST)) as read:
+        await eventually(lambda: catch_up.waiting)
+        catch_up.release()
+        assert (await read()).snapshot.end
 
 
 @guest

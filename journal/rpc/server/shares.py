@@ -1,0 +1,126 @@
+"""Time slices of a node's event loop, for the work of tails and watches.
+
+Yielding between two reads is not enough: the loop runs every ready task before it polls the network again, so
+500 readers with 10 ms each delay a heartbeat by 5 s. A ``Share`` bounds all of its readers together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from math import inf
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+if TYPE_CHECKING:
+    from journal.node.tails import TailHub
+
+T = TypeVar("T")
+
+CURRENT_SLICE_S: Final = 0.025
+CATCH_UP_SLICE_S: Final = 0.01
+CURRENT_BYTES_MAX: Final = 1024 * 1024
+"""A reader with a larger backlog is catching up."""
+STEP_COST_S_MAX: Final = 0.25
+"""No step is charged more: the process may have been suspended in it."""
+SEND_S_PER_BYTE: Final = 4e-9
+"""An estimate for framing, encrypting and writing, which the connection does after the step."""
+
+
+class _Step(NamedTuple):
+    position: float
+    work: Callable[[], Any]
+    result: asyncio.Future[Any]
+
+
+class Share:
+    """Runs steps until they have used ``slice_s``; the others wait until the loop has polled the network.
+
+    With ``pauses``, they also wait for as long as the slice took, and so get half of the time at most.
+
+    Slices alternate between two orders. Nearest to the present first, so that a reader that missed little
+    does not wait for a crowd that missed much; and first come, first served, so that none starves.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, slice_s: float, *, pauses: bool) -> None:
+        self._loop = loop
+        self._slice_s = slice_s
+        self._pauses = pauses
+        self._used_s = 0.0
+        self._is_exhausted = False
+        self._is_nearest_first = False
+        self._waiting: OrderedDict[asyncio.Future[Any], _Step] = OrderedDict()
+
+    def submit(self, position: float, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Run a step of the reader at revision ``position``: at once, if the slice has time left.
+
+        Cancelling the result withdraws the step.
+        """
+        step = _Step(position, work, self._loop.create_future())
+        if self._is_exhausted:
+            self._waiting[step.result] = step
+            step.result.add_done_callback(self._waiting.pop)
+        else:
+            self._run(step)
+        return step.result
+
+    def submit_first(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Submit a step ahead of all others, because its reader holds a chunk in memory."""
+        result = self.submit(inf, work)
+        if not result.done():
+            self._waiting.move_to_end(result, last=False)
+        return result
+
+    def charge(self, work: Callable[[], T]) -> T:
+        """Run a step that cannot wait, at the expense of later ones."""
+        began = self._loop.time()
+        try:
+            return work()
+        finally:
+            self._used_s += min(self._loop.time() - began, STEP_COST_S_MAX)
+            if self._used_s > self._slice_s and not self._is_exhausted:
+                self._end_slice()
+
+    def charge_sending(self, size: int) -> None:
+        """Account for bytes that a step has to send. They may have cost it nothing, coming from a cache."""
+        self._used_s += size * SEND_S_PER_BYTE
+
+    def _run(self, step: _Step) -> None:
+        try:
+            step.result.set_result(self.charge(step.work))
+        except Exception as error:
+            step.result.set_exception(error)
+            step.result.exception()  # or asyncio logs it, if the reader has left by then
+
+    def _end_slice(self) -> None:
+        # Even without a pause it is a timer, which runs after the callbacks of the next poll.
+        self._loop.call_later(self._used_s if self._pauses else 0, self._begin_slice)
+        self._is_exhausted, self._used_s = True, 0.0
+
+    def _begin_slice(self) -> None:
+        if self._pauses and self._used_s > self._slice_s:  # charged during the pause
+            self._end_slice()
+            return
+        self._is_exhausted = False
+        self._is_nearest_first = not self._is_nearest_first
+        steps = list(self._waiting.values())
+        if self._is_nearest_first:
+            steps.sort(key=attrgetter("position"), reverse=True)
+        for step in steps:
+            if not step.result.done():
+                self._run(step)
+            if self._is_exhausted:
+                break
+
+
+class ReaderShares:
+    """A node's two shares. Readers that are up to date never queue behind those that catch up."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.current = Share(loop, CURRENT_SLICE_S, pauses=False)
+        self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True)
+
+    def for_reader(self, hub: TailHub, first: int) -> Share:
+        """Return the share of a reader that needs revision ``first`` next."""
+        return self.current if hub.is_within(first, CURRENT_BYTES_MAX) else self.catch_up

@@ -1,0 +1,28 @@
+"""A node whose share for catching up is used up for as long as a test likes."""
+
+from __future__ import annotations
+
+import pytest
+
+from journal.rpc.server import shares
+
+
+class HeldCatchUp:
+    """Applies to the next node that is served. A reader that is two slots behind has to catch up there."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        def held(loop):
+            both = shares.ReaderShares(loop)
+            self._loop, self._share = loop, both.catch_up
+            self._share._is_exhausted = True
+            return both
+
+        monkeypatch.setattr(shares, "CURRENT_BYTES_MAX", 0)
+        monkeypatch.setattr("journal.rpc.server.edge.ReaderShares", held)
+
+    @property
+    def waiting(self) -> int:
+        return len(self._share._waiting)
+
+    def release(self) -> None:
+        self._loop.call_soon_threadsafe(self._share._begin_slice)
