@@ -265,18 +265,21 @@ class TailHub:
         With ``only``, revisions that are known to leave these ranges unchanged are skipped unread.
         Raises as ``read`` does.
         """
-        first = watch.take()
-        assert first is not None
-        after = Revision(first - 1)
+        assert watch.first is not None
+        after = Revision(watch.first - 1)
         if only:
             with suppress(RecordDamaged):  # perhaps an old version, which the reader does not need
                 after = self._space.unchanged_until(only, after, SKIP_CHANGES_MAX)
-        if after == self._space.revision:
-            return TailChunk(Revision(after + 1), after, [])
-        chunk = self.read(after, bytes_max)
-        if chunk.last < self._space.revision:
-            watch.note(Revision(chunk.last + 1))
+        is_at_end = after == self._space.revision
+        chunk = TailChunk(Revision(after + 1), after, []) if is_at_end else self.read(after, bytes_max)
+        self.advance(watch, chunk.last)
         return chunk
+
+    def advance(self, watch: Watch, last: Revision) -> None:
+        """Move a watch past revision ``last``."""
+        watch.take()
+        if last < self._space.revision:
+            watch.note(Revision(last + 1))
 
     def wait(self, after: Revision, wake: Callable[[], None]) -> Callable[[], None]:
         """Call ``wake`` once, when there is something after ``after``; at once if there is now.

@@ -46,10 +46,13 @@ SILENCE_S_MAX = 3.0
 that hears nothing takes the node for dead some time (``ClientConfig.tail_silence_max_s``)."""
 BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
 """A quiet tail that is this many revisions behind skips to its own changes, and reads this much of each."""
-_ENCODED_CHUNKS_MAX = 16
+_ENCODED_CHUNKS_MAX = 64
 _ENCODED_BYTES_MAX = 8 * 1024 * 1024
 """Of all cached chunks. Large ones must fit: after any delay all tails need the same large chunk, and if each
 encoded it again, the next delay and the next chunk would be larger still."""
+_REUSE_BYTES_MIN = 64 * 1024
+"""A cached chunk of this size is sent even if more has been committed since. Otherwise tails that are served
+in different slices would each end their chunks elsewhere, and share none."""
 _SNAPSHOT_KEYS = 500
 
 
@@ -60,8 +63,12 @@ class Piece(NamedTuple):
     body: bytes
 
 
-def _bytes_of(pieces: list[Piece]) -> int:
-    return sum([len(piece.body) for piece in pieces])
+class _Encoded(NamedTuple):
+    """A chunk up to revision ``last``. It has no pieces if the filter lets nothing through."""
+
+    last: Revision
+    pieces: list[Piece]
+    size: int
 
 
 class _Form(Enum):
@@ -80,7 +87,8 @@ class Tails:
     def __init__(self, edge: Edge, heartbeats: Heartbeats | None = None) -> None:
         self._edge = edge
         self._heartbeats = heartbeats or Heartbeats()
-        self._encoded: OrderedDict[tuple[object, ...], list[Piece]] = OrderedDict()
+        self._encoded: OrderedDict[tuple[Revision, Interest, _Form], _Encoded] = OrderedDict()
+        """By their first revision."""
         self._encoded_bytes = 0
         self._round = _Round(edge)
         edge.closing.add_done_callback(lambda _closing: self._round.ring_all())
@@ -129,12 +137,13 @@ class Tails:
                 if not reading.done():
                     await self._await_share(reading, bell, progress_s, writer)
                 try:
-                    read_to, pieces = reading.result()
+                    read_to, pieces, _size = reading.result()
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
                     bell.told = await self._snapshot(watch.interest, writer)
-                    watch.note(Revision(bell.told + 1))
+                    hub.advance(watch, bell.told)
+                    watch.delivered()
                     continue
                 for last, body in pieces:
                     message = self._covers(bell.told, last) + body
@@ -159,17 +168,21 @@ class Tails:
                 await writer.write(message)
         raise edge.stopping()
 
-    def _read(self, request: pb.TailRequest, watch: Watch, share: Share) -> tuple[Revision, list[Piece]]:
-        """Take a tail's next chunk; return its last revision, and what to send of it."""
-        hub, bytes_max = self._edge.node.tails, self._edge.node.config.limits.tail_message_bytes_max
-        assert watch.first is not None
-        if request.quiet and watch.interest and hub.revision - watch.first > BEHIND_MIN:
-            chunk = hub.take(watch, min(bytes_max, BEHIND_READ_BYTES), watch.interest.ranges())
+    def _read(self, request: pb.TailRequest, watch: Watch, share: Share) -> _Encoded:
+        """Take a tail's next chunk."""
+        node, first, wanted, form = self._edge.node, watch.first, watch.interest, _form_of(request)
+        hub, bytes_max = node.tails, node.config.limits.tail_message_bytes_max
+        assert first is not None
+        encoded = self._encoded.get((first, wanted, form))
+        if encoded is not None and encoded.size >= _REUSE_BYTES_MIN and first > node.space.compacted:
+            hub.advance(watch, encoded.last)
+        elif request.quiet and wanted and hub.revision - first > BEHIND_MIN:
+            chunk = hub.take(watch, min(bytes_max, BEHIND_READ_BYTES), wanted.ranges())
+            encoded = self._encode_once(chunk, wanted, form, bytes_max)
         else:
-            chunk = hub.take(watch, bytes_max)
-        pieces = self._pieces(chunk, watch.interest, _form_of(request), bytes_max)
-        share.charge_sending(_bytes_of(pieces))
-        return chunk.last, pieces
+            encoded = self._encode_once(hub.take(watch, bytes_max), wanted, form, bytes_max)
+        share.charge_sending(encoded.size)
+        return encoded
 
     async def _await_share(
         self, reading: asyncio.Future[Any], bell: _Bell, progress_s: float, writer: Writer
@@ -183,22 +196,22 @@ class Tails:
         finally:
             reading.cancel()
 
-    def _pieces(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> list[Piece]:
-        """Return a chunk's commits, encoded: from the last few made, where they are there. None of them
-        where the filter lets nothing through."""
-        key = (chunk.first, chunk.last, wanted, form)
-        found = self._encoded.get(key)
+    def _encode_once(self, chunk: TailChunk, wanted: Interest, form: _Form, bytes_max: int) -> _Encoded:
+        """Return a chunk's encoding, from the cache if it is there."""
         if not chunk.commits:
-            return []
-        if found is not None:
-            self._encoded.move_to_end(key)
-            return found
-        found = list(_encode(chunk, wanted, form, bytes_max))
-        self._encoded[key] = found
-        self._encoded_bytes += _bytes_of(found)
+            return _Encoded(chunk.last, [], 0)
+        key = (chunk.first, wanted, form)
+        encoded = self._encoded.pop(key, None)
+        if encoded is not None:
+            self._encoded_bytes -= encoded.size
+        if encoded is None or encoded.last != chunk.last:
+            pieces = list(_encode(chunk, wanted, form, bytes_max))
+            encoded = _Encoded(chunk.last, pieces, sum([len(piece.body) for piece in pieces]))
+        self._encoded[key] = encoded
+        self._encoded_bytes += encoded.size
         while len(self._encoded) > _ENCODED_CHUNKS_MAX or self._encoded_bytes > _ENCODED_BYTES_MAX:
-            self._encoded_bytes -= _bytes_of(self._encoded.popitem(last=False)[1])
-        return found
+            self._encoded_bytes -= self._encoded.popitem(last=False)[1].size
+        return encoded
 
     async def _snapshot(self, wanted: Interest, writer: Writer) -> Revision:
         """Send the space as it is now, page by page from one pinned revision; return that."""

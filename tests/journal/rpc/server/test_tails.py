@@ -6,6 +6,7 @@ import contextlib
 import random
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -324,6 +325,21 @@ async def test_tails_that_keep_up_share_what_is_encoded(size: int) -> None:
             for reader in readers:
                 assert len(await read_to(reader, 1)) == 1
     assert encoded == [1]
+
+
+@guest
+async def test_a_tail_that_is_served_later_reuses_a_large_chunk_unless_it_is_compacted(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "_encode", encode := Mock(wraps=tails._encode))
+    async with served() as here:
+        for last in (1, 2, 3):
+            await here.put(b"k", bytes(100_000))
+            async with here.connection.tail(ZERO, []) as tail:
+                assert len(await read_to(tail, last)) == last
+        assert [call.args[0][:2] for call in encode.call_args_list] == [(1, 1), (2, 2), (3, 3)]
+        await here.connection.compact(Revision(1))
+        with pytest.raises(RevisionCompacted):
+            async with here.connection.tail(ZERO, []) as tail:
+                await anext(tail)
 
 
 @guest
