@@ -163,15 +163,16 @@ class LocalConnection:
         wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
         node.tails.opened(is_quiet=is_quiet)
         try:
-            async with aclosing(self._messages(node, after, wanted, progress_interval_s)) as messages:
+            async with aclosing(self._messages(node, after, wanted, progress_interval_s, is_quiet)) as messages:
                 yield messages
         finally:
             node.tails.closed(is_quiet=is_quiet)
 
     async def _messages(
-        self, node: Node, after: Revision, wanted: Interest, progress_interval_s: float
+        self, node: Node, after: Revision, wanted: Interest, progress_interval_s: float, is_quiet: bool
     ) -> AsyncGenerator[TailMessage, None]:
         bytes_max = node.config.limits.tail_message_bytes_max
+        sent, progress_at = after, trio.current_time()
         while True:
             await trio.lowlevel.checkpoint()
             if self._closed or self._find() is not node:
@@ -180,12 +181,14 @@ class LocalConnection:
             if chunk.last == after:
                 node.check_following()
             found = wanted.of(chunk.commits)
-            yield TailMessage(chunk.first, chunk.last, found, node.tails.revision)
+            if found or not is_quiet or trio.current_time() >= progress_at:
+                yield TailMessage(Revision(sent + 1), chunk.last, found, node.tails.revision)
+                sent, progress_at = chunk.last, trio.current_time() + progress_interval_s
             after = chunk.last
             event = trio.Event()
             cancel = node.tails.wait(after, event.set)
             try:
-                with trio.move_on_after(progress_interval_s):
+                with trio.move_on_at(progress_at):
                     await event.wait()
             finally:
                 cancel()

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import accumulate, zip_longest
 from operator import itemgetter
@@ -99,6 +99,7 @@ class _Check:
         self._reads()
         self._outcomes()
         self._leases()
+        self._gone_leases()
         self._chains()
         self.report.commits = [self.commits[revision] for revision in sorted(self.commits)]
         return self.report
@@ -500,36 +501,50 @@ class _Check:
         """An expiry is decided before anybody can see it; so it must not be seen before the term ends
         that began, at the earliest, when the grant or the keep-alive was sent."""
         expired = {
-            int(words[1]): revision
+            revision: int(words[1])
             for revision, commit in self.commits.items()
             if not commit.client and (words := EXPIRY_LABEL.fullmatch(commit.label))
         }
+        last_expiry = {lease: revision for revision, lease in sorted(expired.items())}
         shown = self._shown()
-        for operation in self.history.operations:
-            asked, answer = operation.asked, operation.answer
-            terms: list[tuple[int, int]] = []
-            if isinstance(asked, OfferAsked) and isinstance(answer, Accepted):
-                terms = [(m["lease_grant"], m["ttl_ms"]) for m in asked.mutations if "lease_grant" in m]
-            elif isinstance(asked, KeepAliveAsked) and isinstance(answer, KeptAlive):
-                self.report.counts["keep-alives"] += 1
-                terms = [(asked.lease, answer.ttl_ms)]
-            elif isinstance(asked, KeepAliveAsked) and isinstance(answer, LeaseGone):
-                _, highest = self._window(operation)
-                if self.model.at(highest).lease_exists(asked.lease):
-                    text = f"lease {asked.lease} exists at revision {highest}"
-                    self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
-            for lease, ttl_ms in terms:
-                revision = expired.get(lease)
-                if revision is None:
-                    continue
-                time, witness = shown(revision)
+        for operation, lease, ttl_ms, (lowest, highest) in self._terms():
+            # An id may be granted again: the term is of one of the grants that existed meanwhile, and the
+            # last of them ends latest. A lease from before the recording has no known grant.
+            lifetimes = self.model.lifetimes(lease) or [(0, last_expiry.get(lease))]
+            ends = [end for begin, end in lifetimes if begin <= highest and (end is None or end > lowest)]
+            if isinstance(operation.answer, KeptAlive) and not ends:
+                text = f"lease {lease} was renewed, but existed at no revision from {lowest} to {highest}"
+                self.violated(operation.completed or 0, Rule.LEASE_TERM, text, operation)
+            elif ends and all(end in expired for end in ends):
+                time, witness = shown(ends[-1] or 0)
                 early = operation.invoked + int(ttl_ms * 1_000_000 / (1 + self.clock_rates)) - time
                 if early > 0:
                     text = (
-                        f"lease {lease} expired at revision {revision}, which was seen {early / 1e6:.0f} ms "
+                        f"lease {lease} expired at revision {ends[-1]}, which was seen {early / 1e6:.0f} ms "
                         f"before its term of {ttl_ms} ms was over"
                     )
                     self.violated(time, Rule.LEASE_TERM, text, operation, witness)
+
+    def _terms(self) -> Iterator[tuple[Operation, int, int, tuple[int, int]]]:
+        """Yield each promised term: the operation, the lease, its TTL in ms, and the operation's window."""
+        for _invoked, revision, operation in self.committed:
+            assert isinstance(operation.asked, OfferAsked)
+            for mutation in operation.asked.mutations:
+                if "lease_grant" in mutation:
+                    yield operation, mutation["lease_grant"], mutation["ttl_ms"], (revision, revision)
+        for operation in self.history.operations:
+            if isinstance(operation.asked, KeepAliveAsked) and isinstance(operation.answer, KeptAlive):
+                self.report.counts["keep-alives"] += 1
+                yield operation, operation.asked.lease, operation.answer.ttl_ms, self._window(operation)
+
+    def _gone_leases(self) -> None:
+        for operation in self.history.operations:
+            if isinstance(operation.asked, KeepAliveAsked) and isinstance(operation.answer, LeaseGone):
+                lease, (lowest, highest) = operation.asked.lease, self._window(operation)
+                for begin, end in self.model.lifetimes(lease):
+                    if begin <= lowest and (end is None or end > highest):
+                        text = f"lease {lease} exists from revision {lowest} to {highest}"
+                        self.violated(operation.completed or 0, Rule.LEASE_GONE, text, operation)
 
     def _shown(self) -> Callable[[int], tuple[int, Operation]]:
         """Return a function from a revision to when it was first seen to exist, and by whom."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -103,6 +104,11 @@ class Model:
             for lease in sorted(effects.revoked):
                 self._leases.setdefault(lease, []).append((revision, False))
         self.revision = revision
+
+    def lifetimes(self, lease: int) -> list[tuple[int, int | None]]:
+        """Return the revisions at which each known grant of ``lease`` began and ended; None: it has not."""
+        events = [*self._leases.get(lease, ()), (None, False)]
+        return [(begin, end) for (begin, exists), (end, _) in pairwise(events) if begin and exists]
 
     def modifications(self, key: str, after: int, upto: int) -> list[int]:
         """Return the revisions in (after, upto] that changed ``key``."""

@@ -7,8 +7,8 @@ client has long turned to another node, and a submit may arrive twice.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -16,13 +16,14 @@ import trio
 
 from journal.connection import Connection, Consistency, GetReply, NotSent, ScanReply, TailMessage
 from journal.connection_local import LocalConnection
-from journal.errors import JournalError, RecordDamaged, StorageError, Unavailable
+from journal.errors import JournalError, LeaseNotFound, RecordDamaged, StorageError, Unavailable
 from journal.node import Node
 from journal.offers import Verdict
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
+from synod.history.report import Rule
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Life
@@ -51,12 +52,13 @@ class _Submit:
 class SimConnection:
     """A client's connection to one node."""
 
-    def __init__(self, world: World, place: int, host: Host) -> None:
+    def __init__(self, world: World, place: int, host: Host, *, forwards: bool = False) -> None:
         self._world = world
         self._place = place  # the client's, in the network
         self._host = host
         self._rng = world.edge_rng
         self._local = LocalConnection(host.endpoint, self._find)
+        self._local.forwards = forwards
         self._is_closed = False
 
     @property
@@ -147,7 +149,7 @@ class SimConnection:
 
     # -- everything else ---------------------------------------------------------------------
 
-    async def _ask(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
         """Make ``call`` at the node, with a network before and behind it."""
         await self._to_node()
         life = self._host.life
@@ -194,7 +196,7 @@ class SimConnection:
             raise Unavailable(LOST)
 
     async def get(self, keys: Sequence[bytes], *, at: Revision | None, consistency: Consistency) -> GetReply:
-        return await self._ask(lambda: self._local.get(keys, at=at, consistency=consistency))
+        return await self.ask(lambda: self._local.get(keys, at=at, consistency=consistency))
 
     async def scan(
         self,
@@ -206,7 +208,7 @@ class SimConnection:
         limit_keys: int,
         limit_bytes: int = 0,
     ) -> ScanReply:
-        return await self._ask(
+        return await self.ask(
             lambda: self._local.scan(
                 start,
                 end,
@@ -225,10 +227,11 @@ class SimConnection:
         *,
         keys: Sequence[bytes] = (),
         progress_interval_s: float = 1.0,
+        is_quiet: bool = False,
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         await self._to_node()
         async with (
-            self._local.tail(after, prefixes, keys=keys, progress_interval_s=progress_interval_s) as messages,
+            self._local.tail(after, prefixes, keys=keys, progress_interval_s=progress_interval_s, is_quiet=is_quiet) as messages,
             aclosing(self._messages(messages)) as delayed,
         ):
             yield delayed
@@ -246,40 +249,64 @@ class SimConnection:
             yield message
 
     async def lease_keep_alive(self, lease: int) -> int:
-        return await self._ask(lambda: self._local.lease_keep_alive(lease))
+        with self._recorded_renewal(lease) as complete:
+            ttl_ms = await self.ask(lambda: self._local.lease_keep_alive(lease))
+            complete(ttl_ms=ttl_ms)
+        return ttl_ms
+
+    async def lease_renew(self, lease: int) -> tuple[int, int]:
+        with self._recorded_renewal(lease) as complete:
+            ttl_ms, generation = await self.ask(lambda: self._local.lease_renew(lease))
+            complete(ttl_ms=ttl_ms)
+        return ttl_ms, generation
+
+    @contextmanager
+    def _recorded_renewal(self, lease: int) -> Iterator[Callable[..., None]]:
+        """Record a renewal here, where those of the client library pass too."""
+        world, name, number = self._world, f"c{-self._place}-renewal", self._world.recorder.number()
+        granted_at = world.watch.grants.get(lease)
+        world.recorder.invoke(name, number, "keep_alive", lease=lease)
+        try:
+            yield partial(world.recorder.complete, name, number)
+        except LeaseNotFound:
+            world.recorder.complete(name, number, lease_gone=True)
+            # In an idle journal the history's checker cannot rule out that an expiry came first.
+            if granted_at and granted_at == world.watch.grants.get(lease):
+                world.violate(Rule.LEASE_GONE.value, f"lease {lease} exists since revision {granted_at}")
+            raise
 
     async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
-        return await self._ask(lambda: self._local.outcome(client, sequence))
+        return await self.ask(lambda: self._local.outcome(client, sequence))
 
     async def heartbeat(self, heartbeat: object) -> NodeStatus:
         return await self.status()
 
     async def status(self) -> NodeStatus:
-        return await self._ask(self._local.status)
+        return await self.ask(self._local.status)
 
     async def transfer_leadership(self, to: NodeId | None) -> None:
-        await self._ask(lambda: self._local.transfer_leadership(to))
+        await self.ask(lambda: self._local.transfer_leadership(to))
 
     async def compact(self, revision: Revision, *, force: bool = False) -> Revision:
-        return await self._ask(lambda: self._local.compact(revision, force=force))
+        return await self.ask(lambda: self._local.compact(revision, force=force))
 
     async def change_members(self, change: MemberChange) -> tuple[NodeMember, ...]:
-        return await self._ask(lambda: self._local.change_members(change))
+        return await self.ask(lambda: self._local.change_members(change))
 
     async def seal(self, name: bytes, data: bytes) -> bytes:
-        return await self._ask(lambda: self._local.seal(name, data))
+        return await self.ask(lambda: self._local.seal(name, data))
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
-        return await self._ask(lambda: self._local.open_sealed(name, sealed, reason))
+        return await self.ask(lambda: self._local.open_sealed(name, sealed, reason))
 
     async def activity(self) -> Activity:
-        return await self._ask(self._local.activity)
+        return await self.ask(self._local.activity)
 
     async def chain(self, slot: Slot) -> bytes | None:
-        return await self._ask(lambda: self._local.chain(slot))
+        return await self.ask(lambda: self._local.chain(slot))
 
     async def read_snapshot(self, view: int, after: bytes) -> SnapshotPart:
-        return await self._ask(lambda: self._local.read_snapshot(view, after))
+        return await self.ask(lambda: self._local.read_snapshot(view, after))
 
     async def aclose(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -310,7 +337,8 @@ class Balanced:
 class SimConnector:
     """Implements ``journal.connection.Connector`` for the client at ``place``."""
 
-    def __init__(self, world: World, place: int) -> None:
+    def __init__(self, world: World, place: int, kind: type[SimConnection] = SimConnection) -> None:
+        self._kind = kind
         self._world = world
         self._place = place
 
@@ -322,7 +350,7 @@ class SimConnector:
             return Balanced(self._world, self._place)
         for host in self._world.hosts.values():
             if host.is_at(endpoint):
-                return SimConnection(self._world, self._place, host)
+                return self._kind(self._world, self._place, host)
         raise Unavailable(f"nobody knows {endpoint}")
 
     async def aclose(self) -> None:

@@ -44,7 +44,7 @@ class Mutant:
 
     def options(self, seed: int) -> Options:
         drawn = draw(seed, pressure=self.pressure)
-        return self.shape(drawn.with_settings(["one_address=no", *self.settings]))
+        return self.shape(drawn.with_settings(["one_address=no", "scenarios=", *self.settings]))
 
 
 MUTANTS: dict[str, Mutant] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 import trio
 
@@ -26,6 +27,13 @@ async def run_contender(world: World, place: int, stop: trio.Event, *, hold_s: f
         nursery.start_soon(_contend, world, recorded, f"c{-place}", world.rng(f"lock/{place}"), hold_s)
         await stop.wait()
         nursery.cancel_scope.cancel()
+
+
+async def run_contenders(world: World, place: int) -> None:
+    """Run two clients that pass the lock between them, until cancelled."""
+    async with trio.open_nursery() as nursery:
+        for own in (place, place - 1):
+            nursery.start_soon(partial(run_contender, world, own, trio.Event(), hold_s=1.5))
 
 
 async def _contend(world: World, journal: Journal, name: str, rng: random.Random, hold_s: float) -> None:

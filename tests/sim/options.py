@@ -11,6 +11,8 @@ import random
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any
 
+from tests.sim.scenario_options import with_scenarios
+
 LULL_PERIOD_S = 2.0
 
 FAULTS = (
@@ -68,6 +70,8 @@ class Options:
     """Tails that follow the history while it is made."""
     slow_tails_s: float = 0.0
     replicas: int = 0
+    scenarios: str = ""
+    """Further clients, separated by commas (``scenarios.SCENARIOS``)."""
 
     # -- the nodes ---------------------------------------------------------------------
     election_timeout_s: float = 0.5
@@ -322,7 +326,8 @@ def draw(seed: int, *, pressure: bool | None = None) -> Options:
         options = replace(options, storm_s=min(options.storm_s, 4.0), clients=min(options.clients, 2))
     if not any(options.weights):
         options = replace(options, weights=(1,) * len(KINDS))
-    return replace(options, one_address=random.Random(f"synod-sim/address/{seed}").random() < 0.25)
+    options = replace(options, one_address=random.Random(f"synod-sim/address/{seed}").random() < 0.25)
+    return with_scenarios(options, may_be_fleet=pressure is None)
 
 
 def _with_disks_and_members(options: Options, rng: random.Random) -> Options:

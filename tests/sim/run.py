@@ -22,13 +22,14 @@ from journal.node import Node
 from journal.offers import Offer, Put
 from journal.types import Revision
 from synod.history.check import check
-from synod.history.client import commit_json, record_json, record_tail, text
+from synod.history.client import record_json, record_tail, text
 from synod.history.format import HistoryInvalid
 from tests.sim import determinism, faults, members
 from tests.sim.host import Host, membership_of
 from tests.sim.network import Network
 from tests.sim.options import Options
 from tests.sim.recorder import MemoryRecorder
+from tests.sim.scenarios import run_scenarios
 from tests.sim.watch import Watch
 from tests.sim.workload import client_config, run_client
 from tests.sim.world import Line, Violation, World
@@ -139,6 +140,8 @@ async def _course(world: World) -> None:
     options = world.options
     stop = trio.Event()
     async with trio.open_nursery() as clients:
+        if options.scenarios:
+            clients.start_soon(run_scenarios, world, stop)
         for number in range(options.clients):
             clients.start_soon(_clients, world, number, stop)
         await faults.storm(world)
@@ -304,14 +307,6 @@ def _settled(world: World) -> bool:
 
 async def _record_end(world: World) -> None:
     """Record what every node holds: its whole tail, and all keys."""
-    recorder, watch = world.recorder, world.watch
-    # The folds themselves, as one tail of nobody: it covers what was compacted since.
-    number = recorder.number()
-    recorder.invoke("folds", number, "tail", after=0)
-    if watch.commits:
-        commits = [commit_json(commit) for commit in watch.commits]
-        recorder.message("folds", number, 1, len(commits), commits)
-    recorder.complete("folds", number, ended=True)
     for host in needed(world):
         if not host.is_spoiled or await _mended(world, host):
             await _record_node(world, host)

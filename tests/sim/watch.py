@@ -27,6 +27,9 @@ from journal.space import Folded
 from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
 from journal.types import Ballot, NodeId, Slot
+from synod.history.client import commit_json
+from tests.sim.long_folds import LongFolds
+from tests.sim.scenario_options import scenarios_of
 from tests.sim.turns import Turns, give_small_shares
 
 if TYPE_CHECKING:
@@ -58,6 +61,8 @@ class Watch:
         """(The first slot that it rules, membership), as the folded entries say, oldest first."""
         self.leases: dict[int, Lease] = {}
         """Leases that clients hold: the production client's own objects."""
+        self.grants: dict[int, int] = {}
+        """The revision at which each lease was granted that exists now."""
         self._holders: dict[str, Held] = {}
         """The clients that are inside the lock's block."""
         self._fencing_token = 0
@@ -106,6 +111,8 @@ class Watch:
                 break
         self._watch_folds(life)
         give_small_shares(life.node)
+        if "long_folds" in scenarios_of(self._world.options):
+            LongFolds(self._world, life)
         Turns(self._world, life)
 
     def _watch_folds(self, life: Life) -> None:
@@ -222,6 +229,7 @@ class Watch:
                 f" {sorted(voters)}",
             )
         self.applied = slot
+        self.grants = {lease: term.granted_revision for lease, term in life.node.space.leases.items()}
         self.values[slot] = entry
         self.chains[slot] = folded.chain
         self.revisions[slot] = folded.revision
@@ -238,6 +246,7 @@ class Watch:
             if commit.revision != len(self.commits) + 1:
                 world.violate("revisions are dense", f"revision {commit.revision} in slot {slot}")
                 return
+            self._record(commit)
             self.commits.append(commit)
             self.times.append(world.now)
             if commit.client:
@@ -250,6 +259,14 @@ class Watch:
                     )
             elif commit.label.startswith(EXPIRED_LABEL):
                 self._expired(life, int(commit.label.split()[1]))
+
+    def _record(self, commit: Commit) -> None:
+        """Record first folds as one tail. It covers what is compacted later, and it tells the history's
+        checker the very moment from which a commit may not be denied, whether or not a client saw it."""
+        recorder = self._world.recorder
+        if not self.commits:
+            recorder.invoke("folds", 0, "tail", after=0)
+        recorder.message("folds", 0, commit.revision, commit.revision, [commit_json(commit)])
 
     def membership_at(self, slot: int) -> Membership:
         return next(rules for first, rules in reversed(self.memberships) if first <= slot)

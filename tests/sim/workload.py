@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgpack
 import trio
@@ -35,6 +35,7 @@ from synod.history.record import Recorder
 from tests.sim.edge import BALANCER, SimConnection, SimConnector
 from tests.sim.host import endpoint, limits_of
 from tests.sim.options import KINDS, Options
+from tests.sim.scenario_options import scenarios_of
 from tests.sim.world import World
 
 REGISTERS = [b"register/%d" % i for i in range(4)]
@@ -63,10 +64,11 @@ def client_config(options: Options) -> ClientConfig:
 
 
 def connect_client(world: World, place: int) -> connect:
+    is_quiet = "quiet" in scenarios_of(world.options) and place % 4 != 0
     return connect(
         [BALANCER] if world.options.one_address else [endpoint(number) for number in world.hosts],
         connector=SimConnector(world, place),
-        config=client_config(world.options),
+        config=replace(client_config(world.options), is_quiet=is_quiet),
         rng=world.rng(f"client/{place}"),
     )
 
@@ -86,10 +88,11 @@ class Worker:
     async def run(self, stop: trio.Event) -> None:
         options = self.world.options
         kinds = [getattr(self, f"_{kind}") for kind in KINDS]
+        pause_s = options.pause_s * (1 + len(scenarios_of(options)) / 2)  # a run costs about the same
         while not stop.is_set():
             (act,) = self.rng.choices(kinds, weights=options.weights)
             await self._timed(act)
-            with trio.move_on_after(self.rng.expovariate(1 / options.pause_s)):
+            with trio.move_on_after(self.rng.expovariate(1 / pause_s)):
                 await stop.wait()
 
     async def _timed(self, act: Callable[[], Awaitable[None]]) -> None:
@@ -273,6 +276,19 @@ async def run_client(world: World, recorder: Recorder, place: int, stop: trio.Ev
                 worker = Worker(world, client, random.Random(rng.getrandbits(64)), place)
                 workers.start_soon(worker.run, stop)
         nursery.cancel_scope.cancel()
+
+
+async def run_range_deleter(world: World, place: int) -> None:
+    """Make offers that are folded in steps, and read their keys meanwhile, until cancelled."""
+    rng, keys = world.rng("range deleter"), [b"bulk/%d" % number for number in range(4)]
+    async with connect_client(world, place) as journal, trio.open_nursery() as nursery:
+        client = RecordingClient(journal, world.recorder, f"c{-place}")
+        while True:
+            puts = [Put(key, b"%d" % rng.randrange(100)) for key in rng.sample(keys, 2)]
+            nursery.start_soon(client.offer, Offer((DeleteRange(*prefix_range(b"bulk/")), *puts)))
+            for _ in range(3):
+                await world.sleep(rng.random() * 0.3)
+                await client.get(keys, rng.choice((LOCAL, LOCAL, LINEARIZABLE)))
 
 
 async def follow(

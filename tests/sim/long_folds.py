@@ -1,0 +1,67 @@
+"""Makes some slots take long to fold, as a delete of a million keys does.
+
+No virtual time passes within a turn. So a long slot gets empty steps between its real ones; each fills a turn,
+moves the clock that ``Folding`` measures by, and delays the node's next turn by as much.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from journal.node.folding import STEPS_PART
+from journal.space import Folded
+from journal.space.work import Steps
+from journal.types import Slot
+
+if TYPE_CHECKING:
+    from tests.sim.host import Life
+    from tests.sim.world import World
+
+STEP_S = 0.02
+SHARE = 0.25
+"""Of the slots that are folded in steps."""
+EMPTY_STEPS = (10, 20, 50)
+
+
+class LongFolds:
+    """Slows down the folds of one life of a node, and is the clock of its ``Folding``."""
+
+    def __init__(self, world: World, life: Life) -> None:
+        node: Any = life.node
+        self._world, self._life = world, life
+        self._spent_s, self._is_busy = 0.0, False
+        self._real_turn, node._turn = node._turn, self._turn
+        self._real_steps, node.space.fold_in_steps = node.space.fold_in_steps, self._steps
+        node.parts.folding._clock = self
+
+    def now(self) -> float:
+        return self._life.host.clock.now() + self._spent_s
+
+    def _turn(self) -> None:
+        if not self._is_busy:
+            self._real_turn()
+
+    def _end_step(self) -> None:
+        if self._life.host.is_paused:
+            self._life.host.hold(self._end_step)
+        else:
+            self._is_busy = False
+            self._life.node.wake()
+
+    def _steps(self, slot: Slot, *arguments: Any) -> Steps[Folded]:
+        world, steps = self._world, self._real_steps(slot, *arguments)
+        rng = world.rng(f"long fold/{slot}")  # the same at every node
+        left = rng.choice(EMPTY_STEPS) if rng.random() < SHARE else 0
+        while True:
+            try:
+                yield next(steps)
+            except StopIteration as end:
+                folded: Folded = end.value
+                return folded
+            empty = rng.choice((0, 0, left // 2, left))
+            left -= empty
+            while empty and world.is_storm:
+                empty -= 1
+                self._spent_s, self._is_busy = self._spent_s + STEP_S, True
+                world.after(STEP_S, self._end_step)
+                yield self._life.node.parts.folding.work_max // STEPS_PART

@@ -1,0 +1,46 @@
+"""Scenarios: clients beside the workers, each of which exercises one feature. ``--set scenarios=a,b``."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from unittest.mock import patch
+
+import trio
+
+from journal.node import renewals
+from tests.sim.etcd import run_etcd_clients
+from tests.sim.fleet import run_fleet
+from tests.sim.locks import run_contenders
+from tests.sim.one_shots import run_one_shots
+from tests.sim.reused_leases import run_reused_leases
+from tests.sim.scenario_options import scenarios_of
+from tests.sim.workload import run_range_deleter
+from tests.sim.world import World
+
+FIRST_PLACE, PLACES = -5_000, 100
+"""In the network; each scenario has ``PLACES``, counting down."""
+
+
+async def _gather_short_leases(_world: World, _place: int) -> None:
+    """Scale gathering down to a storm's leases. ``connect_client`` makes the clients quiet."""
+    with patch.multiple(renewals, GATHER_S=0.1, GATHERED_TTL_MS_MIN=900):
+        await trio.sleep_forever()
+
+
+SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
+    "lock": run_contenders,
+    "quiet": _gather_short_leases,
+    "leases": run_reused_leases,
+    "one_shots": run_one_shots,
+    "etcd": run_etcd_clients,
+    "long_folds": run_range_deleter,
+    "fleet": run_fleet,
+}
+
+
+async def run_scenarios(world: World, stop: trio.Event) -> None:
+    async with trio.open_nursery() as nursery:
+        for index, name in enumerate(scenarios_of(world.options)):
+            nursery.start_soon(SCENARIOS[name], world, FIRST_PLACE - index * PLACES)
+        await stop.wait()
+        nursery.cancel_scope.cancel()
