@@ -205,10 +205,10 @@ class Connection(Protocol):
         """
         ...
 
-    async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
+    async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         """Return what became of an offer id, after a linearizable barrier; None: never applied so far.
 
-        Raises ``Unavailable``, ``Overloaded``.
+        ``base``: as for ``Journal.outcome``. Raises ``Unavailable``, ``Overloaded``.
         """
         ...
 

@@ -163,7 +163,9 @@ class LocalConnection:
         wanted = interest([prefix for prefix in prefixes if prefix not in keys], keys)
         node.tails.opened(is_quiet=is_quiet)
         try:
-            async with aclosing(self._messages(node, after, wanted, progress_interval_s, is_quiet)) as messages:
+            async with aclosing(
+                self._messages(node, after, wanted, progress_interval_s, is_quiet)
+            ) as messages:
                 yield messages
         finally:
             node.tails.closed(is_quiet=is_quiet)
@@ -204,12 +206,12 @@ class LocalConnection:
         node.renew(lease, call.reply)
         return await call.wait(), node.generation
 
-    async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
+    async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         node = self._node()
         call: _Call[Revision] = _Call()
         node.read_barrier(call.reply)
         await call.wait()
-        return node.outcome(client, sequence)
+        return node.outcome(client, sequence, base)
 
     async def status(self) -> NodeStatus:
         await trio.lowlevel.checkpoint()

@@ -46,7 +46,7 @@ from journal.connection import (
 )
 from journal.endpoints import parse_endpoints, split
 from journal.errors import InvalidRequest, JournalError, Unavailable
-from journal.offers import Delete, LeaseRevoke, Offer, Put, Rejected, Verdict
+from journal.offers import INT64_MAX, Delete, LeaseRevoke, Offer, Put, Rejected, Verdict
 from journal.paxos.changes import MemberChange
 from journal.types import NodeId, Revision
 from journal.witness import Pin
@@ -141,13 +141,20 @@ class Journal:
         """Delete ``key`` without any condition. Errors as ``offer``."""
         return await self.offer(Offer((Delete(key),), label=label), timeout_s=timeout_s)
 
-    async def outcome(self, offer_id: OfferId, *, timeout_s: Timeout = DEFAULT) -> Verdict | None:
+    async def outcome(
+        self, offer_id: OfferId, *, base: int = 0, timeout_s: Timeout = DEFAULT
+    ) -> Verdict | None:
         """Return the outcome of an offer that raised ``OfferUnknown``.
 
         For an offer of this client, waits until it is settled; None means that it was not
         committed and never will be. For another client's, asks the journal: None means
-        that it has not been applied so far, and ``Expired`` that it is forgotten.
+        that it has not been applied so far, and ``Expired`` that it may have been applied and forgotten.
+
+        The journal cannot tell a forgotten client from a new one. So once it has forgotten any, only ``base``
+        lets it say None: a revision from before the offer was made, such as ``seen`` at that time.
         """
+        if not 0 <= base <= INT64_MAX:
+            raise InvalidRequest("base", f"expected a revision, got {base}")
         timeout = self._timeout(timeout_s)
         if offer_id.client == self._submitter.client:
             with trio.move_on_after(float("inf") if timeout is None else timeout):
@@ -158,6 +165,8 @@ class Journal:
             raise Unavailable(f"offer {offer_id} could not be settled within {timeout:g} s")
 
         async def call(connection: Connection) -> Verdict | None:
+            if base:  # only then: a program's own ``Connection`` need not know the argument
+                return await connection.outcome(offer_id.client, offer_id.sequence, base)
             return await connection.outcome(offer_id.client, offer_id.sequence)
 
         return await self._router.anywhere(call, timeout)

@@ -322,10 +322,13 @@ class Node(Turns):
         elif wait_s < inf:
             self._driver.wake_in(wait_s)
 
-    def outcome(self, client: bytes, sequence: int) -> Verdict | None:
-        """Return what became of an offer id, as far as this node has folded. None: not seen."""
+    def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
+        """Return what became of an offer id, as far as this node has folded. None: not seen.
+
+        ``Expired``: it may be forgotten. ``base``, a revision from before the offer, can rule that out.
+        """
         self.check_readable()
-        verdict = self.space.outcome(client, sequence)
+        verdict = self.space.outcome(client, sequence, base)
         return explained(verdict) if isinstance(verdict, Rejected) else verdict
 
     # -- reads ----------------------------------------------------------------------

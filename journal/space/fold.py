@@ -438,9 +438,9 @@ class Space:
         forgotten (of an unknown client only if ``base`` is given), else None."""
         return self._sessions.find(client, sequence, base)
 
-    def outcome(self, client: bytes, sequence: int) -> Verdict | None:
-        """Return what became of an offer id; None: not folded here so far, or its client is forgotten."""
-        verdict = self._sessions.find(client, sequence)
+    def outcome(self, client: bytes, sequence: int, base: int | None = None) -> Verdict | None:
+        """Return what became of an offer id; None: not folded so far, or (without ``base``) forgotten."""
+        verdict = self._sessions.find(client, sequence, base)
         # Of a slot that is folded in steps the sessions know before the space does.
         return None if isinstance(verdict, int) and verdict > self.revision else verdict
 

@@ -231,7 +231,9 @@ class SimConnection:
     ) -> AsyncIterator[AsyncIterator[TailMessage]]:
         await self._to_node()
         async with (
-            self._local.tail(after, prefixes, keys=keys, progress_interval_s=progress_interval_s, is_quiet=is_quiet) as messages,
+            self._local.tail(
+                after, prefixes, keys=keys, progress_interval_s=progress_interval_s, is_quiet=is_quiet
+            ) as messages,
             aclosing(self._messages(messages)) as delayed,
         ):
             yield delayed
@@ -275,8 +277,8 @@ class SimConnection:
                 world.violate(Rule.LEASE_GONE.value, f"lease {lease} exists since revision {granted_at}")
             raise
 
-    async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
-        return await self.ask(lambda: self._local.outcome(client, sequence))
+    async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
+        return await self.ask(lambda: self._local.outcome(client, sequence, base))
 
     async def heartbeat(self, heartbeat: object) -> NodeStatus:
         return await self.status()

@@ -75,7 +75,9 @@ class _Client:
         revision, has_written = response.header.revision, response.succeeded == writes_if
         before = self._last_read = response.responses[0].response_range.kvs
         recorder.complete(name, reading, revision=revision - has_written, items=_items(before), next=None)
-        recorder.complete(name, writing, **({"accepted": revision} if has_written else {"refused": "compare"}))
+        recorder.complete(
+            name, writing, **({"accepted": revision} if has_written else {"refused": "compare"})
+        )
         if response.succeeded != all(_holds(compare, before) for compare in compares):
             world.violate(RULE, f"{label}: {compares} came to {response.succeeded} on {_items(before)}")
 

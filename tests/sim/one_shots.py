@@ -68,6 +68,6 @@ async def _ask_outcome(world: World, journal: Journal, offer: _Sent, knows_base:
     number = world.recorder.number()
     world.recorder.invoke(NAME, number, "outcome", label=offer.label)
     with suppress(JournalError):
-        verdict = await journal.outcome(offer.id)
+        verdict = await journal.outcome(offer.id, base=offer.base if knows_base else 0)
         answer = {"absent": True} if verdict is None else verdict_json(verdict)
         world.recorder.complete(NAME, number, **answer)

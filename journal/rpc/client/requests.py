@@ -141,8 +141,8 @@ class Requests(ABC):
         )
         return self._tail(request)
 
-    async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
-        request = pb.OutcomeRequest(client=client, sequence=sequence)
+    async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
+        request = pb.OutcomeRequest(client=client, sequence=sequence, base=base)
         reply: pb.OutcomeReply = await self._call(methods.OUTCOME, request)
         return unpack_verdict(reply.verdict) if reply.HasField("verdict") else None
 

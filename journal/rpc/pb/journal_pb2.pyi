@@ -601,16 +601,18 @@ class LeaseInfoReply(_message.Message):
     def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., granted_revision: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class OutcomeRequest(_message.Message):
-    __slots__ = ("client", "sequence", "consistency", "at_least")
+    __slots__ = ("client", "sequence", "consistency", "at_least", "base")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
     client: bytes
     sequence: int
     consistency: Consistency
     at_least: int
-    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ...) -> None: ...
+    base: int
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., at_least: _Optional[int] = ..., base: _Optional[int] = ...) -> None: ...
 
 class OutcomeReply(_message.Message):
     __slots__ = ("verdict", "revision", "history")

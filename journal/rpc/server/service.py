@@ -175,7 +175,7 @@ class Service:
             raise InvalidRequest("sequence", f"{request.sequence} is over {INT64_MAX}")
         await self._edge.barrier(request.consistency, request.at_least)
         reply = pb.OutcomeReply(revision=self._node.space.revision, history=self._node.history)
-        verdict = self._node.outcome(request.client, request.sequence)
+        verdict = self._node.outcome(request.client, request.sequence, request.base)
         if verdict is not None:
             reply.verdict.CopyFrom(pack_verdict(verdict))
         return reply

@@ -480,7 +480,7 @@ class FakeConnection:
             raise LeaseNotFound(lease)
         return self._node.journal.leases[lease]
 
-    async def outcome(self, client: bytes, sequence: int) -> Verdict | None:
+    async def outcome(self, client: bytes, sequence: int, base: int = 0) -> Verdict | None:
         await self._travel()
         session = self._node.journal.sessions.get(client, _Session())
         return EXPIRED if sequence < session.floor else session.verdicts.get(sequence)

@@ -14,6 +14,7 @@ import pytest
 import trio
 from google.protobuf.message import Message
 
+from journal.client import OfferId, connect
 from journal.connection import LINEARIZABLE, LOCAL, at_least
 from journal.errors import (
     InvalidRequest,
@@ -24,7 +25,7 @@ from journal.errors import (
     Unavailable,
 )
 from journal.limits import Limits
-from journal.offers import Adjust, Delete, LeaseGrant, Offer, Put
+from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put
 from journal.pages import Page
 from journal.rpc import bridge, methods
 from journal.rpc.methods import Method
@@ -550,6 +551,18 @@ async def test_outcome_tells_each_kind_of_verdict() -> None:
         assert "a is at revision 1" in str(rejected)
         assert await connection.outcome(b"me", 2) is None
         assert await connection.outcome(b"stranger", 0) is None
+
+
+@guest
+async def test_outcome_never_denies_a_forgotten_offer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.space.sessions.FOLD_SESSIONS_MAX", 1)
+    async with served() as here, connect([here.endpoint]) as journal:
+        for client in (b"forgotten", b"next"):
+            await here.connection.submit(batch(Offer((Put(b"a", b"1"),)), client=client))
+        assert await journal.outcome(OfferId(b"forgotten", 0)) == EXPIRED
+        assert await journal.outcome(OfferId(b"new", 0), base=2) is None
+        with pytest.raises(InvalidRequest, match="base: expected a revision"):
+            await journal.outcome(OfferId(b"new", 0), base=-1)
 
 
 @guest
