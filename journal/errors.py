@@ -102,6 +102,19 @@ class Unavailable(JournalError):
 class ChangeRefused(Unavailable):
     """A change of the members would do harm as things are; the text says why. Nothing was changed."""
 
+    def __init__(self, *args: object, slot: int = 0) -> None:
+        super().__init__(*args)
+        self.slot = slot
+        """All slots up to this one are chosen, and left the members without the change."""
+
+
+class Unfinished(Unavailable):
+    """The leader has dropped an operator's request. It can take effect only in ``slot``; 0: not at all."""
+
+    def __init__(self, why: str, slot: int = 0) -> None:
+        super().__init__(why)
+        self.slot = slot
+
 
 class NotLeader(Unavailable):
     """Only the leader takes this; ``leader`` and ``endpoint`` say who that is, if known."""

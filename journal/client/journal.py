@@ -514,7 +514,7 @@ class Journal:
         members after it. It waits while another change is in progress.
 
         Raises ``InvalidRequest`` (an invalid change), ``ChangeRefused`` (it is unsafe now: the majority would
-        be lost, the learner lags) or ``Unavailable``: then it may have been made.
+        be lost, the learner lags) or another ``Unavailable``: then it may have been made, or may yet be.
         """
         return await change_members(self._router, change, self._timeout(timeout_s))
 

@@ -2,6 +2,10 @@
 
 A change whose answer was lost is asked for again. The journal then says that it makes no sense
 any more, and a look at the members shows that it was made.
+
+If the retry is refused instead, the first attempt may still take effect: it may be on its way, or wait in a
+deposed leader's slot. So a refusal is final only if each earlier attempt is known to have ended in a slot that
+is chosen by now, or in none. Nodes of 1.0.0 name no slots, and leave it in doubt.
 """
 
 from __future__ import annotations
@@ -16,7 +20,15 @@ import trio
 from journal.client.quiet import leave_the_leader
 from journal.client.router import Router
 from journal.connection import LINEARIZABLE, CanForward, Connection, NotSent
-from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Overloaded, Unavailable
+from journal.errors import (
+    ChangeRefused,
+    InvalidRequest,
+    JournalError,
+    NotLeader,
+    Overloaded,
+    Unavailable,
+    Unfinished,
+)
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote
 
 if TYPE_CHECKING:
@@ -141,12 +153,17 @@ async def change_members(
     backoff = router.backoff()
     trouble: JournalError | None = None
     may_be_made = False
+    last_slot = 0.0  # in which an earlier attempt can take effect
     with trio.move_on_after(limit):
         while True:
             try:
                 return await router.at_leader(call, router.config.attempt_timeout_s)
-            except ChangeRefused:
-                raise
+            except ChangeRefused as refusal:
+                if refusal.slot >= last_slot:
+                    raise
+                raise Unavailable(
+                    f"an earlier attempt may still change the members, but its retry was refused: {refusal}"
+                ) from refusal
             except InvalidRequest:
                 if may_be_made:
                     members = (await leader_status(router, None)).members
@@ -158,6 +175,7 @@ async def change_members(
             except Unavailable as error:  # one is under way; or its fate is unknown
                 trouble = error
                 may_be_made = True
+                last_slot = max(last_slot, error.slot if isinstance(error, Unfinished) else math.inf)
             if router.closed:
                 raise NotSent("this client is closed")
             await trio.sleep(backoff.next_s())

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from journal.errors import JournalError
+from journal.errors import JournalError, Unfinished
 from journal.types import Revision, Slot
 
 CommandReply = Callable[[Revision | JournalError], None]
@@ -45,9 +45,9 @@ class Commands:
             command.reply(revision)
 
     def fail(self, error: JournalError) -> None:
-        """Answer everybody."""
-        commands = [*self._waiting, *self._inflight.values()]
+        """Answer everybody with the text of ``error``, and the slot in which the entry may yet be chosen."""
+        commands = [*((Slot(0), command) for command in self._waiting), *self._inflight.items()]
         self._waiting.clear()
         self._inflight.clear()
-        for command in commands:
-            command.reply(error)
+        for slot, command in commands:
+            command.reply(Unfinished(str(error), slot))

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from math import inf
 
 from journal.entries import pack_membership
-from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Unavailable
+from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Unavailable, Unfinished
 from journal.node.commands import CommandReply
 from journal.node.config import Environment
 from journal.node.pending_change import PendingChange, is_settled
@@ -130,10 +130,10 @@ class Members:
         now = self._clock.now()
         if not self._core.is_recovered:
             # A change that the leader before had proposed may be chosen yet, and this one would undo it.
-            raise Unavailable("this node has just become leader: try again")
+            raise Unfinished("this node has just become leader: try again")
         _first, newest = self._core.newest_membership
         if self._changing_members or not self._is_settled:
-            raise Unavailable("another membership change is in progress: try again when it has taken effect")
+            raise Unfinished("another membership change is in progress: try again when it has taken effect")
         try:
             after = changed(newest, change)
         except ValueError as error:
@@ -180,13 +180,13 @@ class Members:
             return
         self._change = None
         if objection:
-            pending.reply(ChangeRefused(objection))
+            pending.reply(ChangeRefused(objection, slot=self._core.chosen))
         elif self._must_hand_over(pending.change, now):
             target = self._standing.best_peer(now)
             try:
                 self.transfer(target, lambda _result: None)
             except Unavailable as error:
-                pending.reply(error)
+                pending.reply(Unfinished(str(error)))
             else:
                 pending.reply(NotLeader(target, self._standing.endpoint_of(target)))
         else:

@@ -32,6 +32,7 @@ from journal.errors import (
     SpaceFull,
     StorageError,
     Unavailable,
+    Unfinished,
     VaultClosed,
     WrongCluster,
 )
@@ -149,13 +150,15 @@ TABLE: tuple[_Row, ...] = (
         ChangeRefused,
         pb.ERROR_CODE_CHANGE_REFUSED,
         Status.FAILED_PRECONDITION,
-        lambda error: ChangeRefused(error.message),
+        lambda error: ChangeRefused(error.message, slot=error.slot),
     ),
     _Row(
         Unavailable,
         pb.ERROR_CODE_UNAVAILABLE,
         Status.UNAVAILABLE,
-        lambda error: Unavailable(error.message),
+        lambda error: (
+            Unfinished(error.message, error.slot) if error.HasField("slot") else Unavailable(error.message)
+        ),
     ),
     _Row(
         Overloaded,
@@ -234,6 +237,8 @@ def pack_error(error: JournalError, *, taken_in: bool = False) -> pb.Error:
         packed.asked, packed.bound = error.asked, error.current
     elif isinstance(error, LeaseNotFound):
         packed.asked = error.lease
+    elif isinstance(error, ChangeRefused | Unfinished):
+        packed.slot = error.slot
     packed.outcome_unknown = taken_in and not isinstance(error, _NEVER_PROPOSED)
     return packed
 

@@ -64,8 +64,10 @@ async def promote(journal: Journal, node: int, endpoint: str, patience_s: float,
         try:
             await ensure(journal, Promote(NodeId(node)))
             return
-        except ChangeRefused as refused:
-            if not patience_s:
+        except Unavailable as refused:
+            # After an attempt whose outcome is unknown, the refusal is only the cause.
+            is_refusal = isinstance(refused, ChangeRefused) or isinstance(refused.__cause__, ChangeRefused)
+            if not (patience_s and is_refusal):
                 raise
             tell(await _how_far(journal, node, endpoint))
             if trio.current_time() >= deadline:

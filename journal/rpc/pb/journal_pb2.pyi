@@ -337,7 +337,7 @@ class Expired(_message.Message):
     def __init__(self) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "message", "leader", "endpoint", "retry_after_ms", "where", "asked", "bound", "outcome_unknown")
+    __slots__ = ("code", "message", "leader", "endpoint", "retry_after_ms", "where", "asked", "bound", "outcome_unknown", "slot")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -347,6 +347,7 @@ class Error(_message.Message):
     ASKED_FIELD_NUMBER: _ClassVar[int]
     BOUND_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_UNKNOWN_FIELD_NUMBER: _ClassVar[int]
+    SLOT_FIELD_NUMBER: _ClassVar[int]
     code: ErrorCode
     message: str
     leader: int
@@ -356,7 +357,8 @@ class Error(_message.Message):
     asked: int
     bound: int
     outcome_unknown: bool
-    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., endpoint: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., where: _Optional[str] = ..., asked: _Optional[int] = ..., bound: _Optional[int] = ..., outcome_unknown: _Optional[bool] = ...) -> None: ...
+    slot: int
+    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., endpoint: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., where: _Optional[str] = ..., asked: _Optional[int] = ..., bound: _Optional[int] = ..., outcome_unknown: _Optional[bool] = ..., slot: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("keys", "at", "consistency", "at_least")

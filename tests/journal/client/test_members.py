@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from journal.client import ClientConfig, Journal, connect
 from journal.client.members import is_made
 from journal.connection_local import LocalConnection, LocalConnector
-from journal.errors import ChangeRefused, InvalidRequest, Unavailable
+from journal.errors import ChangeRefused, InvalidRequest, Unavailable, Unfinished
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
 from journal.status import NodeMember
 from journal.types import NodeId
@@ -81,6 +81,50 @@ async def test_a_learner_is_waited_for_until_it_has_caught_up_or_not_at_all(
             await cluster.join(4)
         leader = await cluster.leader()
         assert NodeId(4) in {member.node for member in leader.newest_members if member.voter}
+
+
+def fail_once(monkeypatch: pytest.MonkeyPatch, error: Unavailable) -> None:
+    async def fail(_connection: LocalConnection, _change: MemberChange) -> None:
+        monkeypatch.undo()
+        raise error
+
+    monkeypatch.setattr(LocalConnection, "change_members", fail)
+
+
+@pytest.mark.parametrize(
+    ("first", "raised"),
+    [
+        (Unavailable("no response, or one of an earlier release"), Unavailable),
+        (Unfinished("its slot is still open", 10_000), Unavailable),
+        (Unfinished("its slot has another entry by now", 1), ChangeRefused),
+        (Unfinished("it was not proposed"), ChangeRefused),
+    ],
+)
+async def test_a_refusal_is_final_only_if_no_earlier_attempt_can_take_effect(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, first: Unavailable, raised: type
+) -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        await journal.change_members(AddLearner(NodeId(4), endpoint_of(4)))
+        fail_once(monkeypatch, first)
+        with pytest.raises(Unavailable, match="learner 4 has not been heard from") as caught:
+            await journal.change_members(Promote(NodeId(4)))
+        assert caught.type is raised
+        fail_once(monkeypatch, first)
+        with pytest.raises(NotCaughtUp):
+            await promote(journal, 4, endpoint_of(4), 3, lambda _progress: None)
+
+
+async def test_a_deposed_leader_names_the_slot_of_its_change(autojump_clock: MockClock) -> None:
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await trio.sleep(1)
+        results: list[object] = []
+        leader.change_members(AddLearner(NodeId(4), endpoint_of(4)), results.append)
+        while not leader.slots_in_flight:  # noqa: ASYNC110  # virtual time
+            await trio.sleep(0.0005)
+        cluster.isolate(leader)
+        await cluster.until(lambda: results)
+        assert isinstance(results[0], Unfinished) and results[0].slot == leader.space.applied + 1
 
 
 async def test_a_change_whose_answer_was_lost_is_found_to_be_made(

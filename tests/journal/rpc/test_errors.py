@@ -26,6 +26,7 @@ from journal.errors import (
     SpaceFull,
     StorageFailed,
     Unavailable,
+    Unfinished,
     WrongCluster,
 )
 from journal.rpc.errors import TABLE, Status, error_of_call, pack_error, status_of, trailers, unpack_error
@@ -43,7 +44,9 @@ EXAMPLES: list[JournalError] = [
     NotLeader(None, None),
     NotLeader(NodeId(3), "127.0.0.1:7403", "the disk of node 2 is full"),
     Unavailable("no majority"),
-    ChangeRefused("the majority would be lost"),
+    ChangeRefused("the majority would be lost", slot=5),
+    Unfinished("it was not proposed"),
+    Unfinished("the leader changed", 7),
     Disowned("node 3 comes with another incarnation"),
     Overloaded("offers_inflight_max", 65_536, 50),
     SpaceFull(NodeId(2), 0, 64 << 20),
@@ -82,7 +85,8 @@ def test_every_error_has_its_row_and_every_code_too() -> None:
     declared = {kind for kind in all_of(JournalError) if kind.__module__ == errors.__name__} - local
     for kind in declared:
         row = next(row for row in TABLE if issubclass(kind, row.error))
-        if kind not in all_of(errors.StorageError):
+        # Earlier clients must take ``Unfinished`` for ``Unavailable``, so it has no code of its own.
+        if kind not in {*all_of(errors.StorageError), Unfinished}:
             assert row.error is kind, f"{kind.__name__} falls into the row of {row.error.__name__}"
     assert {row.code for row in TABLE} == set(pb.ErrorCode.values())
     statuses = {row.status for row in TABLE}
