@@ -271,6 +271,8 @@ class Receiver:
     def __init__(self, env: Environment, core: Paxos, space: Space, standing: Standing) -> None:
         self.outbox: list[Envelope] = []
         self._node, self._core, self._space, self._standing = env.config.node, core, space, standing
+        self.judge: Callable[[Call], None] = lambda _call: None
+        """Raises ``PermissionDenied``. The node that took the call may not enforce roles."""
         self._ballot: Ballot | None = None
         """The last one that this run has led and taken calls in. It can still refuse them truthfully."""
         self._numbers: dict[tuple[NodeId, int], int] = {}
@@ -298,6 +300,7 @@ class Receiver:
         try:
             call = leader_calls.unpack_call(message.kind, message.argument, message.caller, reply)
             self._check_certificate(call.caller)
+            self.judge(call)
             serve(call)
         except ProtocolViolation as violation:
             reply(violation)

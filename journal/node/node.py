@@ -212,6 +212,10 @@ class Node(Turns):
 
     # -- calls that only a leader serves ----------------------------------------------
 
+    def judge_forwarded_by(self, judge: Callable[[Call], None]) -> None:
+        """Ask ``judge`` before a call is served that another node has passed on."""
+        self._receiver.judge = judge
+
     def _pass_on(self, call: Call, forward: bool) -> None:
         if not forward or self._stopping or self._identities.disowned:
             raise self._standing.leader_error()
@@ -391,7 +395,9 @@ class Node(Turns):
         """
         self._at_leader(Call(Kind.KEEP_ALIVE, lease, reply, caller), forward)
 
-    def renew(self, lease: int, reply: Callable[[int | JournalError], None]) -> None:
+    def renew(
+        self, lease: int, reply: Callable[[int | JournalError], None], caller: Caller | None = None
+    ) -> None:
         """As ``keep_alive`` at any node, but gathered with other clients' (``renewals``)."""
         if self._stopping or self._identities.disowned:
             raise Unavailable(self._identities.disowned or "the node is stopping")
@@ -399,6 +405,10 @@ class Node(Turns):
             self.check_following()
         except NotLeader as error:  # a client that is sent to the leader would leave its tails here
             raise Unavailable(str(error)) from None
+        if caller and caller.identity and not caller.identity.owns_lease(lease):
+            # That needs a permission, and a batch names no callers whom the leader could judge.
+            self.keep_alive(lease, reply, caller=caller, forward=True)
+            return
         self._renewals.add(lease, reply)
         if self._renewals.due_at <= self._clock.now():  # else a heartbeat or a tick brings the turn
             self._driver.wake()

@@ -435,7 +435,7 @@ class Listener:
         def reply(result: int | JournalError) -> None:
             self._edge.loop.call_soon(answer, result)  # after the node's turn
 
-        self._edge.node.renew(lease, reply)
+        self._edge.node.renew(lease, reply, call.caller)
 
     def _request(self, method: Method, call: Call, message: bytes) -> Any:
         """Return a request that may be served. Raises ``InvalidRequest``, ``PermissionDenied``."""

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from journal.errors import PermissionDenied
+from journal.node.leader_calls import SUBMITS, Call, Kind
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.server import generic
@@ -31,6 +32,15 @@ AUDITED: Final = frozenset(("TransferLeadership", "Compact", "ChangeMembers", "O
 """What matters later, and leaves no commit that says who did it."""
 KINDS_MAX: Final = 1_000
 """Of refusals that are remembered as logged; then no others are."""
+
+_FORWARDED: Final = {
+    Kind.KEEP_ALIVE: methods.LEASE_KEEP_ALIVE,
+    Kind.COMPACT: methods.COMPACT,
+    Kind.TRANSFER: methods.TRANSFER_LEADERSHIP,
+    Kind.CHANGE_MEMBERS: methods.CHANGE_MEMBERS,
+    **dict.fromkeys(SUBMITS, methods.SUBMIT),
+}
+"""The method that each kind of forwarded call with a caller stands for."""
 
 EVERYTHING: Final = (b"", b"")
 
@@ -49,6 +59,7 @@ class Guard:
         self._logged: set[str] = set()
         edge.guard = self
         edge.node.judge_by(self.check_offers)
+        edge.node.judge_forwarded_by(self._check_forwarded)
 
     def __call__(self, caller: Caller, method: Method, request: Any) -> None:
         if caller.identity is None:
@@ -75,6 +86,15 @@ class Guard:
             self._refuse(caller, why)
         if caller.identity is not None and self._policy is not None:
             self._ask(caller, self._policy.may_offer(caller, offers, self._read))
+
+    def _check_forwarded(self, call: Call) -> None:
+        """Judge a call that another node has taken, and has audited."""
+        caller, method = call.caller, _FORWARDED.get(call.kind)
+        if caller is None or caller.identity is None or method is None or self._policy is None:
+            return
+        self._ask(caller, self._policy.may_call(caller, method.path))
+        if call.kind is Kind.KEEP_ALIVE:
+            self._ask(caller, self._policy.may_hold(caller, call.argument))
 
     def _read(self, key: bytes) -> bytes | None:
         record = self._node.space.get(key)

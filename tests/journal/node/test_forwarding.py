@@ -1,6 +1,8 @@
 """Calls at nodes that do not lead: whole nodes on virtual time."""
 
 from dataclasses import replace
+from random import Random
+from types import SimpleNamespace
 
 import msgpack
 import pytest
@@ -8,6 +10,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.access.policy import Roles
 from journal.errors import (
     InvalidRequest,
     JournalError,
@@ -23,6 +26,8 @@ from journal.node import forwarding, leader_calls
 from journal.offers import EXPIRED, Adjust, Delete, LeaseGrant, Offer, Put, Rejected, pack_batch, pack_offer
 from journal.paxos.changes import AddLearner, Remove
 from journal.paxos.messages import Accept, Envelope, Forward, Forwarded, Heartbeat, Learned
+from journal.rpc.server.guard import Guard
+from journal.security.audit import Audit
 from journal.security.identity import identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
@@ -116,6 +121,29 @@ async def test_the_leader_judges_the_caller_and_knows_of_its_revocation(autojump
         assert isinstance(await world.offer(put("")), OfferInvalid)
         with pytest.raises(OfferInvalid, match="batch_bytes_max"):
             world.begin(*[put("a", "v" * 500_000)] * 5)
+
+
+async def test_the_leader_enforces_roles_that_the_forwarding_node_does_not(autojump_clock):
+    async with forwarded() as world:
+        Guard(SimpleNamespace(node=world.leader, log=None), Roles(), Audit(None))
+        node, own = world.follower, AGENT.identity.new_lease(Random(1))
+        await world.offer(Offer((LeaseGrant(7, 60_000), LeaseGrant(own, 60_000))))
+
+        def renew(lease, reply, caller, forward):
+            node.renew(lease, reply, caller)
+
+        operator = Caller(identity("test", "operator", "ann"), "10.0.0.8:6", True, 1)
+        for method in (node.keep_alive, renew):
+            assert await world.call(method, own, caller=AGENT) == 60_000
+        for method, argument in (
+            (node.keep_alive, 7),
+            (renew, 7),
+            (node.compact, 1),
+            (node.change_members, AddLearner(4, "node-4:7401")),
+            (node.transfer_leadership, None),
+        ):
+            assert isinstance(await world.call(method, argument, caller=AGENT), PermissionDenied)
+            assert isinstance(await world.call(method, argument, caller=operator), int)
 
 
 async def test_a_message_that_the_network_repeats_is_served_once_even_by_a_later_leadership(autojump_clock):
