@@ -342,8 +342,9 @@ class TailHub:
         found: list[Commit] = []
         last, size = after, 0
         slot = self._space.slots.of_revision(Revision(after + 1))
-        while not found and slot <= self._space.applied:
-            entries = self._log.read(slot, self._space.applied, bytes_max)
+        # In a later slot, storage may still hold a value that this node accepted and that was not chosen.
+        while not found and slot <= self._flushed:
+            entries = self._log.read(slot, self._flushed, bytes_max)
             if not entries:
                 raise self._log.missing(slot)
             for entry in entries:
