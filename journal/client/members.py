@@ -4,8 +4,8 @@ A change whose answer was lost is asked for again. The journal then says that it
 any more, and a look at the members shows that it was made.
 
 If the retry is refused instead, the first attempt may still take effect: it may be on its way, or wait in a
-deposed leader's slot. So a refusal is final only if each earlier attempt is known to have ended in a slot that
-is chosen by now, or in none. Nodes of 1.0.0 name no slots, and leave it in doubt.
+deposed leader's slot. So a refusal is final only if each earlier attempt is known to have ended in a slot
+that is chosen by now, or in none. Nodes of 1.0.0 name no slots, and leave it in doubt.
 """
 
 from __future__ import annotations

@@ -4,5 +4,6 @@
 * ``entry_check``: what an entry must be before a node accepts it.
 * ``admission``: who waits for what. ``pace``: how many slots are under way at a time.
 * ``footprint``: the bytes that an offer would make the nodes hold and store.
+* ``compares``: conditions on what keys hold, which the leader evaluates.
 * ``read_barriers``: reads that wait until this node knows what was committed before them.
 """

@@ -36,6 +36,7 @@ from typing import Any
 
 from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
+from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.limits import Limits
@@ -139,7 +140,7 @@ class Admission:
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
         self._is_held = False
-        """Whether the queue waits for a fold, because the entries in flight have a large footprint."""
+        """Whether the queue waits for a fold, because of what the entries in flight write."""
         self.failed: deque[tuple[Submission, JournalError]] = deque()
         """To be answered (``answer_failed``)."""
         self.revoking = Counter[int]()
@@ -208,6 +209,11 @@ class Admission:
             if part.work > limits.entry_work_max and not self._divide(proposal):
                 break
             raw = part.submission.raw
+            is_deferred = raw.offers[0][2] == DEFERRED_AT and len(raw.offers) == 1
+            if is_deferred:  # it begins an entry, once nothing in flight changes what it compares
+                self._is_held = not seen and is_written(raw.offers[0], self._writers)
+                if seen or self._is_held:
+                    break
             count = len(raw.offers) if part.indexes is None else len(part.indexes)
             if blobs and (
                 offers + count > limits.entry_offers_max
@@ -223,7 +229,10 @@ class Admission:
             passed = self._check(part, proposal.keys)
             if passed is None or passed:
                 blob, kept = raw.data, raw.offers
-                if passed is not None:
+                if is_deferred:  # only after the early check, which must not reject one copy of it
+                    kept = [resolved(kept[0], self._space)]
+                    blob = pack_raw_offers(raw, kept)
+                elif passed is not None:
                     kept = [raw.offers[index] for index in passed]
                     blob = pack_raw_offers(raw, kept)
                 part.indexes = passed

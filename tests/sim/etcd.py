@@ -18,6 +18,7 @@ import trio
 from journal.errors import JournalError
 from journal.node import Node
 from journal.offers import Delete, Offer, Put
+from journal.rpc.etcd import kv as kv_service
 from journal.rpc.etcd import offers
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
@@ -40,7 +41,8 @@ async def run_etcd_clients(world: World, place: int) -> None:
     api_of = cache(partial(EtcdOnTrio, nursery=world.nursery))
     rng = world.rng("etcd")
     clients = [_Client(world, place - number, api_of) for number in range(CLIENTS)]
-    with patch.object(offers, "_RANDOM", rng):
+    # So few clients seldom conflict several times in a row.
+    with patch.object(offers, "_RANDOM", rng), patch.object(kv_service, "PLAIN_TRIES", rng.choice((0, 1, 2))):
         async with trio.open_nursery() as nursery:
             while True:
                 await world.sleep(rng.random() * 0.8)

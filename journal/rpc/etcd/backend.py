@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-from journal.errors import JournalError, Overloaded, Unavailable
+from journal.errors import JournalError, OfferInvalid, Overloaded, Unavailable
 from journal.intake.admission import RETRY_AFTER_MS, Reply
 from journal.limits import FOLD_BINDINGS_MAX, FOLD_LEASES_MAX
 from journal.offers import Expired, LeaseGrant, Offer, Put, Reason, Rejected, pack_nameless
@@ -60,6 +60,7 @@ class Backend:
         self._long_reads = asyncio.Semaphore(LONG_READS_MAX)
         self._long_reads_begun = 0
         self._turn_for_room = asyncio.Lock()
+        self._turn_to_defer = asyncio.Lock()
         self._stalled_bytes = 0
         """Of readers that have stopped. They are cut off only at the node's limit."""
         digest = hashlib.sha256(edge.node.config.cluster.encode()).digest()
@@ -167,13 +168,27 @@ class Backend:
             raise Error.TIMED_OUT.failure()
         return verdict
 
+    async def commit_deferred(
+        self, deferred: Offer, plain: Offer, caller: Caller, began: float
+    ) -> int | Rejected:
+        """Commit ``deferred``, or ``plain`` if that is too large. One at a time: each may hold up all other
+        writes for one commit."""
+        async with self._turn_to_defer:
+            self._check_deadline(began)
+            with suppress(OfferInvalid):
+                return await self.commit(deferred, caller)
+        return await self.commit(plain, caller)
+
     async def after_conflict(self, rejected: Rejected, began: float) -> View:
         """Return the view to decide again on. Raises if there is no point in that."""
         if rejected.reason is Reason.LIMIT and rejected.field not in RANGE_LIMITS:
             raise over_limit(f"the request is over the journal's limit {rejected.field}")
+        self._check_deadline(began)
+        return await self.current()
+
+    def _check_deadline(self, began: float) -> None:
         if self.edge.loop.time() > began + RETRY_S:
             raise Error.TIMED_OUT.failure()
-        return await self.current()
 
     def _check_reserve(self, offer: Offer) -> None:
         table = self.node.space.lease_table

@@ -25,6 +25,8 @@ _RESPONSES = {
     pb.TxnRequest: pb.TxnResponse,
 }
 _OF_PLAIN_GET = frozenset(("key", "serializable"))
+PLAIN_TRIES = 2
+"""After this many conflicts the leader is asked to evaluate the compares (``journal.intake.compares``)."""
 
 
 class Kv:
@@ -40,7 +42,7 @@ class Kv:
             field.name in _OF_PLAIN_GET for field, _value in request.ListFields()
         ):
             return self._get(request.key, await backend.current(linearizable=not request.serializable))
-        began, splits = backend.edge.loop.time(), False
+        began, splits, conflicts = backend.edge.loop.time(), False, 0
         # What writes is decided on a view that may be stale: the fold checks it. Anything else must wait
         # for a current one.
         reads = _reads(request)
@@ -57,9 +59,15 @@ class Kv:
                     raise
                 offer = None
             if offer is not None:
-                verdict = await backend.commit(offer, caller)
+                # Only every other try: a leader of an earlier release rejects each deferred offer.
+                may_defer = conflicts >= PLAIN_TRIES and (conflicts - PLAIN_TRIES) % 2 == 0
+                if may_defer and (deferred := plan.deferred_offer):
+                    verdict = await backend.commit_deferred(deferred, offer, caller, began)
+                else:
+                    verdict = await backend.commit(offer, caller)
                 if isinstance(verdict, int):
                     return await self._committed(request, action, verdict)
+                conflicts += 1
                 splits = splits or verdict.reason is Reason.LIMIT
                 view = await backend.after_conflict(verdict, began)
             elif is_current:

@@ -12,6 +12,7 @@ from random import SystemRandom
 from typing import Final, NamedTuple
 
 from journal.errors import JournalError, OfferInvalid, PermissionDenied, SpaceFull
+from journal.intake.compares import DEFERRED_AT
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
 from journal.offers import Offer, Verdict, pack_batch, pack_offer
 from journal.rpc.server.edge import Edge
@@ -59,13 +60,20 @@ class _Session:
         waiting = _Waiting(self._next, pack_offer(self._next, offer), loop.create_future())
         self._unanswered[self._next] = None
         self._next += 1
-        if self._batch_bytes + len(waiting.packed) > BATCH_BYTES or len(self._batch) >= BATCH_OFFERS_MAX:
+        is_alone = offer.at == DEFERRED_AT
+        if (
+            is_alone
+            or self._batch_bytes + len(waiting.packed) > BATCH_BYTES
+            or len(self._batch) >= BATCH_OFFERS_MAX
+        ):
             self._flush()
         if not self._batch:
             self._caller = caller
             loop.call_soon(self._flush)
         self._batch.append(waiting)
         self._batch_bytes += len(waiting.packed)
+        if is_alone:
+            self._flush()
         return waiting.verdict
 
     def _flush(self) -> None:

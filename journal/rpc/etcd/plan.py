@@ -8,10 +8,9 @@ delete therefore reads nothing first, and never conflicts.
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from journal.intake.compares import Compare, Test, deferred
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX
 from journal.offers import Delete, DeleteRange, Mutation, Offer, Put
 from journal.rpc.etcd import keys
@@ -21,19 +20,11 @@ from journal.rpc.etcd.view import PAGE_KEYS, View, work_of
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record
 from journal.space.work import Steps
-from journal.types import Revision
 
 LABEL: Final = "etcd"
 DELETED_KEYS_MAX: Final = 100_000
 """Of one request. No other write is applied meanwhile, and so many take seconds."""
 
-_OPERATORS: Final[tuple[Callable[[Any, Any], bool], ...]] = (
-    operator.eq,
-    operator.gt,
-    operator.lt,
-    operator.ne,
-)
-"""By ``Compare.CompareResult``."""
 _FIELDS: Final = (
     ("version", "version"),
     ("create", "create_revision"),
@@ -42,7 +33,6 @@ _FIELDS: Final = (
     ("lease", "lease"),
 )
 """Of a record and of a compare, by ``Compare.CompareTarget``."""
-_ABSENT: Final = Record(Revision(0), Revision(0), 0, 0, b"")
 _PIECE_PAGES_MAX: Final = FOLD_SCAN_RECORDS_MAX // (2 * (4 * PAGE_KEYS + 1_000))
 """A page looks at a bounded number of deleted keys (``Space.page``): so many pages, at half of the limit."""
 
@@ -74,6 +64,9 @@ class Plan:
         self._mutations: list[Mutation] = []
         self._put_bytes = self._deleted_keys = 0
         self._expect: dict[bytes, int] = {}
+        self._compared: dict[bytes, int] = {}
+        """As ``_expect``, for the single keys of ``_compares``."""
+        self._compares: list[Compare] = []
         self._past_revisions: list[int] = []
         self._ranges: dict[keys.Span, None] = {}
 
@@ -82,8 +75,14 @@ class Plan:
         """None: it writes nothing."""
         if not self._mutations:
             return None
-        expect, ranges = tuple(self._expect.items()), tuple(self._ranges)
+        expect, ranges = tuple((self._compared | self._expect).items()), tuple(self._ranges)
         return Offer(tuple(self._mutations), (), ranges, expect, self._view.revision if ranges else 0, LABEL)
+
+    @property
+    def deferred_offer(self) -> Offer | None:
+        """The same, conditional only on the results of its compares. None: it has none, or too many."""
+        offer = Offer(tuple(self._mutations), expect=tuple(self._expect.items()), label=LABEL)
+        return deferred(offer, self._compares)
 
     def decide(self, request: Operation) -> Steps[Action]:
         """Raises ``CallFailed``, which is the response only if the view is current."""
@@ -151,22 +150,27 @@ class Plan:
         return Put(key, value, lease)
 
     def _holds(self, compare: pb.Compare) -> Steps[bool]:
-        relation, (field, operand_field) = _OPERATORS[compare.result], _FIELDS[compare.target]
-        operand, span = getattr(compare, operand_field), keys.span(compare.key, compare.range_end)
-        is_empty = True
+        (field, operand_field), span = _FIELDS[compare.target], keys.span(compare.key, compare.range_end)
+        test = Test(field, compare.result, getattr(compare, operand_field))
+        if span[0] >= span[1]:
+            return test.passes(None)
+        result = yield from self._passes(span, test)
+        self._compares.append(Compare(span, test, result))
+        return result
+
+    def _passes(self, span: keys.Span, test: Test) -> Steps[bool]:
         if keys.is_single(span):
-            record = self._read(span[0])
+            record = self._view.get(span[0])
+            self._compared[span[0]] = record.mod if record else 0
             yield work_of(record)
-            if record is not None:
-                return relation(getattr(record, field), operand)
-        elif span[0] < span[1]:
-            self._ranges[span] = None
-            for part in self._view.parts(span):
-                if not all(relation(getattr(record, field), operand) for _key, record in part.rows):
-                    return False
-                is_empty = is_empty and not part.rows
-                yield part.work
-        return not is_empty or (field != "value" and relation(getattr(_ABSENT, field), operand))
+            return test.passes(record)
+        self._ranges[span], is_empty = None, True
+        for part in self._view.parts(span):
+            if not all(test.passes(record) for _key, record in part.rows):
+                return False
+            is_empty = is_empty and not part.rows
+            yield part.work
+        return not is_empty or test.passes(None)
 
     def _delete(self, span: keys.Span) -> Steps[None]:
         start, end = span

@@ -49,7 +49,7 @@ class _Loop:
 
 class EtcdOnTrio:
     def __init__(self, node: Node, nursery: trio.Nursery) -> None:
-        with patch("asyncio.get_running_loop", lambda: _Loop(nursery)):
+        with patch("asyncio.get_running_loop", lambda: _Loop(nursery)), patch("asyncio.Lock", trio.Lock):
             self._backend = Backend(Edge(node, EdgeLimits(), structlog.get_logger()))
         self._kv = Kv(self._backend)
 
