@@ -1,7 +1,7 @@
 """Makes some slots take long to fold, as a delete of a million keys does.
 
-No virtual time passes within a turn. So a long slot gets empty steps between its real ones; each fills a turn,
-moves the clock that ``Folding`` measures by, and delays the node's next turn by as much.
+No virtual time passes within a turn. So a long slot gets empty steps between its real ones; each fills a
+turn, moves the clock that ``Folding`` measures by, and delays the node's next turn by as much.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 STEP_S = 0.02
-SHARE = 0.25
-"""Of the slots that are folded in steps."""
-EMPTY_STEPS = (10, 20, 50)
+SHARE = 0.05
+"""Of the real steps, until one of the slot has been long."""
+EMPTY_STEPS = (0, 10, 20, 50)
+"""Drawn by each node: some finish long before others."""
 
 
 class LongFolds:
@@ -29,6 +30,7 @@ class LongFolds:
     def __init__(self, world: World, life: Life) -> None:
         node: Any = life.node
         self._world, self._life = world, life
+        self._rng = world.rng(f"long folds/{life.host.number}/{life.number}")
         self._spent_s, self._is_busy = 0.0, False
         self._real_turn, node._turn = node._turn, self._turn
         self._real_steps, node.space.fold_in_steps = node.space.fold_in_steps, self._steps
@@ -51,17 +53,16 @@ class LongFolds:
     def _steps(self, slot: Slot, *arguments: Any) -> Steps[Folded]:
         world, steps = self._world, self._real_steps(slot, *arguments)
         rng = world.rng(f"long fold/{slot}")  # the same at every node
-        left = rng.choice(EMPTY_STEPS) if rng.random() < SHARE else 0
+        left = self._rng.choice(EMPTY_STEPS)
         while True:
             try:
                 yield next(steps)
             except StopIteration as end:
                 folded: Folded = end.value
                 return folded
-            empty = rng.choice((0, 0, left // 2, left))
-            left -= empty
-            while empty and world.is_storm:
-                empty -= 1
+            is_long = rng.random() < SHARE
+            while is_long and left and world.is_storm:
+                left -= 1
                 self._spent_s, self._is_busy = self._spent_s + STEP_S, True
                 world.after(STEP_S, self._end_step)
                 yield self._life.node.parts.folding.work_max // STEPS_PART

@@ -10,12 +10,20 @@ import multiprocessing
 import os
 import sys
 
-from tests.sim import planted_core, planted_disks, planted_forwarding, planted_full_disks, planted_turns
+from tests.sim import (
+    planted_clients,
+    planted_core,
+    planted_disks,
+    planted_forwarding,
+    planted_full_disks,
+    planted_turns,
+)
 from tests.sim.hunt import MUTANTS, Catch, cheap_witness, hunt, keep_witness
 
 __all__ = [
     "MUTANTS",
     "hunt",
+    "planted_clients",
     "planted_core",
     "planted_disks",
     "planted_forwarding",

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from journal.node.forwarding import Forwarder
+from journal.node.forwarding import Forwarder, Receiver
 from tests.sim.hunt import mutant
 
 
@@ -17,3 +17,23 @@ def takes_any_answer_for_that_of_its_oldest_call(patch: pytest.MonkeyPatch) -> N
 
     original = Forwarder.step
     patch.setattr(Forwarder, "step", step)
+
+
+@mutant(20, "scenarios=one_shots", "repeat=0.2")
+def serves_a_forwarded_message_twice(patch: pytest.MonkeyPatch) -> None:
+    def step(self, *arguments):
+        self._numbers.clear()
+        original(self, *arguments)
+
+    original = Receiver.step
+    patch.setattr(Receiver, "step", step)
+
+
+@mutant(40, "scenarios=one_shots", "sessions=3", "loss=0.1")
+def passes_on_the_refusal_of_a_repeated_offer(patch: pytest.MonkeyPatch) -> None:
+    def finish(self, pending, result):
+        pending.is_in_doubt = False
+        original(self, pending, result)
+
+    original = Forwarder._finish
+    patch.setattr(Forwarder, "_finish", finish)

@@ -25,7 +25,7 @@ async def run_reused_leases(world: World, place: int) -> None:
             client = RecordingClient(journal, world.recorder, f"lease{lease}")
             nursery.start_soon(_grant_repeatedly, world, client, lease, rng)
         while True:
-            await world.sleep(rng.random() * 0.6)
+            await world.sleep(rng.random() * 0.4)
             connection = SimConnection(world, place, rng.choice(list(world.hosts.values())), forwards=True)
             for lease in RENEWED:  # together, so that they share a batch
                 nursery.start_soon(_renew, connection, lease, rng.random() < 0.7)

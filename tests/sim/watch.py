@@ -26,7 +26,7 @@ from journal.recipes import Held
 from journal.space import Folded
 from journal.space.work import Steps
 from journal.storage.records import ACCEPTED, PROMISED, number_key
-from journal.types import Ballot, NodeId, Slot
+from journal.types import Ballot, NodeId, Revision, Slot
 from synod.history.client import commit_json
 from tests.sim.long_folds import LongFolds
 from tests.sim.scenario_options import scenarios_of
@@ -205,6 +205,8 @@ class Watch:
                 return
             self._first(life, slot, entry, folded)
             return
+        if not life.host.is_spoiled and _has_accepted_another(life, slot, entry):
+            world.after(0, lambda: self._check_tail(life))
         if known != entry:
             world.violate(
                 "a slot has one value",
@@ -216,6 +218,22 @@ class Watch:
                 f"slot {slot}: node {number} has chain {folded.chain.hex()[:12]}, others"
                 f" {self.chains[slot].hex()[:12]}",
             )
+
+    def _check_tail(self, life: Life) -> None:
+        """Read as a tail that has just fallen behind the node's memory. Clients seldom hit this moment."""
+        if life.host.node is not life.node or life.host.is_spoiled or not life.node.tails._recent:
+            return
+        tails = life.node.tails
+        after = Revision(max(0, tails._recent[0].first - 2))
+        try:
+            chunk = tails.read(after, 1 << 20)
+            is_right = chunk.commits == self.commits[after : chunk.last]
+        except JournalError:
+            return
+        except (LookupError, AssertionError, StopIteration):  # an entry and an outcome that do not match
+            is_right = False
+        if not is_right:
+            self._world.violate("a tail shows what was chosen", f"node {life.host.number}, after {after}")
 
     def _first(self, life: Life, slot: Slot, entry: bytes, folded: Folded) -> None:
         """Nobody has folded this slot before."""
@@ -387,6 +405,11 @@ class Watch:
 def _ballot(sealed: bytes) -> Ballot:
     round_ = int.from_bytes(sealed[4:12], "big")
     return Ballot(round_, NodeId(int.from_bytes(sealed[12:16], "big")))
+
+
+def _has_accepted_another(life: Life, slot: int, entry: bytes) -> bool:
+    sealed = life.disk.memory._durable.get(number_key(ACCEPTED, slot))
+    return sealed is not None and sealed[4 + _BALLOT_BYTES :] != entry
 
 
 def _holds(host: Any, slot: int, entry: bytes) -> bool:

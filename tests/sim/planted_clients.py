@@ -1,0 +1,98 @@
+"""Planted bugs in what clients are told: leases, locks, outcomes, long folds, etcd. See ``hunt``."""
+
+from __future__ import annotations
+
+import pytest
+
+from journal.intake import compares
+from journal.node import Node, folding
+from journal.node.leases import LeaseKeeper
+from journal.node.renewals import Renewals
+from journal.node.tails import TailHub
+from journal.recipes import locks
+from journal.rpc.etcd.plan import Plan
+from journal.space import Space
+from journal.space.conditions import Changed
+from tests.sim.hunt import mutant
+
+
+@mutant(20, "scenarios=lock")
+def takes_a_lock_without_waiting_in_line(patch: pytest.MonkeyPatch) -> None:
+    async def reach_front(*_arguments):
+        pass
+
+    patch.setattr(locks, "reach_front", reach_front)
+
+
+@mutant(30, "scenarios=leases", "disk_s=0.02")
+def expires_a_later_lease_of_the_same_id(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(LeaseKeeper, "_spared", lambda self: self._renewing)
+
+
+@mutant(20, "scenarios=one_shots", "sessions=3")
+def denies_an_offer_that_it_has_forgotten(patch: pytest.MonkeyPatch) -> None:
+    original = Node.outcome
+    patch.setattr(
+        Node, "outcome", lambda self, client, sequence, _base: original(self, client, sequence, None)
+    )
+
+
+@mutant(30, "scenarios=quiet,leases")
+def mixes_up_the_results_of_gathered_renewals(patch: pytest.MonkeyPatch) -> None:
+    original = Renewals._answer
+    patch.setattr(Renewals, "_answer", lambda self, batch, result: original(self, batch[::-1], result))
+
+
+@mutant(30, "scenarios=quiet,leases")
+def confirms_a_gathered_renewal_before_the_leader_does(patch: pytest.MonkeyPatch) -> None:
+    def add(self, lease, reply):
+        term = self._space.leases.get(lease)
+        original(self, lease, (lambda _result: None) if term else reply)
+        if term:
+            reply(term.ttl_ms)
+
+    original = Renewals.add
+    patch.setattr(Renewals, "add", add)
+
+
+@mutant(20, "scenarios=long_folds")
+def lets_reads_see_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
+    def fold_in_steps(self, slot, entry, batches=None):
+        self.changed = Changed()
+        self.conditions.begin_slot(self.changed)
+        return self._fold(self, slot, entry, batches)
+
+    patch.setattr(Space, "fold_in_steps", fold_in_steps)
+
+
+@mutant(40, "scenarios=long_folds,leases")
+def renews_a_lease_that_a_long_fold_ends(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(folding, "_revoked_by", lambda _entry: set())
+
+
+@mutant(20, "scenarios=etcd")
+def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyPatch) -> None:
+    def offer(self):
+        self._ranges.clear()
+        return original.fget(self)
+
+    original = Plan.offer
+    patch.setattr(Plan, "offer", property(offer))
+
+
+@mutant(40, "scenarios=etcd")
+def takes_deferred_compares_for_true(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(compares, "_holds", lambda *_arguments: True)
+
+
+@mutant(30, "tail_recent_bytes=500", "compact_s=0", "retain_revisions=0", pressure=True)
+def tails_a_slot_before_its_chosen_value_is_stored(patch: pytest.MonkeyPatch) -> None:
+    def from_log(self, after, bytes_max):
+        flushed, self._flushed = self._flushed, self._space.applied
+        try:
+            return original(self, after, bytes_max)
+        finally:
+            self._flushed = flushed
+
+    original = TailHub._from_log
+    patch.setattr(TailHub, "_from_log", from_log)
