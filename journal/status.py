@@ -206,6 +206,7 @@ ALARMS = (
     "removed",
     "no_leader",
     "refused",
+    "cannot_commit",
     "catching_up",
     "disk_full",
     "damaged",
@@ -294,6 +295,7 @@ def alarms_of(
     identity: str = "",
     unbounded: str = "",
     refused: str = "",
+    stalled_s: float = 0.0,
 ) -> tuple[Alarm, ...]:
     """Return what is wrong, the gravest first. A node that is out of the cluster (``stopping``, ``disowned``
     and why, ``removed``) has no other alarms but its disk's. ``leaderless``: why there is no leader,
@@ -301,7 +303,8 @@ def alarms_of(
     ``snapshot``: what it is about with one, where it needs one to catch up.
     ``disk_full``: whose disk stops offers; ``damaged``: which records are; ``identity``: what is wrong with
     its certificate; ``unbounded``: how its history grows; ``refused``: why the leader does not listen to it
-    or, without a leader, which peers do not and why; empty where that is not so."""
+    or, without a leader, which peers do not and why; empty where that is not so. ``stalled_s``: how long it
+    has led without being able to commit."""
     found = []
     if stopping:
         found.append(Alarm("stopping", "stopping"))
@@ -315,6 +318,10 @@ def alarms_of(
             found.append(Alarm("refused", refused))
     elif refused:
         found.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
+    elif stalled_s:
+        found.append(
+            Alarm("cannot_commit", f"cannot commit: no majority has stored an entry for {stalled_s:.0f} s")
+        )
     elif lag > lag_max or snapshot:
         found.append(Alarm("catching_up", f"catching up: {snapshot or f'{lag} slots behind'}"))
     if disk_full:

@@ -187,8 +187,12 @@ class Forwarder:
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
-        message = Forward(leader, self._start, self._number, call.kind, pending.argument, caller)
+        message = Forward(leader, self._start_for(call), self._number, call.kind, pending.argument, caller)
         self.outbox.append(Envelope(self._node, leader.node, message))
+
+    def _start_for(self, call: Call) -> int:
+        """Renewals overtake offers in the send queue, so the leader must track their numbers separately."""
+        return self._start ^ (call.kind in ABOUT_LEASES)
 
     def _serve_here(self, pending: _Pending, serve: Serve) -> None:
         def reply(result: Any) -> None:
@@ -203,8 +207,8 @@ class Forwarder:
     def step(self, message: Forwarded, now: float) -> None:
         """Take in a leader's answer. Raises ``ProtocolViolation``."""
         late = self._earlier.get(message.number) if message.error is None else None
-        pending = self._sent.get(message.number, late) if message.start == self._start else None
-        if pending is None:
+        pending = self._sent.get(message.number, late)
+        if pending is None or message.start != self._start_for(pending.call):
             return
         kind, error = pending.call.kind, message.error
         result = leader_calls.unpack_result(kind, message.result) if error is None else error

@@ -58,7 +58,7 @@ def plan(
     # A voter that has room but is far behind cannot stand in for a full one yet. One that has not answered
     # a new leader so far is presumed to be well, or every election would be followed by refusals.
     front = max(alive[node].chosen for node in full_voters)
-    roomy = alive.keys() - set(full)
+    roomy = {node for node, peer in alive.items() if not (peer.full or peer.disk_hangs)}
     working = {
         node for node in roomy if not alive[node].chosen or alive[node].chosen + lag_slots_max >= front
     }

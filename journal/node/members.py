@@ -19,9 +19,6 @@ from journal.paxos.changes import MemberChange, Move, Remove, changed
 from journal.paxos.core import Paxos
 from journal.types import NodeId, Revision
 
-DISK_TIMEOUTS = 3
-"""A leader whose disk takes longer than so many election timeouts for one write hands over."""
-
 LEAVE_RETRY_TIMEOUTS = 3
 """Between two tries of a leader with a full disk to hand over. Nothing is proposed during one."""
 
@@ -72,7 +69,7 @@ class Members:
             self._core.transfer(target, now)
         except ValueError as error:
             raise Unavailable(f"cannot transfer leadership to node {target}: {error}") from None
-        deadline = now + 2 * self._config.paxos.election_timeout_s
+        deadline = now + 2 * self._core.transfer_timeout_s
         self._transfer_reply = (deadline, target, reply)
 
     def _check_transfer(self, now: float) -> None:
@@ -97,20 +94,6 @@ class Members:
                 self._logger.info("leader.handover_refused", to=target, reason=str(error))
             else:
                 self.handed_to = target
-
-    def leave_disk(self, under_way_s: float) -> None:
-        """So much waits for this node's disk that it proposes no more, and the present write is under way
-        for ``under_way_s``: where that is long, somebody else is to lead. Heartbeats need no disk, so nobody
-        would stand against this node by themselves."""
-        patience_s = DISK_TIMEOUTS * self._config.paxos.election_timeout_s
-        if under_way_s < patience_s or self._transfer_reply is not None or not self._standing.leads:
-            return
-        try:
-            self.transfer(None, lambda _result: None)
-        except Unavailable as error:
-            self._logger.warning("leader.disk_hangs", since_s=round(under_way_s, 1), stays=str(error))
-        else:
-            self._logger.warning("leader.disk_hangs", since_s=round(under_way_s, 1))
 
     def leave_full_disk(self, now: float) -> None:
         """This leader's disk is full, and a quorum has room: one of those is to lead."""

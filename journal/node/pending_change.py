@@ -48,9 +48,11 @@ class PendingChange:
             check_alive(self.after, heard)
         except ValueError as error:
             return str(error)
-        resting = sorted(node for node in heard & self.after.voter_ids - {leader} if progress[node].rests)
-        if not is_quorum(heard.difference(resting), self.after.voter_ids):
-            return f"the majority would be lost: the disk of node {resting[0]} is full"
+        peers = sorted(heard & self.after.voter_ids - {leader})
+        unable = [node for node in peers if progress[node].rests or progress[node].disk_hangs]
+        if not is_quorum(heard.difference(unable), self.after.voter_ids):
+            fault = "is full" if progress[unable[0]].rests else "hangs"
+            return f"the majority would be lost: the disk of node {unable[0]} {fault}"
         return ""
 
 

@@ -65,6 +65,7 @@ class Report:
             write_s=self._parts.writer.under_way_s,
             identity=self._identity_text(),
             refused=refused,
+            stalled_s=core.stalled_s,
             unbounded=self._parts.room.unbounded_text(),
         )
 

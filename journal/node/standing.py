@@ -52,9 +52,10 @@ class Standing:
 
     def best_peer(self, now: float) -> NodeId | None:
         """Return who would best lead in this leader's place: the living voter that knows most, and if
-        possible has room on its disk."""
+        possible has room on its disk. Never one whose disk hangs."""
         progress = self._core.peers_progress
-        alive = self.alive(now) & self._core.membership.voter_ids
+        voters = self.alive(now) & self._core.membership.voter_ids
+        alive = {node for node in voters if not progress[node].disk_hangs}
         return max(
             sorted(alive), key=lambda node: (not progress[node].full, progress[node].chosen), default=None
         )

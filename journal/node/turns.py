@@ -226,6 +226,7 @@ class Turns:
         self._ticked_at = now
         self.tails.label_work = 0
         if not self._identities.disowned:
+            self._core.note_disk(self._writer.disk_times)
             self._core.tick(now)
         if self._forwarder:
             self._forwarder.tick(now)
@@ -238,8 +239,6 @@ class Turns:
             if not self._folding.is_halfway:
                 self._floor.tend()
         self._writer.tick(now)
-        if self._is_behind_its_disk:
-            self._members.leave_disk(self._writer.under_way_s)
         if self._room.plan(now).hands_over:
             self._members.leave_full_disk(now)
         if self._folding.is_long:
@@ -438,7 +437,9 @@ class Turns:
             if was[0]:
                 self._fail_offers()
                 self._leases.follow()
-                self._logger.warning("leader.lost", ballot=str(core.ballot), slot=core.chosen)
+                self._logger.warning(
+                    "leader.lost", ballot=str(core.ballot), slot=core.chosen, reason=core.step_down_reason
+                )
             if leading[0]:
                 self._leases.lead(now)
                 self._history.lead()

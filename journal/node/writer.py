@@ -25,6 +25,7 @@ from typing import Protocol
 from journal.node.config import Environment
 from journal.paxos.effects import SendEntries
 from journal.paxos.messages import Envelope
+from journal.paxos.timeouts import DiskTimes
 from journal.ports import Driver
 from journal.space.versions import without_history
 from journal.storage import Write
@@ -95,6 +96,7 @@ class Writer:
         self._after_write: list[Envelope] = []
         self._when_written: list[Callable[[], None]] = []
         self._write_since = 0.0
+        self._last_sync_s, self._last_sync_ended_at = 0.0, -inf
         self._flush_wanted = False
         self._sync_wanted = False
         self._is_ready = False
@@ -108,6 +110,10 @@ class Writer:
     def under_way_s(self) -> float:
         """How long the present write to the disk takes already; 0 where there is none."""
         return self._clock.now() - self._write_since if self.is_writing else 0.0
+
+    @property
+    def disk_times(self) -> DiskTimes:
+        return DiskTimes(self.under_way_s, self._last_sync_s, self._last_sync_ended_at)
 
     # -- what is to be written --------------------------------------------------------
 
@@ -148,7 +154,12 @@ class Writer:
     def when_durable(self, envelopes: Sequence[Envelope], learners: Sequence[SendEntries]) -> None:
         """Send, and answer, when all that was queued so far is on the disk. Within a turn."""
         self._after_write.extend(envelopes)
-        self.learners.extend(learners)
+        for request in learners:
+            self.learners = [earlier for earlier in self.learners if earlier.to != request.to]
+            if self.is_writing and request.first <= self.flushed:  # stored slots wait for no slow disk
+                self._host.answer_learners([request._replace(last=min(request.last, self.flushed))])
+            else:
+                self.learners.append(request)
         self._is_ready = True
 
     def batch(self, writes: list[Write], *, sync: bool, written: Callable[[], None]) -> None:
@@ -230,7 +241,9 @@ class Writer:
     def _written(self, batch: _Batch) -> None:
         self.is_writing = False
         if batch.sync:
-            self._counters.sync_s.observe(self._clock.now() - self._write_since)
+            self._last_sync_ended_at = self._clock.now()
+            self._last_sync_s = self._last_sync_ended_at - self._write_since
+            self._counters.sync_s.observe(self._last_sync_s)
         self._finish(batch)
 
     def _finish(self, batch: _Batch) -> None:

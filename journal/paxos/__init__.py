@@ -9,7 +9,7 @@ carries out its ``Effects`` in the order that ``effects.py`` demands. Start read
 * ``effects``, ``outbox``: what it wants done, in which order. ``messages``: what nodes say to each other.
 * ``membership``, ``membership_history``, ``quorum``: who rules which slot. ``changes``, ``relocation``:
   how that changes.
-* ``config``: what the core is told at its start.
+* ``config``: what the core is told at its start. ``timeouts``: how its waits adapt.
 """
 
 from __future__ import annotations

@@ -32,6 +32,7 @@ class PeerProgress(NamedTuple):
     can_rest: bool = False
     rests: bool = False
     for_room: int = 0
+    disk_hangs: bool = False
     """As in its last ``HeartbeatReply``."""
 
 
@@ -67,7 +68,8 @@ class PaxosConfig:
     a process that died is noticed at once, and one that only lost a connection speaks again within that."""
     heartbeat_interval_s: float = 0.1
     retry_interval_s: float = 0.2
-    """Prepare, Accept, Learn, ReadIndex and TakeOver are sent again after this long unanswered."""
+    """Prepare, Accept, Learn, ReadIndex and TakeOver are sent again after this long unanswered; the
+    first three back off (``timeouts``)."""
     message_bytes_max: int = 1024 * 1024
     """Values put into one Promise, and values sent again to one peer at once. A single value
     may be bigger: it then travels alone."""

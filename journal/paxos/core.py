@@ -28,6 +28,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from math import inf
 from typing import Any
 
 from journal.errors import ProtocolViolation
@@ -57,10 +59,12 @@ from journal.paxos.messages import (
     ReadIndex,
     ReadIndexReply,
     TakeOver,
+    message_bytes,
 )
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import is_quorum
 from journal.paxos.reads import FollowerReads
+from journal.paxos.timeouts import DiskTimes, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 
@@ -86,15 +90,16 @@ class Paxos:
         self._node = config.node
         self._now = now
         self._outbox = Outbox(config.node)
+        self._timeouts = Timeouts(config)
         self._memberships = MembershipHistory(recovered.memberships, recovered.relocation)
         accepted = [record for record in recovered.accepted if record.slot > recovered.applied]
         lost = [damaged for damaged in recovered.lost if damaged.slot > recovered.applied]
         self._acceptor = Acceptor(recovered.promised, accepted, self._outbox, lost)
         self._learner = Learner(
-            config, recovered.applied, self._acceptor, self._memberships, self._outbox, now
+            config, recovered.applied, self._acceptor, self._memberships, self._outbox, self._timeouts, now
         )
         self._acceptor.check_value = check_value
-        self._silence = Silence(config.election_timeout_s, rng, now)
+        self._silence = Silence(config.election_timeout_s, self._timeouts, rng, now)
         self._reads = FollowerReads(
             self._outbox, rng, now, timeout_s=config.election_timeout_s, retry_s=config.retry_interval_s
         )
@@ -107,6 +112,10 @@ class Paxos:
         """While a candidate."""
         self._lead: Leadership | None = None
         """While a leader."""
+        self.step_down_reason = ""
+        """Why the last leadership of this node ended."""
+        self._prepared = (Ballot.ZERO, Slot(0))
+        """The furthest Prepare that was answered."""
         self.abstains = False
         """Set by the shell while it could not lead (its space is not there yet): then this node votes, but
         does not stand."""
@@ -195,7 +204,7 @@ class Paxos:
 
     @property
     def is_recovered(self) -> bool:
-        """Whether this node leads, and every slot that was open before is chosen."""
+        """Whether this node leads, and every slot that an earlier leader may have used is chosen."""
         return self._lead is not None and self._lead.is_recovered
 
     @property
@@ -206,6 +215,16 @@ class Paxos:
     def waits_for(self) -> Slot | None:
         """The slot at which this leader waits for intact copies of a damaged entry, if it does."""
         return None if self._lead is None else self._lead.waits_for
+
+    @property
+    def stalled_s(self) -> float:
+        """How long this leader has been unable to commit; 0 if it is able, or does not lead."""
+        return 0.0 if self._lead is None else self._lead.stalled_s(self._now)
+
+    @property
+    def transfer_timeout_s(self) -> float:
+        """How long proposals pause for a transfer that starts now."""
+        return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
 
     def held(self, slot: Slot) -> AcceptedValue | None:
         """What this node holds for a slot above the chosen prefix."""
@@ -297,12 +316,16 @@ class Paxos:
             self._reads.add(read)
 
     def transfer(self, to: NodeId, now: float) -> None:
-        """Hand the leadership to ``to``: proposals pause until it leads, or for one election
-        timeout. Raises ``ValueError`` with the reason where that cannot be."""
+        """Hand the leadership to ``to``: proposals pause until it leads, or for
+        ``transfer_timeout_s``. Raises ``ValueError`` with the reason where that cannot be."""
         self._now = now
         if self._lead is None:
             raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
+
+    def note_disk(self, disk: DiskTimes) -> None:
+        """Take the times of this node's disk, before a ``tick``."""
+        self._timeouts.disk = disk
 
     def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
         """As leader, say in the heartbeats from now on that ``nodes`` need not store entries."""
@@ -338,7 +361,7 @@ class Paxos:
         if ballot > self._acceptor.promised:
             self._promise(ballot)
         elif self.role is not Role.FOLLOWER:
-            self._step_down()
+            self._step_down("it installs a snapshot")
         self._learner.install(chosen, memberships)
         self._learner.match()
         self._ask()
@@ -352,6 +375,8 @@ class Paxos:
             self._end_silence()
         elif self._phase1 is not None:
             self._send_prepares(self._phase1)
+        elif now >= self._silence.challenge_at:
+            self._challenge()
         elif self._pre_vote is not None and now >= self._pre_vote.retry_at:
             self._send_pre_votes(self._pre_vote)
         self._ask()
@@ -361,7 +386,7 @@ class Paxos:
         """Return when the next ``tick`` has something to do, if no message comes before."""
         if self._lead is not None:
             return min(self._lead.next_deadline(), self._reads.next_deadline())
-        deadlines = [self._silence.ends_at, self._reads.next_deadline()]
+        deadlines = [self._silence.ends_at, self._silence.challenge_at, self._reads.next_deadline()]
         if self._phase1 is not None:
             deadlines.append(self._phase1.retry_at)
         if self._pre_vote is not None:
@@ -376,7 +401,10 @@ class Paxos:
             self._lead.flush()
         else:
             self._reads.flush(self.leader, self._now)
-        return self._outbox.take()
+        effects = self._outbox.take()
+        if effects.chosen:
+            self._timeouts.ballots_without_progress = 0
+        return effects
 
     # -- roles --------------------------------------------------------------------------
 
@@ -388,19 +416,31 @@ class Paxos:
     def _is_alone(self) -> bool:
         return self.membership.voter_ids == {self._node}
 
+    @property
+    def _can_stand(self) -> bool:
+        return self._is_voter and not (self.abstains or self.rests or self._timeouts.disk_hangs)
+
+    @property
+    def _is_healthy(self) -> bool:
+        """Whether another leader could count on this node's disk."""
+        return not (self.full or self.rests) and self._timeouts.is_disk_healthy(self._now)
+
     def _promise(self, ballot: Ballot) -> None:
         """Promise ``ballot``. Whatever this node led or stood for at a lower one ends here."""
         self._acceptor.promise(ballot)
         self._learner.promised_anew()
-        self._step_down()
+        self._timeouts.ballots_without_progress += 1
+        self._step_down(f"node {ballot.node} has the higher ballot {ballot}")
 
-    def _step_down(self) -> None:
+    def _step_down(self, reason: str) -> None:
         lead, self._lead = self._lead, None
         if lead is not None:
             lead.reads.fail_all()
+            self.step_down_reason = lead.explain(reason, self._now)
         self._phase1 = None
         self._pre_vote = None
         self.leader = None
+        self._silence.challenge_at = inf
         self._silence.draw()
         self._silence.restart(self._now)
 
@@ -411,16 +451,20 @@ class Paxos:
             self.leader = leader
             self._silence.draw()
             self._reads.leader_changed(self._now)
-        self._pre_vote = None
-        self._silence.since = self._now
+        if self._silence.challenge_at == inf:
+            self._pre_vote = None
+        self._silence.restart(self._now)
 
     def _tick_leader(self, lead: Leadership, now: float) -> None:
-        if lead.is_removed or not lead.hears_quorum(now):
-            self._step_down()
+        if lead.is_removed:
+            self._step_down("it is no longer a voter")
+        elif not lead.hears_quorum(now):
+            self._step_down(f"no majority has responded for {self.config.election_timeout_s:g} s")
         elif lead.is_stuck(now):
-            self._step_down()
+            self._step_down(f"no peer sends the chosen slot {self.chosen + 1}")
             self._start_pre_vote()
         else:
+            lead.is_full = self.full
             lead.tick(now, tuple(self.reached.values()))
 
     def hung_up(self, node: NodeId, now: float) -> None:
@@ -429,20 +473,29 @@ class Paxos:
         Only a hint, and only about time: a follower waits less long for a leader that hung up before it
         asks for pre-votes, and grants them. Others that still hear the leader refuse, as always.
         """
-        if node == self.leader and self._lead is None:
+        if node in (self.leader, self._silence.candidate) and self._lead is None:
             self._silence.hung_up(now, self.config.hang_up_grace_s)
 
     # -- pre-vote -----------------------------------------------------------------------
 
     def _end_silence(self) -> None:
         """No leader was heard for longer than this node bears, or its own candidacy failed."""
-        self._step_down()
-        if self._is_voter and not (self.abstains or self.rests):
+        was_candidate = self._phase1 is not None
+        self._step_down("")
+        if was_candidate:
+            self._silence.sit_out()
+        elif self._can_stand:
+            self._start_pre_vote()
+
+    def _challenge(self) -> None:
+        """Ask for pre-votes against a stalled leader, and follow it meanwhile."""
+        self._silence.plan_challenge(self._now)
+        self._pre_vote = None
+        if self._can_stand and self._is_healthy:
             self._start_pre_vote()
 
     def _start_pre_vote(self) -> None:
         assert self._lead is None and self._phase1 is None
-        self.leader = None
         ballot = max(self._acceptor.promised, self._seen).next_for(self._node)
         self._pre_vote = PreVoteRound(ballot, self._node, self._now)
         self._send_pre_votes(self._pre_vote)
@@ -465,14 +518,20 @@ class Paxos:
         self._outbox.send(sender, reply)
 
     def _would_promise(self, asker: NodeId, chosen: Slot) -> bool:
-        """No, while a leader lives: even if the asker cannot hear it, others do. No, to who must
+        """No, while a leader lives: even if the asker cannot hear it, others do. But a healthy
+        node helps to replace a stalled one. No, while another candidate is at work. No, to who must
         first learn more than a window. Whoever leads and asks (it was refused as leader) leads no more.
 
         The asker's ballot does not matter: the answer says above which one to stand."""
         if self._lead is not None:
             return self._lead.transfer is not None and self._lead.transfer.to == asker
-        heard_ago = self._now - self._silence.since
-        if self.leader not in (None, asker) and heard_ago < self.config.election_timeout_s:
+        silence = self._silence
+        if self._timeouts.disk_hangs or (silence.candidate != asker and silence.is_electing(self._now)):
+            return False
+        is_led = (
+            self.leader not in (None, asker) and self._now - silence.since < self.config.election_timeout_s
+        )
+        if is_led and not (silence.challenge_at < inf and self._is_healthy):
             return False
         return chosen + self.config.window_slots_max >= self.chosen
 
@@ -494,21 +553,19 @@ class Paxos:
         """Become a candidate at a ballot of one's own, above every ballot heard of."""
         ballot = max(self._acceptor.promised, self._seen).next_for(self._node)
         self._promise(ballot)
-        self._phase1 = Phase1(ballot, Slot(self.chosen + 1), self._now)
+        self._phase1 = Phase1(ballot, Slot(self.chosen + 1), self._timeouts)
         # The own promise goes the way of all promises: it counts when it is durable.
-        self._send_promise(self._node, self._phase1.first)
+        self._phase1.page_bytes = self._send_promise(self._node, self._phase1.first)
+        self._silence.await_election(self._node, self._phase1.page_bytes, self._now)
         self._send_prepares(self._phase1)
         assert self.role is Role.CANDIDATE
 
     def _send_prepares(self, phase1: Phase1) -> None:
         """Ask who has not spoken yet. Behind the own promise: else a crash could forget the ballot
         while it is out in the world, and use it again with another value."""
-        if self._now < phase1.retry_at:
-            return
-        phase1.retry_at = self._now + self.config.retry_interval_s
-        for node in self._memberships.voters_since(self.chosen + 1):
-            if node != self._node and node not in phase1.complete:
-                self._outbox.send_durable(node, Prepare(phase1.ballot, phase1.first_missing(node)))
+        voters = [node for node in self._memberships.voters_since(self.chosen + 1) if node != self._node]
+        for voter, prepare in phase1.due_prepares(voters, self._now):
+            self._outbox.send_durable(voter, prepare)
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
         self._check_ballot(sender, message.ballot)
@@ -516,13 +573,20 @@ class Paxos:
             return
         if message.ballot > self._acceptor.promised:
             self._promise(message.ballot)
-        if self.leader is None:
-            self._silence.restart(self._now)  # the candidate must be given time
-        self._send_promise(sender, message.first)
+        page_bytes = self._send_promise(sender, message.first)
+        # A mere repeat earns no more time: that candidate may never receive a promise.
+        if self.leader is None and (message.ballot, message.first) > self._prepared:
+            self._prepared, self._pre_vote = (message.ballot, message.first), None
+            self._silence.await_election(sender, page_bytes, self._now)
 
-    def _send_promise(self, to: NodeId, first: Slot) -> None:
-        for page in self._acceptor.promises(first, self.chosen, self.config.message_bytes_max):
+    def _send_promise(self, to: NodeId, first: Slot) -> int:
+        """Send one page of values, so that the candidate sets the pace; return its size."""
+        pages = self._acceptor.promises(first, self.chosen, self.config.message_bytes_max)
+        if len(pages) > 2 and to != self._node:  # the last page is always empty
+            pages = [replace(pages[0], more=True)]
+        for page in pages:
             self._outbox.send_durable(to, page)
+        return message_bytes(pages[0])
 
     def on_promise(self, sender: NodeId, message: Promise) -> None:
         if message.ballot != self._acceptor.promised:
@@ -532,7 +596,9 @@ class Paxos:
             self._lead.on_promise(sender, message, self._now)
         elif self._phase1 is not None:
             self._learner.heard(sender, message.chosen)
-            self._phase1.on_promise(sender, message)
+            if self._phase1.take_page(sender, message, self._now):
+                self._silence.await_election(self._node, self._phase1.page_bytes, self._now)
+                self._send_prepares(self._phase1)
             if self._phase1.is_quorum(self.membership):
                 self._become_leader(self._phase1)
 
@@ -541,7 +607,14 @@ class Paxos:
         self._phase1 = None
         self.leader = self._node
         self._lead = Leadership(
-            self.config, phase1, self._acceptor, self._learner, self._memberships, self._outbox, self._now
+            self.config,
+            phase1,
+            self._acceptor,
+            self._learner,
+            self._memberships,
+            self._outbox,
+            self._timeouts,
+            self._now,
         )
         for read in self._reads.take_all():
             self._lead.reads.add(self._node, read)
@@ -556,8 +629,9 @@ class Paxos:
         # A leader that is refused may be the old one of a cluster that has moved on, or the good one
         # of which a single node has heard a stray candidate. The pre-vote tells which: in the first
         # case a quorum refuses, in the second it grants, and the node is won back by a higher ballot.
-        may_stay = self._lead is not None and self._lead.transfer is None
-        self._step_down()
+        lead = self._lead
+        may_stay = lead is not None and lead.transfer is None and not lead.gives_way
+        self._step_down(f"node {sender} has promised the higher ballot {message.promised}")
         if may_stay and self._is_voter:
             self._start_pre_vote()
 
@@ -595,15 +669,26 @@ class Paxos:
             return
         if ballot > self._acceptor.promised:
             self._promise(ballot)
+        if not message.stalled:
+            self._silence.challenge_at = inf
+        elif self._silence.challenge_at == inf:
+            self._silence.plan_challenge(self._now)
         self._follow(sender)
-        self._on_announced(sender, message.chosen)
+        self._on_announced(sender, message.chosen, is_on_its_way=message.overtook)
         if self._node in message.excused:
             self.excused_at, self.leader_snapshot_bytes = self._now, message.snapshot_bytes
         if message.probe:
             # Says "I have promised nothing above this ballot", which is what a read's probe asks.
             reached = [self.reached[node] for node in (self._node, sender) if node in self.reached]
             told = tuple(reached) if message.reached else ()
-            disk = self.compact_to, self.overfull, self.full, self.rests, self.for_room
+            disk = (
+                self.compact_to,
+                self.overfull,
+                self.full,
+                self.rests,
+                self.for_room,
+                self._timeouts.disk_hangs,
+            )
             reply = HeartbeatReply(ballot, message.probe, self.chosen_for_good, self.full, told, *disk)
             self._outbox.send(sender, reply)
 
@@ -615,14 +700,14 @@ class Paxos:
                 self._learner.heard(sender, message.chosen)
                 self._ask()
 
-    def _on_announced(self, leader: NodeId, chosen: Slot) -> None:
+    def _on_announced(self, leader: NodeId, chosen: Slot, *, is_on_its_way: bool = False) -> None:
         """The leader of the promised ballot says that every slot up to ``chosen`` is chosen."""
         learner = self._learner
         if chosen > learner.announced:
             learner.announced = chosen
         learner.match()
-        if learner.announced > learner.chosen:
-            learner.heard(leader, learner.announced)
+        if chosen > learner.chosen and not is_on_its_way:
+            learner.heard(leader, chosen)
             self._ask()
 
     def _check_ballot(self, sender: NodeId, ballot: Ballot) -> None:
@@ -676,8 +761,8 @@ class Paxos:
         self._learner.match()
         progress = self.chosen > before
         if self._lead is not None and progress:
-            self._lead.advance()
-        self._learner.answered(sender, progress=progress, now=self._now)
+            self._lead.advance(self._now)
+        self._learner.answered(sender, message_bytes(message), progress=progress, now=self._now)
         if progress:
             self._ask()
 
@@ -701,5 +786,5 @@ class Paxos:
             return  # of an earlier leadership, or a late one
         if self.chosen < message.chosen:
             self._on_announced(sender, message.chosen)
-        if self.chosen >= message.chosen and not (self.abstains or self.rests):
+        if self.chosen >= message.chosen and self._can_stand:
             self._stand()

@@ -15,7 +15,8 @@
    a log record at or below the applied slot is believed to be the chosen one;
 5. answer ``send_entries`` from the log only after ``persist``, of this drain and of all
    before it, is written: until then the log may hold an older value of a chosen slot, one
-   that was accepted at a lower ballot and never chosen.
+   that was accepted at a lower ballot and never chosen. Slots whose fold is stored need
+   not wait, by rule 4.
 
 If ``persist`` cannot be made durable, the node stops; nothing of ``send_durable``
 may be sent, ever.

@@ -9,22 +9,31 @@ bridging theory and practice", 9.6). ``Phase1`` collects the promises of a ballo
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable
+from math import inf
 
 from journal.errors import ProtocolViolation
 from journal.paxos.membership import Membership
-from journal.paxos.messages import AcceptedValue, Promise
+from journal.paxos.messages import AcceptedValue, Prepare, Promise, message_bytes
 from journal.paxos.quorum import is_blocking, is_quorum
+from journal.paxos.timeouts import Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 
 class Silence:
     """When the leader (or a candidate) was last heard, and how much silence is borne."""
 
-    def __init__(self, timeout_s: float, rng: random.Random, now: float) -> None:
+    def __init__(self, timeout_s: float, timeouts: Timeouts, rng: random.Random, now: float) -> None:
+        self._timeouts = timeouts
         self._timeout_s = timeout_s
         self._rng = rng
         self.since = now
         self.patience_s = 0.0
+        self.candidate: NodeId | None = None
+        """Whose phase 1 is being waited for; it may be this node's."""
+        self._page_bytes = 0
+        self.challenge_at = inf
+        """When to ask for pre-votes against a leader that is heard, but says that it is stalled."""
         self.draw()
 
     def draw(self) -> None:
@@ -33,16 +42,36 @@ class Silence:
 
     def restart(self, now: float) -> None:
         """Somebody was heard, or this node did something that must be given time."""
-        self.since = now
+        self.since, self.candidate = now, None
+
+    def await_election(self, candidate: NodeId, page_bytes: int, now: float) -> None:
+        """``candidate`` has begun phase 1, or advanced in it: allow for syncs and for a page of a promise."""
+        self.since, self.candidate, self._page_bytes = now, candidate, page_bytes
+
+    def is_electing(self, now: float) -> bool:
+        """Whether a candidate has not had its time yet."""
+        shortest_s = self._timeouts.step_s(self._timeout_s, self._page_bytes)
+        return self.candidate is not None and now < self.since + shortest_s
+
+    def sit_out(self) -> None:
+        """This node's candidacy has failed: wait as long again, so that its voters time out first. Otherwise
+        a node that gets pre-votes, but never promises, would keep them waiting for ever."""
+        self.patience_s = self._timeouts.step_s(self.patience_s, self._page_bytes)
+
+    def plan_challenge(self, now: float) -> None:
+        self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
 
     def hung_up(self, now: float, grace_s: float) -> None:
         """The leader's connection has ended: bear one to two ``grace_s`` more, unless it is heard again."""
+        self.candidate = None
         self.since = min(self.since, now - self._timeout_s)
         grace_ends = now + grace_s * (1.0 + self._rng.random())
         self.patience_s = min(self.patience_s, grace_ends - self.since)
 
     @property
     def ends_at(self) -> float:
+        if self.candidate is not None:
+            return self.since + self._timeouts.step_s(self.patience_s, self._page_bytes)
         return self.since + self.patience_s
 
 
@@ -91,10 +120,14 @@ class Phase1:
     copy of each entry a node; there, too, what cannot be decided waits.
     """
 
-    def __init__(self, ballot: Ballot, first: Slot, retry_at: float) -> None:
+    def __init__(self, ballot: Ballot, first: Slot, timeouts: Timeouts) -> None:
         self.ballot = ballot
         self.first = first
-        self.retry_at = retry_at
+        self.page_bytes = 0
+        """The largest page so far: the next may be as large."""
+        self._timeouts = timeouts
+        self._asked: dict[NodeId, tuple[float, int]] = {}
+        """By voter: when its Prepare is due again, and how many went unanswered."""
         self.spoken: dict[NodeId, Slot] = {}
         self.complete: set[NodeId] = set()
         self.chosen_max = Slot(first - 1)
@@ -105,6 +138,33 @@ class Phase1:
         """The value of the highest ballot reported for a slot: the only one that may be proposed there."""
         self.lost: dict[Slot, dict[NodeId, Ballot]] = {}
         """Who has lost the value of a slot, and up to which ballot it may have been."""
+
+    def due_prepares(self, voters: Iterable[NodeId], now: float) -> list[tuple[NodeId, Prepare]]:
+        """Return the Prepares to send now, to those of ``voters`` whose promise is incomplete."""
+        prepares = []
+        for voter in voters:
+            due_at, repeats = self._asked.get(voter, (now, 0))
+            if voter not in self.complete and now >= due_at:
+                wait_s = self._timeouts.repeat_s(repeats, self.page_bytes, syncs=2)
+                self._asked[voter] = now + wait_s, repeats + 1
+                prepares.append((voter, Prepare(self.ballot, self.first_missing(voter))))
+        return prepares
+
+    @property
+    def retry_at(self) -> float:
+        return min(
+            (due for voter, (due, _) in self._asked.items() if voter not in self.complete), default=inf
+        )
+
+    def take_page(self, sender: NodeId, promise: Promise, now: float) -> bool:
+        """``on_promise``, and plan the next Prepare. Returns whether the page brought new values."""
+        missing = self.first_missing(sender)
+        self.on_promise(sender, promise)
+        if promise.last is None or self.first_missing(sender) == missing:
+            return False
+        self.page_bytes = max(self.page_bytes, message_bytes(promise))
+        self._asked[sender] = now + (0.0 if promise.more else self._timeouts.repeat_s(0, self.page_bytes)), 0
+        return True
 
     def on_promise(self, sender: NodeId, promise: Promise) -> None:
         """Take one page. Raises ``ProtocolViolation`` if it is not one that an acceptor makes."""

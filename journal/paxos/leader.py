@@ -9,8 +9,8 @@ What it may propose for a slot (Paxos Made Simple, 2.2, P2c):
 * nothing, before the slot is above every slot that a promiser knew chosen;
 * nothing, before a quorum *of the membership that rules the slot* has spoken of it in
   phase 1 (``_may_propose``);
-* the value of the highest ballot that phase 1 found there; a no-op where it found none
-  below a slot where it found one; a new value above all of those;
+* the value of the highest ballot that phase 1 found there; a no-op where it found none,
+  up to the end of the fence; a new value above all of those;
 * nothing, where disks have damaged records of the slot and phase 1 cannot tell which value
   may have been chosen (``Phase1.is_settled``). It then waits there, and goes on asking the
   voters that have not promised, and anybody who may know the slot chosen;
@@ -18,12 +18,22 @@ What it may propose for a slot (Paxos Made Simple, 2.2, P2c):
 
 An Accepted counts only at this ballot (``Paxos.on_accepted`` drops others) and only from
 voters of the membership that rules its slot.
+
+**The fence.** A deposed leader may have left values with a minority that phase 1 did not hear. Any later
+election could find and choose them: the expiry of a lease that has been renewed since, or a change of members
+that has been refused. So a leader answers nothing until every slot that can hold such a value is chosen.
+
+Let f be the first slot for which phase 1 finds no value. A quorum of f's own membership has said so, hence f
+is never chosen at a lower ballot; and a leader that learns of a higher ballot steps down. So no earlier
+leader's chosen prefix reaches f, and none proposes beyond f - 1 + ``window_slots_max``, whichever memberships
+rule there. The fence ends at that slot. Raft needs one no-op only because it truncates the rest.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from math import inf
 
 from journal.entries import NOOP
 from journal.paxos.acceptor import Acceptor
@@ -37,17 +47,19 @@ from journal.paxos.messages import (
     AcceptedValue,
     Heartbeat,
     HeartbeatReply,
-    Prepare,
     Promise,
     Reached,
     TakeOver,
 )
 from journal.paxos.outbox import Outbox
-from journal.paxos.quorum import quorum_reached
+from journal.paxos.quorum import is_quorum, quorum_reached
 from journal.paxos.reads import LeaderReads
+from journal.paxos.timeouts import STALL_TIMEOUTS, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 NOTHING = Slot(0)
+IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
+"""With this much unchosen, nothing more is proposed: a successor must fetch and send all of it again."""
 
 
 @dataclass(slots=True)
@@ -57,6 +69,7 @@ class _Proposal:
     record: AcceptedValue
     membership: Membership
     sent_at: float
+    repeats: int = 0
     acks: set[NodeId] = field(default_factory=set)
     """Voters of ``membership`` that accepted it at this ballot."""
 
@@ -73,6 +86,7 @@ class _Peer:
     can_rest: bool = False
     rests: bool = False
     for_room: int = 0
+    disk_hangs: bool = False
 
 
 @dataclass(slots=True)
@@ -95,6 +109,7 @@ class Leadership:
         learner: Learner,
         memberships: MembershipHistory,
         outbox: Outbox,
+        timeouts: Timeouts,
         now: float,
     ) -> None:
         assert acceptor.promised == phase1.ballot
@@ -110,9 +125,15 @@ class Leadership:
         self._learner = learner
         self._memberships = memberships
         self._outbox = outbox
+        self._timeouts = timeouts
         self._now = now
         self.next_slot = Slot(learner.chosen + 1)
         self._in_flight: dict[Slot, _Proposal] = {}
+        self._in_flight_bytes = 0
+        self._fence_end: Slot | None = None
+        """None until the first slot without a value is reached."""
+        self._lost_before = -inf
+        """A repeat at this time was answered: what is older and still unanswered was probably lost too."""
         self._covered: Membership | None = None
         """A membership of which phase 1 holds a quorum (a cache of the last one checked)."""
         self._told_chosen = Slot(0)
@@ -120,11 +141,16 @@ class Leadership:
         self._peers = {node: _Peer(now) for node in memberships.nodes_since(self.next_slot)}
         self._peer_nodes: tuple[NodeId, ...] = ()
         self._peer_membership: Membership | None = None
-        self._stuck_at = now + config.election_timeout_s
+        self._progress_at = now
+        """When a slot was last chosen, or work began after idleness."""
+        self.gives_way = False
+        """As said in the last heartbeat."""
+        self.is_full = False
+        """Whether this node's own disk is full."""
         self._last_chosen = learner.chosen
         self._heartbeat_at = now
         self.tick(now)
-        self.advance()
+        self.advance(now)
 
     # -- what it may do ----------------------------------------------------------
 
@@ -133,16 +159,22 @@ class Leadership:
         """The last slot that was open, or known chosen, when phase 1 ended."""
         return max(self._phase1.chosen_max, self._phase1.open_max)
 
+    def _is_inherited(self, slot: int) -> bool:
+        """Whether an earlier leader may have proposed for ``slot``."""
+        return self._fence_end is None or slot <= self._fence_end or slot <= self.open_max
+
     @property
     def is_recovered(self) -> bool:
-        """Whether every slot open at the end of phase 1 is chosen: only then may reads be answered."""
-        chosen = self._learner.chosen
-        return chosen >= self.open_max and self._is_covered(self._memberships.at(chosen + 1))
+        """Whether every inherited slot is chosen: only then may anything be answered."""
+        slot = self._learner.chosen + 1
+        return not self._is_inherited(slot) and self._is_covered(self._memberships.at(slot))
 
     @property
     def can_propose(self) -> bool:
         slot = self.next_slot
-        if slot <= self.open_max or self.transfer is not None or not self._may_propose(slot):
+        if self._is_inherited(self._learner.chosen + 1) or self._in_flight_bytes >= IN_FLIGHT_BYTES_MAX:
+            return False
+        if self.transfer is not None or not self._may_propose(slot):
             return False
         # A leader that is being removed leaves the slots of its successors to them.
         return self._config.node in self._memberships.at(slot).voter_ids
@@ -185,6 +217,9 @@ class Leadership:
         self.next_slot = Slot(slot + 1)
         record = AcceptedValue(slot, self.ballot, value)
         membership = self._memberships.at(slot)
+        if not self._in_flight:
+            self._progress_at = self._now
+        self._in_flight_bytes += len(value)
         self._in_flight[slot] = _Proposal(record, membership, self._now)
         # The leader is one of its own acceptors: its acceptance counts when it is on its disk.
         self._acceptor.accept(record)
@@ -213,20 +248,24 @@ class Leadership:
                 proposal.acks.add(sender)
         proposal = in_flight.get(Slot(self._learner.chosen + 1))
         if proposal is not None and len(proposal.acks) >= proposal.membership.quorum:
-            self.advance()
+            self.advance(now)
 
-    def advance(self) -> None:
+    def advance(self, now: float) -> None:
         """Choose what a quorum has accepted, in slot order; then propose what phase 1 left open."""
+        self._now = now
         learner, in_flight = self._learner, self._in_flight
         while True:
             proposal = in_flight.get(Slot(learner.chosen + 1))
             if proposal is None or len(proposal.acks) < proposal.membership.quorum:
                 break
             del in_flight[proposal.record.slot]
+            self._in_flight_bytes -= len(proposal.record.value)
+            if proposal.repeats:
+                self._lost_before = proposal.sent_at
             learner.choose(proposal.record)
         if learner.chosen != self._last_chosen:
             self._last_chosen = learner.chosen
-            self._stuck_at = self._now + self._config.election_timeout_s
+            self._progress_at = self._now
             if self._memberships.latest is not self._covered:
                 self._prepare_newcomers()
             if self.transfer is not None:
@@ -234,17 +273,22 @@ class Leadership:
         self._recover()
 
     def _recover(self) -> None:
-        """Propose again the slots that phase 1 found open: their best values, and no-ops in the gaps."""
+        """Propose the inherited slots: the values that phase 1 found, and no-ops in all others."""
         self.next_slot = max(self.next_slot, Slot(self._learner.chosen + 1))
         while (
-            self.next_slot <= self.open_max
-            and self._may_propose(self.next_slot)
-            and self._is_settled(self.next_slot)
+            self._is_inherited(slot := self.next_slot) and self._may_propose(slot) and self._is_settled(slot)
         ):
-            best = self._phase1.best.pop(self.next_slot, None)
-            self._put(NOOP if best is None else best.value)
+            best = self._phase1.best.pop(slot, None)
+            if best is None and self._fence_end is None:
+                self._fence_end = Slot(slot - 1 + self._fence_slots)
+            else:
+                self._put(NOOP if best is None else best.value)
         if self._phase1.best and self.next_slot > self.open_max:
             self._phase1.best.clear()  # all of it is proposed or learned: free the memory
+
+    @property
+    def _fence_slots(self) -> int:
+        return self._config.window_slots_max
 
     def _is_settled(self, slot: Slot) -> bool:
         return self._phase1.is_settled(slot, self._memberships.at(slot))
@@ -264,9 +308,10 @@ class Leadership:
         needs."""
         self._now = now
         if self._uncovered() or self.waits_for is not None:
-            if not self.must_learn:
-                self._stuck_at = now + self._config.election_timeout_s
-            self._phase1.on_promise(sender, promise)
+            had_to_learn = self.must_learn
+            if self._phase1.take_page(sender, promise, now) or (self.must_learn and not had_to_learn):
+                self._progress_at = now
+                self._prepare_newcomers()
             self._recover()
 
     def _uncovered(self) -> list[Membership]:
@@ -279,12 +324,10 @@ class Leadership:
         lacking = self._uncovered()
         if self.waits_for is not None:
             lacking.append(self._memberships.at(self.next_slot))
-        if lacking and self._now >= self._phase1.retry_at:
-            self._phase1.retry_at = self._now + self._config.retry_interval_s
-            for node in sorted({voter for m in lacking for voter in m.voter_ids} - self._phase1.complete):
-                # Behind the own promise, like the first Prepare (it may still be on its way to the disk).
-                first = self._phase1.first_missing(node)
-                self._outbox.send_durable(node, Prepare(self.ballot, first))
+        voters = sorted({voter for membership in lacking for voter in membership.voter_ids})
+        for voter, prepare in self._phase1.due_prepares(voters, self._now):
+            # Behind the own promise, like the first Prepare (it may still be on its way to the disk).
+            self._outbox.send_durable(voter, prepare)
 
     # -- being heard, and hearing ------------------------------------------------------
 
@@ -298,6 +341,7 @@ class Leadership:
         peer.probe = max(peer.probe, reply.probe)
         peer.full, peer.compact_to, peer.overfull = reply.full, reply.compact_to, reply.overfull
         peer.can_rest, peer.rests, peer.for_room = reply.can_rest, reply.rests, reply.for_room
+        peer.disk_hangs = reply.disk_hangs
         if self.reads.is_confirming:
             self._confirm_reads()
         if self.transfer is not None:
@@ -323,7 +367,45 @@ class Leadership:
 
         A new phase 1 without that promiser treats those slots as open, and goes on.
         """
-        return self._learner.chosen < self._phase1.chosen_max and now >= self._stuck_at
+        if not self.must_learn:
+            return False
+        size_bytes = max(self._phase1.page_bytes, self._learner.response_bytes)
+        return now >= self._progress_at + self._timeouts.step_s(self._config.election_timeout_s, size_bytes)
+
+    def stalled_s(self, now: float) -> float:
+        """Return how long the next slot has waited, if slow hardware cannot explain that; else 0."""
+        proposal = self._in_flight.get(Slot(self._learner.chosen + 1))
+        if proposal is None and self.is_recovered:
+            return 0.0
+        # The copies for all peers may share one uplink.
+        size_bytes = len(proposal.record.value) * len(self._peer_nodes) if proposal else 0
+        limit_s = self._timeouts.step_s(STALL_TIMEOUTS * self._config.election_timeout_s, size_bytes)
+        return now - self._progress_at if now >= self._progress_at + limit_s else 0.0
+
+    def should_give_way(self, now: float) -> bool:
+        """Whether a majority of healthy voters, if there is one, would do better without this leader.
+
+        It tells them so, and does not step down: there may be no such majority, as when all disks are slow or
+        full. Then it can still confirm reads and renewals, which a successor could not before its fence.
+        """
+        if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now):
+            return True
+        since = now - self._config.election_timeout_s
+        with_room = {node for node, peer in self._peers.items() if peer.last_heard > since and not peer.full}
+        voters = self._memberships.at(self._learner.chosen + 1).voter_ids
+        return not is_quorum(with_room | {self._config.node}, voters)
+
+    def explain(self, reason: str, now: float) -> str:
+        """Return why this leadership ends: ``reason``, and what led to it."""
+        if self.transfer is not None:
+            return f"{reason}, during a transfer to node {self.transfer.to}"
+        if self._timeouts.disk_hangs:
+            return f"{reason}, while this node's disk hangs"
+        if now - self._heartbeat_at >= self._config.election_timeout_s / 2:
+            return f"{reason}, after this process was busy or paused for {now - self._heartbeat_at:.1f} s"
+        if stalled_s := self.stalled_s(now):
+            return f"{reason}, after {stalled_s:.1f} s without a commit"
+        return reason
 
     @property
     def must_learn(self) -> bool:
@@ -347,6 +429,7 @@ class Leadership:
                 peer.can_rest,
                 peer.rests,
                 peer.for_room,
+                peer.disk_hangs,
             )
             for node, peer in sorted(self._peers.items())
             if node != me
@@ -359,6 +442,7 @@ class Leadership:
         self._now = now
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
+            self.gives_way = self.should_give_way(now)
             self._heartbeat(self.reads.probe, reached)
         if self.transfer is not None:
             if now >= self.transfer.fails_at:
@@ -371,13 +455,24 @@ class Leadership:
     def _heartbeat(self, probe: int, reached: tuple[Reached, ...] = ()) -> None:
         """Tell all peers that the leader lives and what is chosen. Probe 0 asks for no answer."""
         self._told_chosen = chosen = self._learner.chosen
-        heartbeat = Heartbeat(self.ballot, chosen, probe, reached, self.excused, self.snapshot_bytes)
+        heartbeat = Heartbeat(
+            self.ballot,
+            chosen,
+            probe,
+            reached,
+            self.excused,
+            self.snapshot_bytes,
+            stalled=self.gives_way,
+        )
         self._outbox.send_all(self._memberships.nodes_since(chosen + 1), heartbeat)
 
     def _retry_accepts(self) -> None:
         """Send again what lacks its quorum, to those who have not answered; a bounded amount at once."""
-        overdue = self._now - self._config.retry_interval_s
         chosen = self._learner.chosen
+        oldest = self._in_flight.get(Slot(chosen + 1))
+        if oldest is None or not self._is_overdue(oldest):
+            return
+        overdue = self._now - self._config.retry_interval_s
         budget = self._config.message_bytes_max
         for slot in range(chosen + 1, self.next_slot):
             proposal = self._in_flight[Slot(slot)]
@@ -387,9 +482,16 @@ class Leadership:
             if size > budget and budget < self._config.message_bytes_max:
                 break  # a single one always goes, however big
             budget -= size
-            proposal.sent_at = self._now
+            proposal.sent_at, proposal.repeats = self._now, proposal.repeats + 1
             lacking = [node for node in self._peers_of(proposal.membership) if node not in proposal.acks]
             self._outbox.send_all(lacking, Accept(self.ballot, Slot(slot), proposal.record.value, chosen))
+
+    def _is_overdue(self, oldest: _Proposal) -> bool:
+        """While slots are being chosen, later ones are only waiting for the link: count from the last."""
+        if oldest.sent_at < self._lost_before:
+            return True
+        wait_s = self._timeouts.repeat_s(oldest.repeats, len(oldest.record.value), syncs=2)
+        return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 
     def flush(self) -> None:
         """Before a drain: one probe for all the reads that came in since the last one; else, if
@@ -410,6 +512,10 @@ class Leadership:
 
     # -- transfer ------------------------------------------------------------------------
 
+    @property
+    def transfer_timeout_s(self) -> float:
+        return self._timeouts.step_s(self._config.election_timeout_s, self._in_flight_bytes)
+
     def start_transfer(self, to: NodeId, now: float) -> None:
         """Raises ``ValueError`` with the reason where ``to`` cannot take over."""
         membership = self._memberships.at(self._learner.chosen + 1)
@@ -424,11 +530,13 @@ class Leadership:
             raise ValueError(f"node {to} has not responded within {self._config.election_timeout_s:g} s")
         if peer.rests:
             raise ValueError(f"the disk of node {to} is full")
+        if peer.disk_hangs:
+            raise ValueError(f"the disk of node {to} hangs")
         lag = self._learner.chosen - peer.chosen
         if lag > self._config.accept_ahead_slots_max:
             raise ValueError(f"node {to} is {lag} slots behind")
         if self.transfer is None:
-            self.transfer = _Transfer(to, now + self._config.election_timeout_s, now)
+            self.transfer = _Transfer(to, now + self.transfer_timeout_s, now)
         self._now = now
         self._heartbeat(self.reads.probe)  # its answer says how far the target is now
         self._hand_over()

@@ -29,6 +29,7 @@ from journal.paxos.membership import Membership, membership_of
 from journal.paxos.membership_history import MembershipHistory
 from journal.paxos.messages import AcceptedValue, Learn
 from journal.paxos.outbox import Outbox
+from journal.paxos.timeouts import Timeouts
 from journal.types import NodeId, Slot
 
 
@@ -42,6 +43,7 @@ class Learner:
         acceptor: Acceptor,
         memberships: MembershipHistory,
         outbox: Outbox,
+        timeouts: Timeouts,
         now: float,
     ) -> None:
         self.chosen = chosen
@@ -57,8 +59,12 @@ class Learner:
         self._outbox = outbox
         self._source: NodeId | None = None
         self._attempt = 0
+        self._timeouts = timeouts
+        self._unanswered = 0
+        self.response_bytes = 0
+        """The size of the last response, if more is missing: the next may be as large."""
         self._blind = False
-        """Whether the last question went to a peer that was not known to know more."""
+        """Whether the last question was sent while no peer was known to know more."""
 
     # -- to know ---------------------------------------------------------------
 
@@ -113,6 +119,7 @@ class Learner:
                 self._memberships.add(first, membership)
         self._memberships.forget_below(chosen)
         self._source, self._attempt, self.retry_at = None, 0, float("-inf")
+        self._unanswered = 0
 
     def promised_anew(self) -> None:
         """The promise rose: what the leader of the old ballot announced matches no more records."""
@@ -128,28 +135,31 @@ class Learner:
         """Whether some peer is known to know more."""
         return any(chosen > self.chosen for chosen in self.known.values())
 
-    def answered(self, node: NodeId, *, progress: bool, now: float) -> None:
+    def answered(self, node: NodeId, size_bytes: int, *, progress: bool, now: float) -> None:
         """``node`` answered a Learn: if that brought something, ask it again at once for what is next."""
+        if progress or self._blind:
+            self._unanswered = 0
         if progress:
             self._source, self._attempt = node, 0
+            self.response_bytes = size_bytes if self.is_lacking else 0
             self.retry_at = now
 
     def ask(self, now: float, peers: Iterable[NodeId], leader: NodeId | None, *, anybody: bool) -> None:
-        """Send a Learn, unless one was sent within the retry interval.
+        """Send a Learn, unless the response to the last may still come.
 
         The first to be asked is who answered last, else the leader; each retry asks the next of
-        those that know more, so no single link that is down keeps this node from learning.
-        ``anybody``: then ask the others too: there is no leader to be heard from (or it is this
+        those that know more, and then the others: followers do not tell each other how far they are.
+        ``anybody``: ask the others at once: there is no leader to be heard from (or it is this
         node, which lacks what its promisers knew). Such a blind question does not delay one to
         somebody who turns out to know.
         """
         knowing = sorted(node for node, chosen in self.known.items() if chosen > self.chosen)
         if self._blind and knowing:
-            self._attempt = 0
+            self._attempt = self._unanswered = 0
         elif now < self.retry_at:
             return
         sources = list(knowing)
-        if anybody:
+        if anybody or self._attempt:
             sources += sorted(node for node in peers if node != self._config.node and node not in knowing)
         if not sources:
             self.retry_at = now + self._config.retry_interval_s
@@ -158,7 +168,9 @@ class Learner:
         start = sources.index(first_choices[0]) if first_choices else 0
         to = sources[(start + self._attempt) % len(sources)]
         self._attempt += 1
-        self._blind = to not in knowing
+        self._blind = not knowing
         first = Slot(self.chosen + 1)
         self._outbox.send(to, Learn(first, Slot(self.chosen + self._config.learn_slots_max)))
-        self.retry_at = now + self._config.retry_interval_s
+        # Each peer gets its turn before the wait grows.
+        self.retry_at = now + self._timeouts.repeat_s(self._unanswered // len(sources), self.response_bytes)
+        self._unanswered += 1

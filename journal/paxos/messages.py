@@ -86,6 +86,8 @@ class Promise:
     accepted: tuple[AcceptedValue, ...]
     lost: tuple[LostValue, ...] = ()
     """Slots in which the answerer accepted a value that its disk has damaged. Carried like the others."""
+    more: bool = False
+    """The next page is sent only on request. Older versions send all pages at once."""
 
     @property
     def last(self) -> Slot | None:
@@ -136,6 +138,10 @@ class Heartbeat:
     """For those: about how large a snapshot is."""
     takes_forwards: bool = True
     """False from versions that do not know ``Forward``."""
+    stalled: bool = False
+    """The leader cannot commit, or its disk hangs: a majority of healthy voters may replace it."""
+    overtook: bool = False
+    """Set by the send queue: entries that were queued earlier are still to come, so do not ask for them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +164,8 @@ class HeartbeatReply:
     """The answerer stores no entries at present."""
     for_room: int = 0
     """The last N revisions up to ``compact_to`` are within the history's share, but the disk is low."""
+    disk_hangs: bool = False
+    """The responder's disk does not finish its write."""
 
 
 @dataclass(frozen=True, slots=True)

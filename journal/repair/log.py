@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 
 from journal.paxos.effects import Effects
 from journal.paxos.messages import AcceptedValue, Envelope, Show, Shown
+from journal.paxos.timeouts import backoff
 from journal.storage import Write
 from journal.storage.checksum import crc32
 from journal.storage.log import LogStore
@@ -38,7 +39,7 @@ class LogRepair:
         self._log = log
         self._retry_s = retry_s
         self._retry_at = 0.0
-        self._attempt = 0
+        self._attempt = self._unanswered = 0
 
     def noticed(self, slot: Slot) -> bool:
         """The record of ``slot``, which is folded, is damaged. Whether that is news."""
@@ -60,7 +61,8 @@ class LogRepair:
         others = sorted(peer for peer in peers if peer != self._node)
         if not others:
             return []
-        self._retry_at = now + self._retry_s
+        self._retry_at = now + self._retry_s * backoff(self._unanswered // len(others))
+        self._unanswered += 1
         to = others[self._attempt % len(others)]
         self._attempt += 1
         first = min(self.damaged)
@@ -87,5 +89,5 @@ class LogRepair:
             found.append(AcceptedValue(slot, max(ballot, least), value))
         if found:
             self.repaired += len(found)
-            self._retry_at = 0.0
+            self._retry_at, self._unanswered = 0.0, 0
         return self._log.writes_for(Effects(accepted=found)) if found else []

@@ -24,6 +24,7 @@ from typing import Protocol
 from journal.errors import ProtocolViolation, RecordDamaged
 from journal.limits import Limits
 from journal.paxos.messages import Message, SnapshotChunk, SnapshotRefused, Trimmed
+from journal.paxos.timeouts import backoff
 from journal.ports import Log
 from journal.snapshots.fetch import Check, Fetch, Phase, Transfer, last_staged
 from journal.snapshots.install import clearing, installation
@@ -265,8 +266,9 @@ class CatchUp:
             return
         fetch = self._fetch
         if fetch is not None:
-            ask = fetch.ask(now, self._retry_s)
+            ask = fetch.ask(now, self._retry_s * backoff(fetch.unanswered - 1))
             if ask is not None:
+                fetch.unanswered += 1
                 self._host.send(fetch.source, ask)
             if self._needed and self._is_stalled:
                 self._discard(avoid=None)

@@ -80,6 +80,7 @@ class Fetch:
     """Chunks that were taken in and are not staged yet."""
     records: int = 0
     bytes: int = 0
+    unanswered: int = 0
 
     def ask(self, now: float, retry_s: float) -> SnapshotAsk | None:
         """Return the question, if it is time to ask it."""
@@ -99,6 +100,7 @@ class Fetch:
         records = check_chunk(chunk)
         end = End.unpack(chunk.end) if chunk.end else None
         self.heard_at, self.ask_at = now, float("inf")
+        self.unanswered = 0
         self.records += len(records)
         self.bytes += len(chunk.records)
         if records:

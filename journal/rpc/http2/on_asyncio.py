@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -12,8 +13,10 @@ from journal.rpc.http2.client import Caller
 from journal.rpc.http2.sealed import Sealed
 from journal.rpc.http2.tunnel import Tunnel
 
-UNWRITTEN_BYTES = 256 * 1024
+UNWRITTEN_BYTES = 64 * 1024
 """While the kernel has not taken so much of what was sent, the connection is not ready for more."""
+UNSENT_BYTES = 128 * 1024
+"""What the kernel may hold beyond the bytes in flight. By default, heartbeats wait behind megabytes."""
 
 
 class Dialed(asyncio.Protocol):
@@ -95,7 +98,9 @@ class Dialed(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=UNWRITTEN_BYTES)
-        notice_silence(self._transport.get_extra_info("socket"))
+        connected = self._transport.get_extra_info("socket")
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        notice_silence(connected)
         self.caller.begin()
 
     def connection_lost(self, error: Exception | None) -> None:

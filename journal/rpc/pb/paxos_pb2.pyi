@@ -138,18 +138,20 @@ class Prepare(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ...) -> None: ...
 
 class Promise(_message.Message):
-    __slots__ = ("ballot", "first", "chosen", "accepted", "lost")
+    __slots__ = ("ballot", "first", "chosen", "accepted", "lost", "more")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     first: int
     chosen: int
     accepted: _containers.RepeatedCompositeFieldContainer[AcceptedValue]
     lost: _containers.RepeatedCompositeFieldContainer[LostValue]
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ..., chosen: _Optional[int] = ..., accepted: _Optional[_Iterable[_Union[AcceptedValue, _Mapping]]] = ..., lost: _Optional[_Iterable[_Union[LostValue, _Mapping]]] = ...) -> None: ...
+    more: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ..., chosen: _Optional[int] = ..., accepted: _Optional[_Iterable[_Union[AcceptedValue, _Mapping]]] = ..., lost: _Optional[_Iterable[_Union[LostValue, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class Nack(_message.Message):
     __slots__ = ("ballot", "promised")
@@ -180,7 +182,7 @@ class Accepted(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("ballot", "chosen", "probe", "reached", "excused", "snapshot_bytes", "takes_forwards")
+    __slots__ = ("ballot", "chosen", "probe", "reached", "excused", "snapshot_bytes", "takes_forwards", "stalled", "overtook")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
@@ -188,6 +190,8 @@ class Heartbeat(_message.Message):
     EXCUSED_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_BYTES_FIELD_NUMBER: _ClassVar[int]
     TAKES_FORWARDS_FIELD_NUMBER: _ClassVar[int]
+    STALLED_FIELD_NUMBER: _ClassVar[int]
+    OVERTOOK_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     chosen: int
     probe: int
@@ -195,10 +199,12 @@ class Heartbeat(_message.Message):
     excused: _containers.RepeatedScalarFieldContainer[int]
     snapshot_bytes: int
     takes_forwards: bool
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ..., takes_forwards: _Optional[bool] = ...) -> None: ...
+    stalled: bool
+    overtook: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ..., probe: _Optional[int] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., excused: _Optional[_Iterable[int]] = ..., snapshot_bytes: _Optional[int] = ..., takes_forwards: _Optional[bool] = ..., stalled: _Optional[bool] = ..., overtook: _Optional[bool] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room")
+    __slots__ = ("ballot", "probe", "chosen", "full", "reached", "compact_to", "overfull", "can_rest", "rests", "for_room", "disk_hangs")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     PROBE_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
@@ -209,6 +215,7 @@ class HeartbeatReply(_message.Message):
     CAN_REST_FIELD_NUMBER: _ClassVar[int]
     RESTS_FIELD_NUMBER: _ClassVar[int]
     FOR_ROOM_FIELD_NUMBER: _ClassVar[int]
+    DISK_HANGS_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     probe: int
     chosen: int
@@ -219,7 +226,8 @@ class HeartbeatReply(_message.Message):
     can_rest: bool
     rests: bool
     for_room: int
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ..., for_room: _Optional[int] = ...) -> None: ...
+    disk_hangs: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., probe: _Optional[int] = ..., chosen: _Optional[int] = ..., full: _Optional[bool] = ..., reached: _Optional[_Iterable[_Union[Reached, _Mapping]]] = ..., compact_to: _Optional[int] = ..., overfull: _Optional[bool] = ..., can_rest: _Optional[bool] = ..., rests: _Optional[bool] = ..., for_room: _Optional[int] = ..., disk_hangs: _Optional[bool] = ...) -> None: ...
 
 class Learn(_message.Message):
     __slots__ = ("first", "last")

@@ -79,6 +79,8 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     excused=excused,
                     snapshot_bytes=snapshot_bytes,
                     takes_forwards=takes_forwards,
+                    stalled=message.stalled,
+                    overtook=message.overtook,
                 )
             )
         case messages.Forward(ballot, start, number, kind, argument, caller):
@@ -118,6 +120,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     can_rest=can_rest,
                     rests=rests,
                     for_room=for_room,
+                    disk_hangs=message.disk_hangs,
                 )
             )
         case messages.PreVote(ballot, chosen):
@@ -138,6 +141,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                     chosen=chosen,
                     accepted=_values(accepted),
                     lost=[px.LostValue(slot=slot, ballot=_ballot(above)) for slot, above in lost],
+                    more=message.more,
                 )
             )
         case messages.Nack(ballot, promised):
@@ -181,6 +185,8 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         tuple(map(NodeId, m.excused)),
         m.snapshot_bytes,
         m.takes_forwards,
+        m.stalled,
+        m.overtook,
     ),
     "forward": lambda m: messages.Forward(
         _ballot_back(m.ballot), m.start, m.number, m.kind, m.argument, m.caller
@@ -204,6 +210,7 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         m.can_rest,
         m.rests,
         m.for_room,
+        m.disk_hangs,
     ),
     "pre_vote": lambda m: messages.PreVote(_ballot_back(m.ballot), Slot(m.chosen)),
     "pre_vote_reply": lambda m: messages.PreVoteReply(
@@ -216,6 +223,7 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
         Slot(m.chosen),
         _values_back(m.accepted),
         tuple(messages.LostValue(Slot(item.slot), _ballot_back(item.ballot)) for item in m.lost),
+        m.more,
     ),
     "nack": lambda m: messages.Nack(_ballot_back(m.ballot), _ballot_back(m.promised)),
     "learn": lambda m: messages.Learn(Slot(m.first), Slot(m.last)),

@@ -1,11 +1,11 @@
 """The outgoing stream to one peer, and what waits for it.
 
-* The queue has at most ``peer_queue_bytes_max`` and drops what does not fit;
+* The queue has at most ``peer_queue_bytes_max`` and drops what does not fit (``send_queue``);
 * while the peer cannot be reached, only the latest ``_OFFLINE_BYTES_MAX`` are kept: enough
   that the first words of an election are not lost to a connection being made, and what
   is older has been said again by then;
-* all that gathered while a write was under way goes out in one parcel; a parcel larger
-  than a gRPC message may be travels in parts;
+* all that gathered while a write was under way goes out in one parcel; a large message
+  travels in parts;
 * nothing is written to a peer whose certificate was revoked. It is dialled again every few seconds, and
   may show a new one.
 """
@@ -13,7 +13,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Protocol
@@ -24,19 +23,17 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.connection import NotTrusted
 from journal.errors import JournalError, Unavailable, WrongCluster
-from journal.paxos.messages import Accept, Heartbeat, Message, message_bytes
+from journal.paxos.messages import Message, message_bytes
 from journal.rpc import methods
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.calls import End, PeerCall, call_peer
 from journal.rpc.peers.outgoing import Stream
 from journal.rpc.peers.pulse import PING_INTERVAL_S, Pulse
+from journal.rpc.peers.send_queue import SendQueue, is_commit_notice
 from journal.security.access import Access
 from journal.security.policy import Caller
 from journal.status import LinkStatus
 from journal.types import NodeId
-
-PARCEL_BYTES_MAX = 1024 * 1024
-"""A parcel above this travels in parts of this size: below what any node's server takes."""
 
 _OFFLINE_BYTES_MAX = 1024 * 1024
 _NEWS_DELAY_S = 0.003
@@ -60,21 +57,6 @@ def _varint(number: int) -> bytes:
         number >>= 7
     packed.append(number)
     return bytes(packed)
-
-
-def _is_news(message: Message) -> bool:
-    """Whether nobody waits for ``message``: it only says what was chosen."""
-    return isinstance(message, Heartbeat) and message.probe == 0
-
-
-def _is_told_by(accept: Accept, earlier: Message) -> bool:
-    """Whether ``earlier`` is news that ``accept`` brings as well: it, too, says what is chosen."""
-    return (
-        isinstance(earlier, Heartbeat)
-        and _is_news(earlier)
-        and earlier.ballot == accept.ballot
-        and earlier.chosen <= accept.chosen
-    )
 
 
 class Home(Protocol):
@@ -130,10 +112,8 @@ class Link:
         self._home = home
         self._peer = peer
         self._metadata = metadata
-        self._queue_bytes_max = queue_bytes_max
         self._log = log
-        self._queue: deque[tuple[int, Message]] = deque()
-        self._bytes = 0
+        self._queue = SendQueue(queue_bytes_max)
         self._connected = False
         self._trouble: str | None = None  # what was logged last, so that it is logged once
         self._dropped = 0
@@ -144,8 +124,8 @@ class Link:
         """While it may be written to."""
         self._recheck: Callable[[], None] | None = None
         """Ends that stream if the certificate at its other end was revoked."""
-        self._unwritten: deque[bytes] = deque()
-        """Parts of the parcel that is being written."""
+        self._large = b""
+        """The serialized parcel that is being written in parts."""
         self._due = False
         """Whether what is queued is to be written now."""
         self._news_timer: asyncio.TimerHandle | None = None
@@ -163,22 +143,13 @@ class Link:
 
     def put(self, message: Message) -> None:
         """Queue a message, or drop it (or, while offline, an older one). ``flush`` when all are queued."""
-        size = message_bytes(message)
-        if self._bytes + size > (self._queue_bytes_max if self._connected else _OFFLINE_BYTES_MAX):
-            if self._connected:
-                # One message alone always fits: the largest must get through some time.
-                if self._queue:
-                    self._drop()
-                    return
-            else:
-                while self._queue and self._bytes + size > _OFFLINE_BYTES_MAX:
-                    self._bytes -= self._queue.popleft()[0]
-        if type(message) is Accept and self._queue and _is_told_by(message, self._queue[-1][1]):
-            self._bytes -= self._queue.pop()[0]
-        self._queue.append((size, message))
-        self._bytes += size
+        if not self._connected:
+            self._queue.trim(_OFFLINE_BYTES_MAX - message_bytes(message))
+        if not self._queue.put(message):
+            self._drop()
+            return
         now = self._loop.time()
-        if not _is_news(message):
+        if not is_commit_notice(message):
             self._company = now - self._news_at < _NEWS_DELAY_S
             self._due = True
             return
@@ -208,15 +179,25 @@ class Link:
 
     def _next_parcel(self) -> bytes | None:
         """Return what is to be written next, None where nothing is due."""
-        if not self._unwritten:
-            if not self._due:
-                self._dropped = 0
-                return None
-            self._due = False
-            if not self._queue and not self._home.pulse(self._peer).due:
-                return None
-            self._unwritten.extend(self._parcels())
-        return self._unwritten.popleft()
+        if not self._due:
+            self._dropped = 0
+            return None
+        if self._large and (ping := self._ping()):
+            return ping
+        messages, part, parts = self._queue.take()
+        self._due = bool(self._queue)
+        if self._news_timer is not None:
+            self._news_timer.cancel()
+            self._news_timer = None
+        if parts == 1:
+            return self._serialize(messages) + self._ping() or None
+        if part == 0:
+            self._large = self._serialize(messages)
+        whole, more = self._large, part + 1 < parts
+        if not more:
+            self._large = b""
+        piece = whole[len(whole) * part // parts : len(whole) * (part + 1) // parts]
+        return px.Parcel(part=piece, more=more).SerializeToString()
 
     def status(self) -> LinkStatus:
         pulse = self._home.pulse(self._peer)
@@ -225,7 +206,7 @@ class Link:
             heard_ago_s=pulse.heard_ago_s,
             round_trip_s=pulse.round_trip_s,
             why=self._why,
-            queue_bytes=self._bytes,
+            queue_bytes=self._queue.bytes,
             dropped=self._dropped_ever,
             round_trips=pulse.round_trips,
             is_refused=self._is_refused and not self._connected,
@@ -233,7 +214,7 @@ class Link:
 
     def _drop(self) -> None:
         if self._dropped == 0:
-            self._log.warning("peer.queue_full", bytes=self._bytes)
+            self._log.warning("peer.queue_full", bytes=self._queue.bytes)
         self._dropped += 1
         self._dropped_ever += 1
 
@@ -326,7 +307,6 @@ class Link:
         self._dropped = 0
         self._log.info("peer.connected", by=stream.by)
         pings = self._loop.create_task(self._wake_for_pings(self._home.pulse(self._peer)))
-        self._unwritten.clear()
         self._stream, self._recheck = stream, recheck
         try:
             recheck()  # it may have been revoked while it was admitted
@@ -343,42 +323,31 @@ class Link:
             if pulse.due:
                 self.wake()
 
-    def _parcels(self) -> list[bytes]:
-        """Take what is queued, up to one parcel's worth, as one serialized parcel or the parts of one.
+    def _serialize(self, messages: list[Message]) -> bytes:
+        """Return a parcel of ``messages``.
 
         Serialized messages of one type, one behind the other, are one message with the fields of all: so a
         parcel is put together from its envelopes' bytes, which are copied once.
         """
         pieces: list[bytes] = []
-        size = 0
-        while self._queue and (not pieces or size + self._queue[0][0] <= PARCEL_BYTES_MAX):
-            taken, message = self._queue.popleft()
+        for message in messages:
             packed = self._home.packed(message)
             pieces += (_ENVELOPE_TAG, _varint(len(packed)), packed)
-            size += taken
-        self._bytes -= size
-        self._due = bool(self._queue)
-        if self._news_timer is not None:
-            self._news_timer.cancel()
-            self._news_timer = None
+        return b"".join(pieces)
+
+    def _ping(self) -> bytes:
+        """Return a parcel with the ping or pong that is due; empty if none is."""
         pulse = self._home.pulse(self._peer)
-        if pulse.due:
-            stamp = px.Parcel()
-            pulse.stamp(stamp)
-            pieces.append(stamp.SerializeToString())
-        whole = b"".join(pieces)
-        if size <= PARCEL_BYTES_MAX:
-            return [whole]
-        parts = []
-        for cut in range(0, len(whole), PARCEL_BYTES_MAX):
-            end = cut + PARCEL_BYTES_MAX
-            parts.append(px.Parcel(part=whole[cut:end], more=end < len(whole)).SerializeToString())
-        return parts
+        if not pulse.due:
+            return b""
+        stamp = px.Parcel()
+        pulse.stamp(stamp)
+        return stamp.SerializeToString()
 
     def _lost(self, refused: bool, reason: str) -> None:
         """Forget what waited for a connection that is gone, and say once why it went."""
-        while self._queue and self._bytes > _OFFLINE_BYTES_MAX:
-            self._bytes -= self._queue.popleft()[0]
+        self._queue.trim(_OFFLINE_BYTES_MAX)
+        self._large = b""
         self._why, self._is_refused = reason, refused
         event = "peer.refused" if refused else "peer.lost"
         trouble = reason if refused else event

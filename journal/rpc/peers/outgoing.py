@@ -17,7 +17,7 @@ from journal.rpc import methods
 from journal.rpc.http2.client import Failure, headers_of
 from journal.rpc.http2.on_asyncio import Dialed
 
-OPEN_S = 0.5
+OPEN_S = 1.0
 """Within so long the direct port must have taken the stream; else the parcels go by gRPC."""
 
 Ended = Callable[[Unavailable | None], None]

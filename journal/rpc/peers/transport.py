@@ -5,7 +5,7 @@ says comes over the stream that the peer opened. So each direction breaks and he
 itself, as the core expects of a link.
 
 What is promised is little, because Paxos needs little: an envelope arrives at most once
-a stream, in order, or not at all. What matters is that nothing here waits or grows:
+a stream, and control messages overtake entries. Nothing here waits or grows:
 
 * ``send`` appends to a queue of at most ``peer_queue_bytes_max`` and drops what does not fit (``link``);
 * a peer that is back is reached within a second (``channels``); one that refuses this

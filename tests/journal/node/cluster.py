@@ -206,7 +206,8 @@ class Cluster:
     async def leader(self, *, other_than: int = 0) -> Node:
         def found() -> Node | None:
             node = self.leader_now()
-            return node if node is not None and node.config.node != other_than else None
+            is_ready = node is not None and node.parts.core.is_recovered
+            return node if is_ready and node.config.node != other_than else None
 
         node: Node = await self.until(found)
         assert node.parts.core.role is Role.LEADER

@@ -90,7 +90,7 @@ async def test_an_entry_that_is_gone_is_missed(autojump_clock: object) -> None:
     async with running(3, OFTEN) as cluster:
         await fill(cluster)
         storage = storage_of(cluster, 2)
-        key = keys_of(storage, ACCEPTED)[3]
+        key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
         whole = storage.get(key)
         storage.write_now([(key, None)], sync=True)
         await cluster.until(lambda: storage.get(key) == whole)
@@ -124,7 +124,7 @@ async def test_a_tail_over_an_entry_that_is_gone_is_refused_and_the_entry_repair
         node = cluster.nodes[2]
         await cluster.until(lambda: node.parts.care.scrub.passes)  # only a reader will find it from here on
         storage = storage_of(cluster, 2)
-        key = keys_of(storage, ACCEPTED)[3]
+        key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
         whole = storage.get(key)
         storage.write_now([(key, None)], sync=True)
         node.tails.reload(node._log)  # nothing is in memory
@@ -145,7 +145,7 @@ async def test_a_damaged_entry_does_not_end_the_leader_that_would_name_it_in_a_r
         leader = await fill(cluster)
         await cluster.until(lambda: leader.parts.care.scrub.passes)
         storage = storage_of(cluster, int(leader.config.node))
-        key = keys_of(storage, ACCEPTED)[3]
+        key = keys_of(storage, ACCEPTED)[cluster.limits.window_slots_max + 3]  # after the fence
         whole = storage.get(key)
         if is_lost:
             storage.write_now([(key, None)], sync=True)
@@ -169,6 +169,7 @@ async def test_a_lagging_peer_gets_past_an_entry_that_is_gone_from_the_leader(au
         storage = storage_of(cluster, number)
         keys = keys_of(storage, ACCEPTED)[-6::2]
         storage.write_now([(key, None) for key in keys], sync=True)
+        cluster.network.cut.add((lagging, 6 - number - lagging))  # it can ask only the leader
         await cluster.start(lagging)
         await cluster.converge()
         await cluster.until(lambda: all(storage.get(key) for key in keys))

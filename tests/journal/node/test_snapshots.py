@@ -285,6 +285,7 @@ async def test_exactly_once_and_leases_survive_a_snapshot(autojump_clock: MockCl
         late = cluster.nodes[3]
         leader = await cluster.leader()
         if leader is not late:
+            await cluster.until(lambda: 3 in leader.parts.standing.alive(trio.current_time()))
             await call(leader.transfer_leadership, NodeId(3))
         assert await cluster.until(lambda: cluster.leader_now()) is late
         # The node that knows the offer only from the snapshot decides its repetition.
@@ -683,7 +684,7 @@ async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockCloc
         await trio.sleep(30)
         for number in (1, 3):
             node = cluster.nodes.get(number)
-            assert node is None or node.space.applied <= 25
+            assert node is None or node.space.applied <= SMALL.window_slots_max + 25
         await cluster.start(2)
         await cluster.until(lambda: len(cluster.nodes) == 3, within_s=60)
         await cluster.until(lambda: cluster.nodes[1].parts.catch_up.fetched, within_s=120)

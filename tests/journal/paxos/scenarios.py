@@ -239,7 +239,11 @@ def takes_a_promise_with_a_page_missing() -> None:
     cluster.hosts[2].disk.applied = Slot(0)
     cluster.hosts[2].start()
     cluster.stand(3, 2, kinds=(PreVote, PreVoteReply, Prepare))
-    pages = cluster.lose(sender=2, to=3, kind=Promise)
+    cluster.lose(sender=2, to=3, kind=Promise)
+    # All pages at once, as older versions send them.
+    pages = [
+        Envelope(NodeId(2), NodeId(3), page) for page in cluster[2]._acceptor.promises(Slot(1), Slot(0), 1)
+    ]
     assert len(pages) == 4  # three values, and the last page
     for page in pages[1:]:
         cluster.deliver(page)
@@ -347,6 +351,7 @@ def a_new_membership_rules_at_once() -> None:
     cluster.talk(1, 4)
     cluster.lose()
     cluster.stand(2, 3, kinds=ELECTION)
+    cluster.talk(2, 3)
     cluster.hosts[2].propose(b"new")
     cluster.talk(2, 3)
     assert cluster.checker.values == {1: second, 2: b"new"}

@@ -10,10 +10,10 @@ from tests.journal.paxos.harness import Cluster
 def test_three_nodes_elect_one_leader_and_choose() -> None:
     cluster = Cluster(3)
     leader = cluster.elect()
-    assert cluster.propose(b"first") == Slot(1)
-    assert cluster.propose(b"second") == Slot(2)
+    assert cluster.propose(b"first") == Slot(33)  # after the fence
+    assert cluster.propose(b"second") == Slot(34)
     assert cluster.run(1.0, until=cluster.settled)
-    assert cluster.checker.values == {1: b"first", 2: b"second"}
+    assert cluster.checker.values == dict.fromkeys(range(1, 33), b"") | {33: b"first", 34: b"second"}
     assert cluster.leaders() == [leader]
     assert all(cluster[node].leader == leader for node in (1, 2, 3))
 
@@ -21,9 +21,9 @@ def test_three_nodes_elect_one_leader_and_choose() -> None:
 def test_a_quorum_of_one_works_alone() -> None:
     cluster = Cluster(1)
     assert cluster.run(0.1, until=lambda: cluster.leader() == 1)
-    assert cluster.propose(b"alone") == Slot(1)
+    assert cluster.propose(b"alone") == Slot(33)
     cluster.hosts[1].read(1)
-    assert cluster.checker.answers == {(NodeId(1), 1): Slot(1)}
+    assert cluster.checker.answers == {(NodeId(1), 1): Slot(33)}
 
 
 def test_a_leader_hands_over() -> None:
@@ -48,4 +48,4 @@ def test_a_killed_leader_is_succeeded_and_nothing_chosen_is_lost() -> None:
     cluster.propose(b"later")
     cluster.hosts[first].start()
     assert cluster.run(5.0, until=cluster.settled)
-    assert [cluster.checker.values[Slot(slot)] for slot in range(1, 101)] == [b"%d" % n for n in range(100)]
+    assert [cluster.checker.values[Slot(slot)] for slot in range(33, 133)] == [b"%d" % n for n in range(100)]

@@ -32,6 +32,8 @@ from journal.paxos.messages import (
 from journal.types import Ballot, NodeId, Slot
 from tests.journal.paxos.harness import Cluster, members
 
+pytestmark = pytest.mark.usefixtures("unfenced")
+
 BROKEN_MEMBERSHIP = bytes([KIND_MEMBERSHIP]) + b"nonsense"
 
 

@@ -26,6 +26,8 @@ from journal.types import Ballot, NodeId, Slot
 from tests.journal.paxos.damage import DamageStorm, RecordDisk
 from tests.journal.paxos.harness import Cluster, members
 
+pytestmark = pytest.mark.usefixtures("unfenced")
+
 NODES, SLOTS = (1, 2, 3), (1, 2, 3, 4)
 MEMBERSHIP = Membership(members(*NODES))
 ENTRIES = tuple(
@@ -328,8 +330,11 @@ def test_lost_slots_travel_in_pages() -> None:
     core = Paxos(
         PaxosConfig(node=NodeId(2), message_bytes_max=20), disk.recovered(32), rng=random.Random(1), now=0.0
     )
-    core.step(Envelope(NodeId(3), NodeId(2), Prepare(Ballot(2, NodeId(3)), Slot(1))), 0.0)
-    sent = [envelope.message for envelope in core.drain().send_durable]
+    sent = []
+    while not sent or sent[-1].more:
+        first = Slot(sent[-1].last + 1 if sent else 1)
+        core.step(Envelope(NodeId(3), NodeId(2), Prepare(Ballot(2, NodeId(3)), first)), 0.0)
+        sent += [envelope.message for envelope in core.drain().send_durable]
     pages = [message for message in sent if isinstance(message, Promise)]
     assert len(pages) == len(sent)
     assert [slot for page in pages for slot, _b, _v in page.accepted] == [1, 4, 6, 7]

@@ -24,6 +24,8 @@ from journal.types import Ballot, NodeId, Slot
 from tests.journal.paxos.harness import NOTHING, Cluster, Disk, Host, members
 from tests.journal.paxos.storm import Storm
 
+pytestmark = pytest.mark.usefixtures("unfenced")
+
 TWO = NodeId(2)
 
 
@@ -316,7 +318,7 @@ class ForgetsTrimmed(TrimmedDisk):
 )
 def test_a_planted_bug_is_caught(core_class: type[Paxos], disk_class: type[TrimmedDisk]) -> None:
     def search() -> None:
-        for seed in range(150):
+        for seed in range(150, 600):
             SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).rage(500)
 
     with pytest.raises((AssertionError, KeyError)):

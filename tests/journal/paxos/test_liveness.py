@@ -184,6 +184,7 @@ def test_a_node_that_was_away_catches_up_in_bounded_steps() -> None:
     assert all(learn.last - learn.first < 20 for learn in asked)
 
 
+@pytest.mark.usefixtures("unfenced")
 def test_a_lagging_acceptor_does_not_take_what_is_far_ahead() -> None:
     """It would have to keep it in memory, and to report it in a promise."""
     cluster = Cluster(3, window_slots_max=4, accept_ahead_windows_max=2)
@@ -203,6 +204,7 @@ def test_a_lagging_acceptor_does_not_take_what_is_far_ahead() -> None:
     assert cluster.run(5.0, until=cluster.settled)
 
 
+@pytest.mark.usefixtures("unfenced")
 def test_accepts_are_sent_again_a_bounded_amount_at_once() -> None:
     cluster = Cluster(3, window_slots_max=32, message_bytes_max=1000)
     cluster.elect(1)

@@ -7,6 +7,8 @@ import pytest
 from tests.journal.paxos.planted import BUGS
 from tests.journal.paxos.scenarios import SCENARIOS
 
+pytestmark = pytest.mark.usefixtures("unfenced")
+
 
 def test_every_bug_has_its_scenario() -> None:
     assert sorted(BUGS) == sorted(SCENARIOS)

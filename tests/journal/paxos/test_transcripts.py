@@ -255,7 +255,9 @@ def replay(text: str) -> str:
 
 
 @pytest.mark.parametrize("path", sorted(TESTDATA.glob("*.txt")), ids=lambda path: path.stem)
-def test_transcript(path: Path) -> None:
+def test_transcript(path: Path, request: pytest.FixtureRequest) -> None:
+    if path.stem != "fence":  # the others each show one other rule, without its no-ops
+        request.getfixturevalue("unfenced")
     told = path.read_text(encoding="utf-8")
     now = replay(told)
     if os.environ.get("SYNOD_REWRITE") == "1":

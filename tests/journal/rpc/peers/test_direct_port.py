@@ -26,8 +26,8 @@ from journal.rpc.http2.on_asyncio import UNWRITTEN_BYTES
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers import outgoing, pulse
 from journal.rpc.peers.codec import pack_message
-from journal.rpc.peers.link import PARCEL_BYTES_MAX
 from journal.rpc.peers.outgoing import DirectStream
+from journal.rpc.peers.send_queue import PARCEL_BYTES_MAX
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
 from tests.journal.rpc.harness import Served, guest, served_fake

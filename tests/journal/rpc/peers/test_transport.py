@@ -152,8 +152,9 @@ async def test_large_messages_travel_in_parts() -> None:
         large = Promise(BALLOT, Slot(1), Slot(0), accepted)
         sent = [learn(1), large, learn(2), large]
         send(one.transport, 2, *sent)
+        send(one.transport, 2, learn(3))  # between two parts
         await eventually(lambda: len(two.got) == 4)
-        assert [envelope.message for envelope in two.got] == sent
+        assert [envelope.message for envelope in two.got] == [learn(1), learn(2), learn(3), large]
 
 
 @guest

@@ -1,0 +1,75 @@
+"""Timeouts that adapt to slow disks and links. PURE.
+
+The configured intervals suit small messages and fast syncs. A wait for values also allows for their transfer
+over a thin link, and a wait for a vote allows for syncs like this node's last one. What is slower still is
+covered by doubling after each failure. None of this bears on safety.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final, NamedTuple
+
+from journal.paxos.config import PaxosConfig
+
+THIN_LINK_BYTES_PER_S: Final = 1_000_000
+"""What a link of 10 Mbit/s carries."""
+DOUBLINGS_MAX: Final = 3
+STALL_TIMEOUTS: Final = 3
+"""Election timeouts after which a write counts as hung, and a slot as stalled."""
+SYNC_TIMEOUTS_MAX: Final = 10
+"""Election timeouts: a longer sync was an outage of the disk, and no measure of its speed."""
+
+
+class DiskTimes(NamedTuple):
+    """How fast a node's own disk is."""
+
+    under_way_s: float = 0.0
+    """The age of the present write; 0 without one."""
+    last_sync_s: float = 0.0
+    last_sync_ended_at: float = -inf
+
+
+def backoff(failures: int) -> int:
+    """Return the factor by which a wait grows after so many failures in a row."""
+    return 1 << min(max(failures, 0), DOUBLINGS_MAX)
+
+
+class Timeouts:
+    """The present timeouts of one node."""
+
+    def __init__(self, config: PaxosConfig) -> None:
+        self.disk = DiskTimes()
+        self.ballots_without_progress = 0
+        """Ballots promised since a slot was last chosen. All voters count them, so they back off together."""
+        self._election_s = config.election_timeout_s
+        self._retry_s = config.retry_interval_s
+
+    @property
+    def sync_s(self) -> float:
+        return min(self.disk.last_sync_s, SYNC_TIMEOUTS_MAX * self._election_s)
+
+    @property
+    def disk_hangs(self) -> bool:
+        return self.disk.under_way_s >= STALL_TIMEOUTS * self._election_s
+
+    def is_disk_healthy(self, now: float) -> bool:
+        """A disk on which every sync counts as hung is not healthy between two of them either."""
+        was_hung = self.sync_s >= STALL_TIMEOUTS * self._election_s
+        return not self.disk_hangs and not (was_hung and now < self.disk.last_sync_ended_at + 2 * self.sync_s)
+
+    def repeat_s(self, repeats: int, size_bytes: int, *, syncs: int = 0) -> float:
+        """Return the wait for a response that needs ``size_bytes`` transferred and ``syncs`` in a row."""
+        factor = backoff(repeats)
+        # Small messages are cheap, and must be repeated a few times before the leader counts as stalled.
+        loss_s = min(self._retry_s * factor, self._election_s)
+        return (
+            loss_s + syncs * min(self.sync_s, self._election_s) + factor * size_bytes / THIN_LINK_BYTES_PER_S
+        )
+
+    def step_s(self, base_s: float, size_bytes: int) -> float:
+        """Return how long a step of an election or a commit may take, if ``base_s`` suits fast hardware.
+
+        Phase 1 takes two syncs in a row, and the first may have to wait for a write that is under way."""
+        transfer_s = size_bytes / THIN_LINK_BYTES_PER_S
+        return (base_s + transfer_s) * backoff(self.ballots_without_progress - 1) + 3 * self.sync_s

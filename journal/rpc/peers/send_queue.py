@@ -1,0 +1,205 @@
+"""The send queue of one peer: which message goes next, and which is dropped. PURE.
+
+An entry of 2 MiB occupies a link of 10 Mbit/s for longer than an election timeout. So large messages travel
+in parts, and the queue has three lanes, each in order:
+
+* *Control*: heartbeats, votes, acknowledgements, lease renewals. They go between any two parts.
+* *Responses* with values, which a peer has asked for. It asks for one at a time, so they cannot starve the
+  third lane; and a peer that lags cannot use new entries before it has these.
+* *Entries*: Accepts, and forwarded offers.
+
+Paxos tolerates loss and reordering, so nothing here bears on safety.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from journal.node.leader_calls import ABOUT_LEASES
+from journal.paxos.messages import (
+    Accept,
+    Forward,
+    Heartbeat,
+    Learned,
+    Message,
+    Prepare,
+    Promise,
+    Shown,
+    SnapshotChunk,
+    message_bytes,
+)
+from journal.types import Ballot
+
+PARCEL_BYTES_MAX: Final = 128 * 1024
+"""A larger message travels in parts. One takes 0.1 s at 10 Mbit/s."""
+
+
+class Parcel(NamedTuple):
+    """Messages to write together, or part number ``part`` (from 0) of one message."""
+
+    messages: list[Message]
+    part: int = 0
+    parts: int = 1
+
+
+class _Queued(NamedTuple):
+    number: int
+    size: int
+    message: Message
+    key: Hashable
+
+
+def is_commit_notice(message: Message) -> bool:
+    """Whether ``message`` only says which slots are chosen, and asks for no response."""
+    return type(message) is Heartbeat and message.probe == 0
+
+
+def _repeat_key(message: Message) -> Hashable:
+    """Return what a message with values has in common with its repeats; None for any other."""
+    match message:
+        case Accept():
+            return Accept, message.ballot, message.slot
+        case Promise() if message.accepted:
+            return Promise, message.ballot, message.first
+        case Learned() | Shown() if message.entries:
+            return type(message), message.entries[0].slot
+        case SnapshotChunk():
+            return SnapshotChunk, message.view, message.after
+    return None
+
+
+class SendQueue:
+    """Messages that wait for one peer."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes = 0
+        self._bytes_max = bytes_max
+        self._control: deque[_Queued] = deque()
+        self._responses: deque[_Queued] = deque()
+        self._entries: deque[_Queued] = deque()
+        self._keys: set[Hashable] = set()
+        self._count = 0
+        self._ballot = Ballot.ZERO
+        self._large: _Queued | None = None
+        """The message that is travelling in parts."""
+        self._next_part = 0
+        self._is_part_due = False
+
+    def __bool__(self) -> bool:
+        return self.bytes > 0
+
+    def put(self, message: Message) -> bool:
+        """Queue ``message``, unless a copy of it still waits. False: the queue is full."""
+        key = _repeat_key(message)
+        if key in self._keys:
+            return True
+        self._drop_superseded(message)
+        lane, size = self._lane_of(message, key), message_bytes(message)
+        # Entries leave room for control messages, and an empty lane takes a message of any size.
+        reserve = 0 if lane is self._control else self._bytes_max // 16
+        if lane and self.bytes + size + reserve > self._bytes_max:
+            return False
+        self._count += 1
+        self.bytes += size
+        lane.append(_Queued(self._count, size, message, key))
+        if key is not None:
+            self._keys.add(key)
+        return True
+
+    def _lane_of(self, message: Message, key: Hashable) -> deque[_Queued]:
+        if type(message) is Accept or is_commit_notice(message):
+            return self._entries
+        if type(message) is Forward:
+            return self._control if message.kind in ABOUT_LEASES else self._entries
+        # The empty page that ends a promise must stay behind the page before it.
+        if key is not None or (type(message) is Promise and message.first > message.chosen + 1):
+            return self._responses
+        return self._control
+
+    def _drop_superseded(self, message: Message) -> None:
+        """Drop what ``message`` makes useless to the peer."""
+        if type(message) is Accept:
+            last = self._entries[-1].message if self._entries else None
+            if (
+                isinstance(last, Heartbeat)
+                and last.ballot == message.ballot
+                and last.chosen <= message.chosen
+            ):
+                self._release(self._entries.pop())
+        elif isinstance(message, (Prepare, Promise)) and message.ballot > self._ballot:
+            self._ballot = message.ballot
+            self._drop(lambda old: isinstance(old, (Accept, Promise)) and old.ballot < self._ballot)
+        elif type(message) is Learned and message.entries:
+            learned = message.entries[-1].slot
+            while self._entries and _is_about_slots_up_to(self._entries[0].message, learned):
+                self._release(self._entries.popleft())
+
+    def _drop(self, is_useless: Callable[[Message], bool]) -> None:
+        for lane in (self._responses, self._entries):
+            for _ in range(len(lane)):
+                queued = lane.popleft()
+                if is_useless(queued.message):
+                    self._release(queued)
+                else:
+                    lane.append(queued)
+
+    def _release(self, queued: _Queued) -> None:
+        self.bytes -= queued.size
+        self._keys.discard(queued.key)
+
+    def trim(self, bytes_max: int) -> None:
+        """The stream is down: drop a half-sent message, and the oldest others beyond ``bytes_max``."""
+        if self._large is not None:
+            self._release(self._large)
+            self._large = None
+        while self.bytes > max(bytes_max, 0):
+            lanes = filter(None, (self._control, self._responses, self._entries))
+            self._release(min(lanes, key=lambda lane: lane[0].number).popleft())
+
+    def take(self) -> Parcel:
+        """Return the next parcel; it has no messages if nothing waits."""
+        if self._large is None:
+            for lane in (self._control, self._responses or self._entries):
+                if lane and lane[0].size > PARCEL_BYTES_MAX:
+                    self._large, self._next_part, self._is_part_due = lane.popleft(), 0, False
+                    break
+        if self._large is None:
+            taken = self._take_from(self._control) + self._take_from(self._responses or self._entries)
+            taken.sort()
+        else:
+            taken = [] if self._is_part_due else self._take_from(self._control)
+            self._is_part_due = bool(taken)
+            if not taken:
+                return self._take_part(self._large)
+        messages = [queued.message for queued in taken]
+        if self._entries or self._large is not None:
+            messages = [
+                replace(sent, overtook=True) if type(sent) is Heartbeat else sent for sent in messages
+            ]
+        return Parcel(messages)
+
+    def _take_from(self, lane: deque[_Queued]) -> list[_Queued]:
+        taken, room = [], PARCEL_BYTES_MAX
+        while lane and lane[0].size <= room:
+            queued = lane.popleft()
+            room -= queued.size
+            self._release(queued)
+            taken.append(queued)
+        return taken
+
+    def _take_part(self, large: _Queued) -> Parcel:
+        parcel = Parcel([large.message], self._next_part, -(-large.size // PARCEL_BYTES_MAX))
+        self._next_part += 1
+        if self._next_part == parcel.parts:
+            self._release(large)
+            self._large = None
+        return parcel
+
+
+def _is_about_slots_up_to(message: Message, slot: int) -> bool:
+    if isinstance(message, Accept):
+        return message.slot <= slot
+    return isinstance(message, Heartbeat) and message.chosen <= slot
