@@ -8,6 +8,9 @@ See ``docs/concepts/simulation.md``. ``python -m tests.sim --help`` runs it; the
 * ``clock``, ``network``, ``disk``, ``edge``   the four things a node or client touches, made faulty
 * ``host``         a node's life: start, crash, power loss, pause
 * ``faults``       what goes wrong while the storm lasts
+* ``liveness``     what stays wrong after it, on a minority
+* ``thin_links``, ``imports``   links with a rate, and the bulk data that fills them
+* ``finality``     the checker of deposed leaders' values and of refused changes
 * ``workload``     what the clients do
 * ``watch``        the checkers that look at every fold, message, write and answer
 * ``recorder``     the clients' history in memory, for ``synod.history``

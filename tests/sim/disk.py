@@ -40,6 +40,9 @@ class SimDisk:
         self.has_failed = False
         self.slow_until = 0.0
         self.slow_factor = 1.0
+        self.sync_s = host.world.options.sync_s
+        self._unhung = trio.Event()
+        self._unhung.set()
         self.writes = 0
         self.syncs = 0
 
@@ -84,8 +87,10 @@ class SimDisk:
         if now < self.slow_until:
             delay = delay * self.slow_factor if sync else delay
         self._done = done = trio.Event()
-        self._host.world.after(delay, done.set)
+        self._host.world.after(delay + self.sync_s * sync, done.set)
         await done.wait()
+        if not self._unhung.is_set():
+            await self._unhung.wait()
         while self._host.is_paused and not self._dead.is_set():
             await self._host.wait_resumed(self._dead)
         if self._dead.is_set():
@@ -125,15 +130,23 @@ class SimDisk:
     def close(self) -> None:
         self.memory.close()
 
+    def hang(self) -> None:
+        """No write ends until ``heal``."""
+        if self._unhung.is_set():
+            self._unhung = trio.Event()
+
     def heal(self) -> None:
         """From now on it works well; what stood still ends soon."""
         self.slow_until, self.fails_next_sync = 0.0, False
+        self.sync_s = self._host.world.options.sync_s
+        self._unhung.set()
         if self._done is not None:
             self._host.world.after(0.01, self._done.set)
 
     def abandon(self) -> None:
         """The run is over: a write that is under way ends, so that its writer can."""
         self._dead.set()
+        self._unhung.set()
         if self._done is not None:
             self._done.set()
 

@@ -155,11 +155,28 @@ async def slow_disk(world: World, rng: random.Random) -> None:
         world.log(host.number, f"slow disk (x{disk.slow_factor:g}) for {lasts:.2f} s")
 
 
+async def hung_disk(world: World, rng: random.Random) -> None:
+    host = _victim(world, rng)
+    if host.life is not None:
+        disk = host.life.disk
+        lasts = rng.uniform(1.0, 12.0) * world.options.election_timeout_s
+        world.log(host.number, f"HUNG DISK for {lasts:.2f} s")
+        disk.hang()
+        world.after(lasts, lambda: None if host.stays_faulty else disk.heal())
+
+
+async def client_cut(world: World, rng: random.Random) -> None:
+    """A client loses its network, so that its lease is about to expire when it returns."""
+    client, lasts = -rng.randint(1, max(1, world.options.clients)), rng.uniform(0.4, 2.0)
+    world.log(0, f"client c{-client} is cut off for {lasts:.2f} s")
+    world.after(lasts, world.network.cut([(client, node) for node in world.hosts]))
+
+
 async def pause_node(world: World, rng: random.Random) -> None:
     host = _victim(world, rng)
     if host.is_up and not host.is_paused:
         host.pause()
-        world.after(rng.uniform(0.2, 4.0) * world.options.election_timeout_s, host.resume)
+        world.after(rng.uniform(0.2, 4.0) * world.options.election_timeout_s, host.end_pause)
 
 
 async def clock_jump(world: World, rng: random.Random) -> None:
@@ -179,7 +196,7 @@ async def stall(world: World, rng: random.Random) -> None:
     lasts = rng.uniform(0.7, 1.2)
     if rng.random() < 0.5:
         leader.pause()
-        world.after(lasts, leader.resume)
+        world.after(lasts, leader.end_pause)
     else:
         world.log(leader.number, f"clock jumps by {lasts:.2f} s")
         leader.clock.jump(lasts, 0)
@@ -294,6 +311,8 @@ KINDS: dict[str, Fault] = {
     "power_s": power,
     "sync_error_s": sync_error,
     "slow_disk_s": slow_disk,
+    "hung_disk_s": hung_disk,
+    "client_cut_s": client_cut,
     "pause_node_s": pause_node,
     "clock_jump_s": clock_jump,
     "stall_s": stall,

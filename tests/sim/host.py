@@ -88,6 +88,8 @@ class Host:
         """It was removed from the members, and its operator has switched it off."""
         self.is_out = False
         """It is away for long, and comes back."""
+        self.stays_faulty = False
+        """In liveness mode: its faults do not end when their time is over."""
         self.bad_block: tuple[bytes, bytes] | None = None
         """The first and last key of what cannot be read."""
         self.ghosts: list[dict[bytes, bytes]] = []
@@ -208,6 +210,7 @@ class Host:
         applied, promised = life.node.space.applied, life.node.parts.core.ballot
         world.log(self.number, f"START applied={applied} promised={promised}")
         world.watch.started(life)
+        world.finality.started(life)
 
     @staticmethod
     def _unready(life: Life) -> None:
@@ -287,13 +290,14 @@ class Host:
         self.world.after(min(delay, 3.0), self.start_if_down)
 
     def start_if_down(self) -> None:
-        if self.life is None and not (self.is_lost or self.is_retired or self.is_out):
+        if self.life is None and not (self.is_lost or self.is_retired or self.is_out or self.stays_faulty):
             self.start()
 
     def make_space(self) -> None:
         """Its disk is not full any more."""
         memory = self.life.disk.memory if self.life is not None else self.memory
-        memory.capacity_bytes = None
+        if not self.stays_faulty:
+            memory.capacity_bytes = None
 
     def is_at(self, place: str) -> bool:
         """Whether it is found at ``place``: it has the same name wherever it moves, with another port."""
@@ -311,6 +315,10 @@ class Host:
             self._resumed = trio.Event()
             self.clock.pause()
             self.world.log(self.number, "PAUSED")
+
+    def end_pause(self) -> None:
+        if not self.stays_faulty:
+            self.resume()
 
     def resume(self) -> None:
         if self._resumed is None:
@@ -349,6 +357,8 @@ def membership_of(options: Options) -> Membership:
 
 
 def limits_of(options: Options) -> Limits:
+    if options.link_mbit:
+        return Limits()
     return Limits(
         value_bytes_max=4096,
         offer_bytes_max=8192,
@@ -379,6 +389,9 @@ def limits_of(options: Options) -> Limits:
 
 
 def node_config(options: Options, number: int) -> NodeConfig:
+    if options.link_mbit:
+        node = NodeId(number)
+        return NodeConfig(node=node, cluster="sim", endpoint=endpoint(number), paxos=PaxosConfig(node=node))
     timeout = options.election_timeout_s
     return NodeConfig(
         node=NodeId(number),

@@ -43,8 +43,10 @@ class Mutant:
     """What else is done to the drawn options."""
 
     def options(self, seed: int) -> Options:
-        drawn = draw(seed, pressure=self.pressure)
-        return self.shape(drawn.with_settings(["one_address=no", "scenarios=", *self.settings]))
+        drawn = draw(seed, pressure=self.pressure, busy=True)
+        return self.shape(
+            drawn.with_settings(["one_address=no", "liveness=no", "scenarios=", *self.settings])
+        )
 
 
 MUTANTS: dict[str, Mutant] = {}

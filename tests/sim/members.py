@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client import Journal
-from journal.errors import JournalError
+from journal.errors import ChangeRefused, JournalError
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
 from journal.paxos.membership import Membership
 from journal.types import NodeId
@@ -112,11 +112,16 @@ async def _remove(world: World, journal: Journal, number: int, rng: random.Rando
 
 async def _change(world: World, journal: Journal, change: MemberChange) -> bool:
     world.log(0, f"operator: {change}")
+    world.finality.refused.pop(change, None)
     try:
         timeout_s = PATIENCE * world.options.election_timeout_s
         members = await journal.change_members(change, timeout_s=timeout_s)
     except JournalError as error:
         world.log(0, f"operator: {type(error).__name__}: {error}")
+        if not isinstance(error, ChangeRefused):
+            world.finality.in_doubt.add(change)
+        elif change not in world.finality.in_doubt:
+            world.finality.refused[change] = world.watch.applied
         return False
     world.log(0, f"operator: members are {[(int(m.node), m.voter) for m in members]}")
     return True

@@ -16,6 +16,7 @@ from tests.sim import (
     planted_disks,
     planted_forwarding,
     planted_full_disks,
+    planted_liveness,
     planted_turns,
 )
 from tests.sim.hunt import MUTANTS, Catch, cheap_witness, hunt, keep_witness
@@ -28,6 +29,7 @@ __all__ = [
     "planted_disks",
     "planted_forwarding",
     "planted_full_disks",
+    "planted_liveness",
     "planted_turns",
 ]
 

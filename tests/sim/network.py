@@ -6,7 +6,7 @@ cut one way only.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -15,6 +15,7 @@ import trio
 from journal.paxos.messages import Envelope
 from journal.types import NodeId
 from tests.sim.links import Streams
+from tests.sim.thin_links import ThinLink
 
 if TYPE_CHECKING:
     from tests.sim.host import Life
@@ -37,6 +38,7 @@ class Network:
         """When the last message on a link arrives: streams keep their order, unless one breaks."""
         self._picky: list[tuple[frozenset[tuple[int, int]], frozenset[type]]] = []
         """Links that lose messages of some kinds only."""
+        self.thin_links: dict[tuple[Life, int], ThinLink] = {}
         self.is_faulty = True
         self.sent = 0
         self.delivered = 0
@@ -53,6 +55,8 @@ class Network:
             self._cut[link] = self._cut.get(link, 0) + 1
 
         def mend() -> None:
+            if not self.is_faulty:
+                return  # what ``heal`` has left is to stay
             for link in links:
                 if self._cut.get(link, 0) > 1:
                     self._cut[link] -= 1
@@ -67,6 +71,8 @@ class Network:
         self._picky.append(rule)
 
         def mend() -> None:
+            if not self.is_faulty:
+                return  # what ``heal`` has left is to stay
             if rule in self._picky:
                 self._picky.remove(rule)
 
@@ -75,10 +81,15 @@ class Network:
     def clog(self, link: tuple[int, int], until: float) -> None:
         self._clogged[link] = max(until, self._clogged.get(link, 0.0))
 
-    def heal(self) -> None:
-        self._cut.clear()
+    def heal(self, faulty: Collection[int] = ()) -> None:
+        """Repair all links, except those between a node of ``faulty`` and another node."""
+
+        def stays(link: tuple[int, int]) -> bool:
+            return min(link) > 0 and any(end in faulty for end in link)
+
+        self._cut = {link: 1 for link in self._cut if stays(link)}
+        self._picky = [(frozenset(filter(stays, links)), kinds) for links, kinds in self._picky if faulty]
         self._clogged.clear()
-        self._picky.clear()
         self.is_faulty = False
 
     def is_cut(self, sender: int, to: int) -> bool:
@@ -127,9 +138,17 @@ class Network:
                 link, kind = (sender, to), type(envelope.message)
                 if any(link in links and kind in kinds for links, kinds in self._picky):
                     continue
+            if options.link_mbit:
+                self._thin_link(life, to).put(envelope)
+                continue
             self._send(life, envelope)
             if self.is_faulty and options.repeat and self._rng.random() < options.repeat:
                 self._send(life, envelope, in_order=False)
+
+    def _thin_link(self, life: Life, to: int) -> ThinLink:
+        if (life, to) not in self.thin_links:
+            self.thin_links[life, to] = ThinLink(life, to, partial(self._send, life))
+        return self.thin_links[life, to]
 
     def _send(self, life: Life, envelope: Envelope, *, in_order: bool = True) -> None:
         sender, to = int(envelope.sender), int(envelope.to)

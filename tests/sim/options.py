@@ -42,6 +42,8 @@ FAULTS = (
     ),
     "client_death_s",
     "stall_s",
+    "hung_disk_s",
+    "client_cut_s",
 )
 """What goes wrong beside slow disks."""
 
@@ -111,6 +113,10 @@ class Options:
 
     # -- the network: per message ------------------------------------------------------
     latency_s: float = 0.001
+    link_mbit: float = 0.0
+    """The rate of each link between nodes. With one, the nodes have their default limits and timers."""
+    import_bytes: int = 0
+    """What one more client offers all at once."""
     loss: float = 0.0
     repeat: float = 0.0
     reorder: float = 0.0
@@ -137,6 +143,9 @@ class Options:
     """Power loss of one node, some or all."""
     sync_error_s: float = 0.0
     slow_disk_s: float = 0.0
+    hung_disk_s: float = 0.0
+    client_cut_s: float = 0.0
+    """A client reaches no node for about the TTL of its lease."""
     pause_node_s: float = 0.0
     clock_jump_s: float = 0.0
     stall_s: float = 0.0
@@ -166,6 +175,8 @@ class Options:
     """How long a node stays down, on average."""
     disk_s: float = 0.0003
     """What a synced write takes, on average."""
+    sync_s: float = 0.0
+    """What every synced write takes on top of that, also after the storm."""
     clock_rates: float = 0.0
     """How far a node's clock may run from true, as a fraction."""
     spoiled_max: int = 1
@@ -178,6 +189,12 @@ class Options:
     """The part of each ``LULL_PERIOD_S`` in which no new fault comes, so that work gets done."""
     power_at_the_end: bool = False
     """After the storm all nodes lose power once more."""
+    liveness: bool = False
+    """After the storm only a majority is healed at first, and it must commit."""
+
+    @property
+    def is_faultless(self) -> bool:
+        return not (self.liveness or self.slow_disk_s or any(getattr(self, name) for name in FAULTS))
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)
@@ -208,9 +225,9 @@ class Options:
         )
 
 
-def draw(seed: int, *, pressure: bool | None = None) -> Options:
+def draw(seed: int, *, pressure: bool | None = None, busy: bool = False) -> Options:
     """Draw the options of the run with this seed. ``pressure``: whether much is in flight among
-    leaders that come and go (None: that is drawn, too)."""
+    leaders that come and go (None: that is drawn, too). ``busy``: neither ``idle`` nor ``slow_hardware``."""
     rng = random.Random(f"synod-sim/options/{seed}")
 
     def on(probability: float, *values: float) -> float:
@@ -316,12 +333,22 @@ def draw(seed: int, *, pressure: bool | None = None) -> Options:
     apart = random.Random(f"synod-sim/put-back/{seed}")
     if not options.members_s and apart.random() < 0.25:
         options = replace(options, put_back_s=round(apart.choice((2, 6)) * options.election_timeout_s, 4))
+    lasting = random.Random(f"synod-sim/lasting/{seed}")
+    if lasting.random() < 0.2:
+        options = replace(options, hung_disk_s=round(8 * options.election_timeout_s, 4))
     if rng.random() < 0.03:
         options = only_slow_disks(options)
     elif apart.random() < 0.03:
         options = only_stalls(options)
     elif pressure is None and apart.random() < 0.03:
         options = only_full_disks(options)
+    elif pressure is None and not busy and lasting.random() < 0.2:
+        options = idle(options)
+    elif pressure is None and not busy and lasting.random() < 0.08:
+        options = slow_hardware(options)
+    elif pressure is None and not busy and seed % 9 == 0:
+        options = only_lasting_faults(options)
+    options = replace(options, liveness=seed % 3 == 0)
     if options.nodes == 7:  # keep a run's cost in bounds
         options = replace(options, storm_s=min(options.storm_s, 4.0), clients=min(options.clients, 2))
     if not any(options.weights):
@@ -368,6 +395,61 @@ def _with_disks_and_members(options: Options, rng: random.Random) -> Options:
         full_disk_s=every(0.12, 4, 10),
         disk_reserve_bytes=rng.choice((500, 4096, 20_000)),
     )
+
+
+def idle(options: Options) -> Options:
+    """Each worker makes one call; then clients at most hold leases. No write hides an open slot."""
+    rng = random.Random(f"synod-sim/idle/{options.seed}")
+    leases = rng.random() < 0.8
+    return replace(
+        options,
+        clients=rng.choice((1, 2)),
+        workers=1,
+        pause_s=1e6,
+        weights=tuple(int(kind == "read" or (kind == "lease" and leases)) for kind in KINDS),
+        tails=0,
+        replicas=0,
+        compact_s=0.0,
+        retain_revisions=0,
+        storm_s=15.0,
+        election_timeout_s=0.3,
+        partition_s=rng.choice((0.7, 1.5)),
+        transfer_s=rng.choice((0.5, 2.0)),
+        client_cut_s=rng.choice((0.0, 1.0, 3.0)),
+    )
+
+
+def slow_hardware(options: Options) -> Options:
+    """Default settings on thin or long links and slow disks, with an import."""
+    rng = random.Random(f"synod-sim/slow-hardware/{options.seed}")
+    link_mbit, import_mb = rng.choice(((10, 4), (10, 8), (30, 10), (100, 16)))
+    return Options(
+        seed=options.seed,
+        nodes=rng.choice((3, 3, 5)),
+        clients=1,
+        workers=1,
+        tails=0,
+        pause_s=1.0,
+        weights=tuple(int(kind in ("register", "read")) for kind in KINDS),
+        storm_s=16.0,
+        timeout_s=10.0,
+        election_timeout_s=1.0,
+        window_slots=32,
+        disk_reserve_bytes=64 << 20,
+        link_mbit=float(link_mbit),
+        import_bytes=import_mb * 1_000_000,
+        latency_s=rng.choice((0.001, 0.15)),
+        sync_s=rng.choice((0.0, 0.0, 1.0)),
+        crash_s=rng.choice((0.0, 6.0)),
+        crash_leader=0.8,
+        down_s=3.0,
+    )
+
+
+def only_lasting_faults(options: Options) -> Options:
+    """The storm is brief, so the lasting faults meet a cluster that has a leader."""
+    calm = _with_leases_and_no_faults(options)
+    return replace(calm, keeps_leases=False, liveness=True, storm_s=0.5, clients=1, workers=1, tails=0)
 
 
 def only_slow_disks(options: Options) -> Options:

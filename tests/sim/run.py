@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,7 +14,7 @@ import trio
 
 import journal.space.recent
 import journal.space.sessions
-from journal.client import Journal, OfferRejected, connect
+from journal.client import ClientConfig, Journal, OfferRejected, connect
 from journal.connection import LOCAL, Connection
 from journal.connection_local import LocalConnection
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
@@ -24,7 +24,8 @@ from journal.types import Revision
 from synod.history.check import check
 from synod.history.client import record_json, record_tail, text
 from synod.history.format import HistoryInvalid
-from tests.sim import determinism, faults, members
+from tests.sim import determinism, faults, imports, liveness, members
+from tests.sim.finality import Finality
 from tests.sim.host import Host, membership_of
 from tests.sim.network import Network
 from tests.sim.options import Options
@@ -35,7 +36,7 @@ from tests.sim.workload import client_config, run_client
 from tests.sim.world import Line, Violation, World
 
 MEASURE_S = 0.1
-VIRTUAL_S_MAX = 400.0
+VIRTUAL_S_MAX = 2_000.0
 """A run that has not ended by then hangs somewhere."""
 
 
@@ -107,6 +108,7 @@ async def _main(world: World) -> float:
     began = trio.current_time()
     world.network = Network(world)
     world.watch = Watch(world)
+    world.finality = Finality(world)
     world.recorder = MemoryRecorder(world.clock_ns, keep_events=world.is_watched_closely)
     membership = membership_of(world.options)
     world.watch.memberships.append((1, membership))
@@ -144,9 +146,13 @@ async def _course(world: World) -> None:
             clients.start_soon(run_scenarios, world, stop)
         for number in range(options.clients):
             clients.start_soon(_clients, world, number, stop)
+        if options.import_bytes:
+            clients.start_soon(imports.run_import, world)
         await faults.storm(world)
-        await heal(world)
         stop.set()
+        if options.liveness:
+            await _commit_with_a_majority(world)
+        await heal(world)
     world.log(0, "the clients are done")
     await _converge(world, "after the storm")
     if options.power_at_the_end:
@@ -155,6 +161,9 @@ async def _course(world: World) -> None:
         for host in world.hosts.values():
             host.start_if_down()
         await _converge(world, "after the last power loss")
+    world.finality.check()
+    if options.import_bytes and options.is_faultless:
+        imports.check_cost(world)
     await _record_end(world)
     _compare(world)
 
@@ -196,12 +205,16 @@ async def _clients(world: World, number: int, stop: trio.Event) -> None:
         place -= options.clients
 
 
-async def heal(world: World) -> None:
-    """Mend everything that is broken, at once."""
+async def heal(world: World, faulty: Sequence[Host] = ()) -> None:
+    """Repair everything at once, except the ``faulty`` nodes and their links."""
     world.is_storm = False
-    world.log(0, "HEALED")
-    world.network.heal()
+    numbers = [host.number for host in faulty]
+    world.log(0, f"HEALED, except {numbers}" if faulty else "HEALED")
+    world.network.heal(numbers)
     for host in world.hosts.values():
+        host.stays_faulty = host in faulty
+        if host.stays_faulty:
+            continue
         host.resume()
         host.make_space()
         host.is_out = False
@@ -238,21 +251,53 @@ class _FairConnector:
         await trio.lowlevel.checkpoint()
 
 
-async def _converge(world: World, when: str) -> None:
-    """Progress within a bounded time: an offer is accepted, and all nodes come to the same state."""
-    timeout = world.options.election_timeout_s
+def _progress_limit_s(options: Options) -> float:
     # A node that is still down or stopping comes back within 3 s; then some elections may collide.
     # A disk that was slow still has to end its last write; a lagging node learns a little at a time.
     # Who waits for a snapshot may have to wait until another's is given up.
-    limit = 10.0 + 30 * timeout + world.options.disk_s * 300
-    if world.options.log_slots_retained < 4096:
-        limit += 3 * world.options.snapshot_idle_s
+    limit = 10.0 + 30 * options.election_timeout_s + options.disk_s * 300
+    if options.log_slots_retained < 4096:
+        limit += 3 * options.snapshot_idle_s
+    return limit
+
+
+def _connect_directly(world: World, name: str) -> connect:
+    options = world.options
+    attempt_s = ClientConfig().attempt_timeout_s if options.link_mbit else 1.0
+    config = replace(
+        client_config(options), timeout_s=_progress_limit_s(options), attempt_timeout_s=attempt_s
+    )
+    endpoints = [host.endpoint for host in needed(world)]
+    return connect(endpoints, connector=_FairConnector(world), config=config, rng=world.rng(name))
+
+
+async def _commit_with_a_majority(world: World) -> None:
+    """Demand more commits than a follower can accept without learning, each within the limit."""
+    options, rng = world.options, world.rng("liveness")
+    minority = liveness.choose_minority(world, rng)
+    await heal(world, minority)
+    for host in minority:
+        liveness.add_lasting_faults(world, host, rng)
+    limit = _progress_limit_s(options)
+    count = 5 if options.link_mbit else options.window_slots * options.accept_ahead_windows + 5
+    async with _connect_directly(world, "majority") as journal:
+        for number in range(count):
+            with trio.move_on_after(limit) as scope:
+                await _fair_offer(world, journal, f"majority {number}")
+            if scope.cancelled_caught:
+                states = "; ".join(f"{host.number}: {_stand(host.node)}" for host in needed(world))
+                world.violate(liveness.RULE, f"offer {number} not within {limit:g} s: {states}")
+
+
+async def _converge(world: World, when: str) -> None:
+    """Progress within a bounded time: an offer is accepted, and all nodes come to the same state."""
+    timeout, limit = world.options.election_timeout_s, _progress_limit_s(world.options)
     began = world.now
     with trio.move_on_after(limit) as scope:
-        config = replace(client_config(world.options), timeout_s=limit, attempt_timeout_s=1.0)
-        connector = _FairConnector(world)
-        endpoints = [host.endpoint for host in needed(world)]
-        async with connect(endpoints, connector=connector, config=config, rng=world.rng(when)) as journal:
+        # Damage is to be repaired without the help of a write.
+        while any(host.node and host.node.parts.core.lost for host in needed(world)):  # noqa: ASYNC110
+            await trio.sleep(timeout / 10)
+        async with _connect_directly(world, when) as journal:
             if not await _fair_offer(world, journal, when):
                 return
         while not _settled(world):  # noqa: ASYNC110  # virtual time: nobody waits
@@ -366,7 +411,7 @@ async def _record_node(world: World, host: Host) -> None:
 
 
 def _node_of(host: Host) -> Node | None:
-    return host.node
+    return None if host.is_paused else host.node
 
 
 def _judge(world: World, result: Result) -> None:
@@ -401,6 +446,9 @@ SEEN = {
     "full disks": "disk.full",
     "rests": "disk.resting",
     "failed disks": "FAILED",
+    "hung disks": "HUNG DISK",
+    "lasting faults": "LASTING",
+    "imports": "IMPORT",
 }
 """What is counted in the log, for people: what the runs came upon."""
 

@@ -66,6 +66,9 @@ class Turns:
         turn = node._turn
 
         def counted() -> None:
+            if life.host.is_paused:
+                life.host.hold(node.parts.driver.wake)
+                return
             self._done.clear()
             turn()
 

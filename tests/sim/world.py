@@ -19,6 +19,7 @@ import trio
 from tests.sim.options import LULL_PERIOD_S, Options
 
 if TYPE_CHECKING:
+    from tests.sim.finality import Finality
     from tests.sim.host import Host
     from tests.sim.network import Network
     from tests.sim.recorder import MemoryRecorder
@@ -52,6 +53,7 @@ class World:
 
     network: Network
     watch: Watch
+    finality: Finality
     recorder: MemoryRecorder
 
     def __init__(self, options: Options, *, trace: bool = False, digest: bool = False) -> None:

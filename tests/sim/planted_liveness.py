@@ -1,0 +1,58 @@
+"""Planted bugs that show only in idle clusters, on slow hardware, or under lasting faults. See ``hunt``."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from journal.paxos.election import Silence
+from journal.paxos.leader import Leadership
+from journal.paxos.timeouts import Timeouts
+from journal.rpc.peers import send_queue
+from tests.sim.hunt import mutant
+from tests.sim.options import idle, only_lasting_faults, slow_hardware
+
+
+def _shaped(shape, **settings):
+    return lambda options: replace(shape(options), **settings)
+
+
+@mutant(60, shape=idle)
+def answers_without_a_fence(patch):
+    patch.setattr(Leadership, "_fence_slots", 0)
+
+
+@mutant(100, "window_slots=4", pressure=True)
+def fences_with_one_no_op(patch):
+    """As in Raft."""
+    patch.setattr(Leadership, "_fence_slots", 1)
+
+
+@mutant(200, shape=only_lasting_faults)
+def a_leader_whose_disk_hangs_stays(patch):
+    patch.setattr(Timeouts, "disk_hangs", False)
+
+
+@mutant(200, shape=only_lasting_faults)
+def a_leader_that_cannot_commit_stays(patch):
+    patch.setattr(Leadership, "stalled_s", lambda self, now: 0.0)
+
+
+@mutant(200, shape=only_lasting_faults)
+def nobody_challenges_a_stalled_leader(patch):
+    patch.setattr(Silence, "plan_challenge", lambda self, now: None)
+
+
+@mutant(10, shape=_shaped(slow_hardware, sync_s=1.0, import_bytes=0))
+def elections_allow_no_time_for_syncs(patch):
+    patch.setattr(Timeouts, "step_s", lambda self, base_s, size_bytes: base_s)
+
+
+@mutant(10, shape=_shaped(slow_hardware, crash_s=0.0))
+def repeats_what_is_still_on_its_way(patch):
+    patch.setattr(Timeouts, "repeat_s", lambda self, *_, **__: self._retry_s)
+    patch.setattr(send_queue, "_repeat_key", lambda message: None)
+
+
+@mutant(10, shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=4_000_000))
+def heartbeats_wait_behind_entries(patch):
+    patch.setattr(send_queue.SendQueue, "_lane_of", lambda self, message, key: self._entries)

@@ -1,0 +1,51 @@
+"""Links with a rate, behind the production send queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from journal.paxos.messages import Envelope, message_bytes
+from journal.rpc.peers.send_queue import SendQueue
+
+if TYPE_CHECKING:
+    from tests.sim.host import Life
+
+SOCKET_BYTES = 256 * 1024
+"""What the sender's buffers take from the queue before the link has carried it."""
+
+
+class ThinLink:
+    """One direction between two nodes, for one life of the sender."""
+
+    def __init__(self, life: Life, to: int, transmit: Callable[[Envelope], None]) -> None:
+        self._life, self._to, self._transmit = life, to, transmit
+        self._world = life.host.world
+        self._queue = SendQueue(life.host.config.limits.peer_queue_bytes_max)
+        self._bytes_per_s = self._world.options.link_mbit * 125_000
+        self._free_at = 0.0
+        self._is_blocked = False
+        self.carried_bytes = 0
+
+    def put(self, envelope: Envelope) -> None:
+        self._queue.put(envelope.message)
+        if not self._is_blocked:
+            self._write()
+
+    def _write(self) -> None:
+        world, self._is_blocked = self._world, False
+        while self._queue and self._life.is_alive:
+            writable_at = self._free_at - SOCKET_BYTES / self._bytes_per_s
+            if writable_at > world.now + 0.001:
+                self._is_blocked = True
+                world.at(writable_at, self._write)
+                return
+            messages, part, parts = self._queue.take()
+            size = sum(map(message_bytes, messages)) // parts
+            self.carried_bytes += size
+            self._free_at = max(self._free_at, world.now) + size / self._bytes_per_s
+            if part == parts - 1:
+                for message in messages:
+                    envelope = Envelope(self._life.host.number, self._to, message)
+                    world.at(self._free_at, partial(self._transmit, envelope))
