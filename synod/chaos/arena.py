@@ -15,7 +15,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -61,6 +61,7 @@ HISTORY_KEPT_S = 8.0
 """Compaction leaves what is younger, for the clients' tails."""
 OVERLOAD_PER_CORE = 4.0
 """Above this load average a missed deadline says more about the machine than about the journal."""
+BULK_VALUE_BYTES = 64 * 1024
 STORAGE_FAILED = 3
 """The exit code of a node whose disk failed."""
 
@@ -83,6 +84,8 @@ class ChaosCluster(LocalCluster):
     """A local cluster whose nodes are each in a network of its own, with a clock of its own."""
 
     disks: Mapping[int, Path] = {}
+    small_buffers: Collection[int] = ()
+    """Nodes that write tables often (``small_buffer``)."""
 
     def node_folder(self, node: int) -> Path:
         disk = self.disks.get(node)
@@ -100,7 +103,8 @@ class ChaosCluster(LocalCluster):
         kind, _, number = name.partition("-")
         if kind != "node":
             return super()._command(name, command)
-        clock = ["-m", "synod.chaos.clock", str(self.clock_file(int(number)))]
+        module = "synod.chaos.small_buffer" if int(number) in self.small_buffers else "synod.chaos.clock"
+        clock = ["-m", module, str(self.clock_file(int(number)))]
         return [*inside(int(number)), sys.executable, "-P", *clock, *command]
 
 
@@ -323,6 +327,11 @@ class Arena:
     def journal(self) -> contextlib.AbstractAsyncContextManager[Journal]:
         return connect(self.cluster.endpoints, cluster=self.cluster.cluster_id)
 
+    @contextlib.asynccontextmanager
+    async def recording_client(self) -> AsyncIterator[RecordingClient]:
+        async with self.journal() as journal:
+            yield RecordingClient(journal, self.recorder, f"chaos-{self.recorder.number()}")
+
     async def compact(self) -> None:
         """Forget history that every client's tail has had for some seconds."""
         before = time.monotonic() - HISTORY_KEPT_S
@@ -345,10 +354,15 @@ class Arena:
 
     async def put(self, key: bytes) -> JournalError | None:
         """Put a key, for the record too; return why that failed, if it did."""
-        async with self.journal() as journal:
-            client = RecordingClient(journal, self.recorder, f"chaos-{self.recorder.number()}")
+        async with self.recording_client() as client:
             outcome = await client.offer(Offer((Put(key, b"1"),)))
         return outcome if isinstance(outcome, JournalError) else None
+
+    async def write_bulk(self, size: int) -> None:
+        """Add about ``size`` bytes to the log. Each value is overwritten at once, so no tail records it."""
+        offer = Offer((Put(b"bulk", b"x" * BULK_VALUE_BYTES), Put(b"bulk", b"")))
+        async with self.recording_client() as client:
+            await client.offer_many([offer] * (size // BULK_VALUE_BYTES))
 
     async def transfer(self, to: int) -> str:
         async with self.journal() as journal:
@@ -527,7 +541,9 @@ class Arena:
     def accepted(self) -> int:
         return sum(client.accepted() for client in self.clients)
 
-    async def progress(self, offers: int = PROGRESS_OFFERS) -> float:
+    async def progress(
+        self, offers: int = PROGRESS_OFFERS, when: str = "after all faults were healed"
+    ) -> float:
         """Wait until so many more offers are acknowledged; return after how many seconds.
 
         Raises ``NoProgress``, ``ClientFailed``.
@@ -539,8 +555,8 @@ class Arena:
             if trio.current_time() > at + PROGRESS_TIMEOUT_S:
                 states = {n: f"{s.role} {s.ballot} {s.health}" for n, s in sorted(self.said.items())}
                 raise NoProgress(
-                    f"{now - began} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s after all faults were "
-                    f"healed; the nodes report {states}"
+                    f"{now - began} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s {when}; "
+                    f"the nodes report {states}"
                 )
             await trio.sleep(0.05)
         return trio.current_time() - at

@@ -11,15 +11,24 @@ import trio
 
 from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena, ChaosCluster, NoProgress
 from synod.chaos.clients import ClientFailed
-from synod.chaos.fuse.disk import without_merges
-from synod.chaos.network import CLIENTS, Cuts
+from synod.chaos.fuse.disk import LOG_FILES, forbidden_operations
+from synod.chaos.idle import idle_spell
+from synod.chaos.network import CLIENTS, Cuts, between
 from synod.chaos.schedule import Fault, Round
+from synod.chaos.small_buffer import BUFFER_BYTES_MAX
 from synod.local.cluster import LocalClusterError
 
 FLAPS_MAX = 40
 END_TIMEOUT_S = 5.0
 """A node whose disk has failed must have ended after so long."""
 END_LOOK_S = 0.05
+LASTING_STEPS, STEP_OFFERS = 20, 30
+"""The progress demanded during a fault. It exceeds the window of open slots, within which a node that has
+stopped learning still accepts."""
+MESSAGE_LOSS_S = 0.2
+IMPORT_BYTES = 2 << 20
+IMPORT_LEAD_S = 0.5
+"""From the start of an import until its leader is killed."""
 
 
 async def round_of(arena: Arena, each: Round) -> float:
@@ -48,12 +57,6 @@ async def round_of(arena: Arena, each: Round) -> float:
     return after_s
 
 
-def _between(some: Sequence[int], others: Sequence[int]) -> dict[tuple[int, int], float]:
-    """Return the cuts of all links between two groups, both ways."""
-    pairs = [*product(some, others), *product(others, some)]
-    return {(one, other): 1.0 for one, other in pairs if one != other}
-
-
 def _names(nodes: Sequence[int]) -> str:
     words = ", ".join(str(node) for node in sorted(nodes))
     return f"node {words}" if len(nodes) == 1 else f"nodes {words}"
@@ -69,16 +72,16 @@ async def _cut_for(arena: Arena, fault: Fault, text: str, nodes: Sequence[int], 
 async def _split(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """Two sides that do not hear each other; the clients are with both, or with one."""
     others = [node for node in arena.nodes if node not in nodes]
-    cuts = _between(nodes, others)
+    cuts = between(nodes, others)
     side = fault.facts["clients"]
     if side != "both":
-        cuts |= _between(nodes if side == "majority" else others, [CLIENTS])
+        cuts |= between(nodes if side == "majority" else others, [CLIENTS])
     text = f"split: {_names(nodes)} from {_names(others)}; clients reach {side}"
     await _cut_for(arena, fault, text, nodes, cuts)
 
 
 async def _isolate(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    cuts = _between(nodes, [CLIENTS, *(node for node in arena.nodes if node not in nodes)])
+    cuts = between(nodes, [CLIENTS, *(node for node in arena.nodes if node not in nodes)])
     await _cut_for(arena, fault, f"{_names(nodes)} isolated", nodes, cuts)
 
 
@@ -95,13 +98,13 @@ async def _one_way(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 async def _broken_link(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     text = f"no link between nodes {nodes[0]} and {nodes[1]}"
-    await _cut_for(arena, fault, text, nodes, _between(nodes[:1], nodes[1:]))
+    await _cut_for(arena, fault, text, nodes, between(nodes[:1], nodes[1:]))
 
 
 async def _flapping(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """One node's links to all others come and go."""
     node, period_s = nodes[0], fault.facts["period_s"]
-    cuts = _between([node], arena.nodes)
+    cuts = between([node], arena.nodes)
     with arena.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
         with trio.move_on_after(fault.for_s):
             for turn in range(FLAPS_MAX):
@@ -246,19 +249,60 @@ async def _disk_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         # The kernel hands a write that begins within a page on in two pieces. If the second one fails, the
         # node is told that less was written than it asked for, and writes the rest: that must fail, too.
         times = 2 if operation == "write" else 1
-        await trio.to_thread.run_sync(partial(disk.fail, operation, files="*.log", times=times))
+        await trio.to_thread.run_sync(partial(disk.fail, operation, files=LOG_FILES, times=times))
         await trio.sleep(fault.for_s)
         seen = await trio.to_thread.run_sync(disk.look)
         failed = f"failed {operation}"
         if seen["counts"].get(failed, 0) > before.get(failed, 0):
             await _must_end(arena, node, pid)
-            seen = await trio.to_thread.run_sync(disk.look)
-        if afterwards := without_merges(seen["after_failed_sync"], arena.cluster.node_folder(node).name):
-            arena.problem(f"node {node} went on after a sync had failed: {afterwards[:5]}")
+        await _must_not_retry(arena, node)
         await trio.to_thread.run_sync(disk.heal)
         if f"node-{node}" not in arena.cluster.running():
             await arena.start(node)
         arena.may_end.discard(node)
+
+
+async def _sync_error(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+    """The sync of a table, the manifest or the directory fails, and then the power is cut."""
+    node, target = _on_fuse(arena, nodes), fault.facts["target"]
+    if node is None or not await _must_respond(arena, node):
+        return
+    disk, pid, member = arena.fuse[node], arena.cluster.pid(node), arena.numbers[node]
+    with arena.fault(fault.kind, f"a {target} sync of node {node} fails (EIO); then it loses power", [node]):
+        arena.may_end.add(node)
+        await trio.to_thread.run_sync(disk.fail_sync_of, target, arena.cluster.node_folder(node).name)
+        deadline = trio.current_time() + PROGRESS_TIMEOUT_S
+        while not (await trio.to_thread.run_sync(disk.look))["failed_syncs"]:
+            if trio.current_time() > deadline:
+                arena.late(f"node {node} synced no {target} in {PROGRESS_TIMEOUT_S:g} s of bulk writes")
+                return
+            await arena.write_bulk(BUFFER_BYTES_MAX // 8)
+            await trio.sleep(SAMPLE_INTERVAL_S)
+        await _must_end(arena, node, pid)
+        await _must_not_retry(arena, node)
+        await trio.sleep(2 * SAMPLE_INTERVAL_S + fault.for_s)  # the next sample checks its exit code
+        await arena.kill(node)
+        await trio.to_thread.run_sync(disk.lose_power, fault.facts["keep"], fault.facts["seed"])
+        await trio.to_thread.run_sync(disk.heal)
+        await arena.start(node)
+        arena.may_end.discard(node)
+        if await _must_respond(arena, node) and arena.numbers[node] != member:
+            arena.problem(f"node {node} lost its data to a failed {target} sync, and had to rejoin")
+
+
+async def _must_respond(arena: Arena, node: int) -> bool:
+    with trio.move_on_after(PROGRESS_TIMEOUT_S):
+        while node not in arena.said:  # noqa: ASYNC110  # sampled
+            await trio.sleep(END_LOOK_S)
+        return True
+    arena.late(f"node {node} has not responded for {PROGRESS_TIMEOUT_S:g} s")
+    return False
+
+
+async def _must_not_retry(arena: Arena, node: int) -> None:
+    report = await trio.to_thread.run_sync(arena.fuse[node].look)
+    if operations := forbidden_operations(report, arena.cluster.node_folder(node).name):
+        arena.problem(f"node {node} went on after a sync of {report['failed_file']} failed: {operations[:5]}")
 
 
 async def _must_end(arena: Arena, node: int, pid: int | None) -> None:
@@ -277,6 +321,52 @@ async def _slow_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
         await trio.to_thread.run_sync(arena.fuse[node].slow, "sync", slow_s)
         await trio.sleep(fault.for_s)
         await trio.to_thread.run_sync(arena.fuse[node].heal)
+
+
+async def _hung_disk(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+    """The syncs of a minority stop returning, and a healthy follower misses some messages."""
+    hung = sorted({node for wanted in nodes if (node := _on_fuse(arena, [wanted])) is not None})
+    if not hung:
+        return
+    follower = next(node for node in arena.nodes if node not in (*hung, arena.leader()))
+    text = f"the syncs of {_names(hung)} hang"
+    with arena.fault(fault.kind, f"{text}; node {follower} loses its connections", hung):
+        assert arena.network is not None
+        try:
+            with arena.network.resetting(follower):  # briefly, so that it keeps its leader
+                await trio.sleep(MESSAGE_LOSS_S)
+                for node in hung:
+                    arena.fuse[node].hang()
+            await trio.sleep(fault.for_s)
+            await _must_commit(arena, f"while {text}")
+        finally:  # also if the run is interrupted, or these nodes could not be killed
+            for node in hung:
+                arena.fuse[node].heal()
+
+
+async def _thin_links(arena: Arena, fault: Fault, nodes: list[int]) -> None:
+    """All nodes send slowly while a client imports data. The leader may die in the middle of it."""
+    assert arena.network is not None
+    rate = fault.facts["mbit_per_s"]
+    with arena.fault(fault.kind, f"an import while each node sends {rate} Mbit/s at most", nodes):
+        await trio.to_thread.run_sync(arena.network.throttle, rate)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(arena.write_bulk, IMPORT_BYTES)
+            await trio.sleep(IMPORT_LEAD_S)
+            if fault.facts["kills_leader"] and (leader := arena.leader()) is not None:
+                arena.say(f"  SIGKILL to node {leader}, the leader")
+                await arena.kill(leader)
+            await trio.sleep(fault.for_s)
+        await _must_commit(arena, f"at {rate} Mbit/s")
+
+
+async def _must_commit(arena: Arena, when: str) -> None:
+    """Demand steady progress while a fault lasts."""
+    try:
+        for _ in range(LASTING_STEPS):
+            await arena.progress(STEP_OFFERS, when)
+    except NoProgress as stalled:
+        arena.late(str(stalled))
 
 
 async def _kill_client(arena: Arena, fault: Fault, nodes: list[int]) -> None:
@@ -363,4 +453,8 @@ INJECTORS: dict[str, Callable[[Arena, Fault, list[int]], Awaitable[None]]] = {
     "power-loss": _power_loss,
     "disk-error": _disk_error,
     "slow-disk": _slow_disk,
+    "sync-error": _sync_error,
+    "hung-disk": _hung_disk,
+    "thin-links": _thin_links,
+    "idle": idle_spell,
 }

@@ -16,7 +16,9 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 
 INSIDE = "SYNOD_CHAOS_INSIDE"
@@ -87,12 +89,19 @@ Cuts = Mapping[tuple[int, int], float]
 """(from, to) to the part of packets that is lost on that way: 1.0 is all of them."""
 
 
+def between(some: Sequence[int], others: Sequence[int]) -> dict[tuple[int, int], float]:
+    """Return the cuts of all links between two groups, both ways."""
+    pairs = [*product(some, others), *product(others, some)]
+    return {(one, other): 1.0 for one, other in pairs if one != other}
+
+
 class Network:
     """The bridge and the nodes' places on it; only inside an enclosure."""
 
     def __init__(self, nodes: Iterable[int]) -> None:
         self.nodes = sorted(nodes)
         self._cuts: dict[tuple[int, int], float] = {}
+        self._throttled: set[int] = set()
 
     def make(self) -> None:
         output("mount", "-t", "tmpfs", "none", "/run")  # this mount namespace is ours alone
@@ -129,8 +138,27 @@ class Network:
                 self._set_rules(place, after)
         self._cuts = wanted
 
+    @contextmanager
+    def resetting(self, node: int) -> Iterator[None]:
+        """Reset the connections to ``node``. That loses messages; what a short cut drops, TCP repeats."""
+        rule = ["INPUT", "-p", "tcp", "--dport", str(PORT), "-j", "REJECT", "--reject-with", "tcp-reset"]
+        output(*inside(node), "iptables", "-w", "-A", *rule)
+        try:
+            yield
+        finally:
+            output(*inside(node), "iptables", "-w", "-D", *rule)
+
+    def throttle(self, mbit_per_s: int) -> None:
+        """Limit what each node sends, to peers and clients together."""
+        bucket = ["tbf", "rate", f"{mbit_per_s}mbit", "burst", "32kb", "latency", "150ms"]
+        for node in self.nodes:
+            output(*inside(node), "tc", "qdisc", "replace", "dev", "eth0", "root", *bucket)
+            self._throttled.add(node)
+
     def heal(self) -> None:
         self.cut({})
+        while self._throttled:
+            output(*inside(self._throttled.pop()), "tc", "qdisc", "del", "dev", "eth0", "root")
 
     def _set_rules(self, place: int, sources: Mapping[int, float]) -> None:
         """Replace the rules of one place in one step: what has no ``--noflush`` replaces a whole table."""

@@ -55,12 +55,12 @@ class Options:
     folder: Path
     kinds: tuple[str, ...]
     fuse: str = "auto"
-    tls: str = "off"
+    tls: str = "require"
 
     def command(self) -> str:
         """Return what to type to run this again."""
         words = f"make chaos MINUTES={self.seconds / 60:g} SEED={self.seed} NODES={self.nodes}"
-        more = [] if self.tls == "off" else [f"--tls {self.tls}"]
+        more = [] if self.tls == "require" else [f"--tls {self.tls}"]
         if set(self.kinds) != set(faults.INJECTORS):
             more.append(f"--kinds {','.join(self.kinds)}")
         return f"{words} {shlex.quote('ARGS=' + ' '.join(more))}" if more else words
@@ -124,7 +124,7 @@ def _parse(arguments: list[str]) -> Options:
         help="whether nodes have disks in userspace that lose power and fail; auto: where there is FUSE",
     )
     parser.add_argument(
-        "--tls", choices=["off", "require"], default="off", help="require: with identities and roles"
+        "--tls", choices=["off", "require"], default="require", help="off: plaintext, without identities"
     )
     o = parser.parse_args(arguments)
     try:
@@ -170,6 +170,7 @@ def _run_inside(options: Options) -> int:
             folder = options.folder / f"disk-{node}"
             fuse[node] = FuseDisk(folder, log=options.folder / f"disk-{node}.log")
     cluster.disks = {node: options.folder / f"disk-{node}" for node in (*disks, *fuse)}
+    cluster.small_buffers = set(fuse) if "sync-error" in options.kinds else set()
     arena = Arena(
         options.folder, cluster, network=network, disks=disks, fuse=fuse, say=partial(print, flush=True)
     )

@@ -1,8 +1,8 @@
 """What happens when: drawn from a seed, so that a run can be had again. PURE: no clock, no I/O.
 
 A run is a sequence of rounds. In each some harm is done for a while, sometimes two kinds at once; then
-all of it is undone, and the journal must make progress again before the next round: faults that never
-end would only show that a cluster without a majority stands still. Kinds come in a shuffled order, each
+all of it is undone, and the journal must make progress again before the next round. Some kinds, which leave
+a healthy majority, also demand progress while they last. Kinds come in a shuffled order, each
 once before any comes again, so that even a short run sees many.
 
 Which node is meant is drawn as a *rank*: the leader, or a number among the others. Who leads when the
@@ -35,6 +35,8 @@ class Kind:
     """It needs nodes in namespaces of their own."""
     fuse: bool = False
     """It needs nodes on disks in userspace (``synod.chaos.fuse``)."""
+    alone: bool = False
+    """No other kind goes on beside it: its checks need the other nodes to be healthy."""
 
 
 KINDS = (
@@ -62,6 +64,10 @@ KINDS = (
     Kind("power-loss", (0.0, 2.0), network=True, fuse=True),
     Kind("disk-error", (1.0, 4.0), beside=True, network=True, fuse=True),
     Kind("slow-disk", (3.0, 6.0), beside=True, network=True, fuse=True),
+    Kind("sync-error", (0.0, 1.0), network=True, fuse=True, alone=True),
+    Kind("hung-disk", (3.0, 6.0), network=True, fuse=True, alone=True),
+    Kind("thin-links", (3.0, 6.0), network=True, alone=True),
+    Kind("idle", (1.5, 3.0), network=True, alone=True),
 )
 BY_NAME: Mapping[str, Kind] = {kind.name: kind for kind in KINDS}
 MILD = ("kill", "pause", "rolling-restart", "transfer")
@@ -101,13 +107,13 @@ def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
         main = bag.pop()
         faults = [_draw(main, nodes, rng)]
         besides = [kind for kind in chosen if kind.beside and kind is not main]
-        if besides and rng.random() < BESIDE_PROBABILITY:
+        if besides and not main.alone and rng.random() < BESIDE_PROBABILITY:
             faults.append(_draw(rng.choice(besides), nodes, rng, after_s=rng.uniform(0.0, 1.5)))
         yield Round(number, tuple(faults), rng.uniform(0.3, 1.5))
 
 
 _OF_ONE = frozenset(("isolate", "kill", "pause", "clock-jump", "transfer", "disk-full", "members", "wipe"))
-_OF_ONE |= {"put-back", "disk-error", "slow-disk"}
+_OF_ONE |= {"put-back", "disk-error", "slow-disk", "sync-error"}
 
 
 def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> Fault:
@@ -148,4 +154,13 @@ def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> F
         facts["operation"] = rng.choice(["sync", "write"])
     elif kind.name == "slow-disk":
         facts["slow_s"] = round(rng.uniform(0.02, 0.6), 2)
+    elif kind.name == "sync-error":
+        facts["target"] = rng.choice(["table", "manifest", "directory"])
+        facts |= {"keep": rng.choice(["nothing", "torn"]), "seed": rng.randrange(10**6)}
+    elif kind.name == "hung-disk":
+        count = rng.randint(1, minority)
+    elif kind.name == "thin-links":
+        facts |= {"mbit_per_s": rng.choice([10, 20, 100]), "kills_leader": rng.random() < 0.5}
+    elif kind.name == "idle":
+        facts["leases"] = [rng.randrange(1, 2**52) for _ in range(2)]
     return Fault(kind.name, after_s, rng.uniform(*kind.seconds), tuple(ranks[:count]), facts)

@@ -9,6 +9,8 @@ import re
 import select
 import shutil
 import subprocess
+from collections.abc import Mapping
+from fnmatch import fnmatch
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -19,7 +21,10 @@ PYTHONS = ("/usr/bin/python3", "python3")
 """Where pyfuse3 may be: it comes with the system's Python."""
 ANSWER_TIMEOUT_S = 20.0
 ROOT = Path(__file__).resolve().parents[3]
+LOG_FILES = "[0-9]*.log"
+"""LevelDB's, and not the audit log."""
 _MERGE_STEP = re.compile(r"(write|sync) (\d+\.ldb|MANIFEST-\d+|LOG)")
+_APPEND_STEP = re.compile(r"(write|sync) (\d+\.log|SYNCED|BALLAST)")
 
 
 class FuseMissing(Exception):
@@ -42,8 +47,8 @@ def python() -> str:
     )
 
 
-def without_merges(operations: list[str], data_folder: str) -> list[str]:
-    """Return what a node did after its log failed to sync, less the steps of LevelDB's background merge.
+def without_merges(operations: list[str], data_folder: str, failed_file: str) -> list[str]:
+    """Return what a node did after a failed sync, less a LevelDB background merge's steps on other files.
 
     A merge that is under way goes on until the database is closed. It copies older data into new tables
     and acknowledges nothing. It syncs the directory just before the manifest.
@@ -51,9 +56,29 @@ def without_merges(operations: list[str], data_folder: str) -> list[str]:
     return [
         operation
         for operation, following in pairwise([*operations, ""])
-        if not _MERGE_STEP.fullmatch(operation)
-        and not (operation == f"sync {data_folder}" and following.startswith("sync MANIFEST-"))
+        if operation.partition(" ")[2] == failed_file
+        or not (
+            _MERGE_STEP.fullmatch(operation)
+            or (operation == f"sync {data_folder}" and following.startswith("sync MANIFEST-"))
+        )
     ]
+
+
+def forbidden_operations(report: Mapping[str, Any], data_folder: str) -> list[str]:
+    """Return what a node did after a failed sync and must not have. ``report`` is from ``FuseDisk.look``.
+
+    The writer and the merge are two threads, and each learns late of the other's failure. So the writer may
+    still append to an intact log. Both sync the directory: the second may try that once, and must fail too.
+    """
+    failed_file, sync_directory = report["failed_file"], f"sync {data_folder}"
+    operations = [operation for operation in report["after_failed_sync"] if operation != "write audit.log"]
+    operations = without_merges(operations, data_folder, failed_file)
+    if failed_file is None or fnmatch(failed_file, LOG_FILES):
+        return operations
+    operations = [operation for operation in operations if not _APPEND_STEP.fullmatch(operation)]
+    if failed_file != data_folder:
+        return [operation for operation in operations if operation != sync_directory]
+    return [] if operations == [sync_directory] and report["failed_syncs"] == 2 else operations
 
 
 class FuseDisk:
@@ -104,8 +129,20 @@ class FuseDisk:
         """Let every ``operation`` take so much longer."""
         self.fail(operation, 0, slow_s=seconds)
 
+    def fail_sync_of(self, target: str, data_folder: str) -> None:
+        """Fail the next sync of a ``table`` or the ``manifest``, or all syncs of the ``directory``.
+
+        The last is how a journaling file system fails: it aborts its journal.
+        """
+        files = {"table": "*.ldb", "manifest": "MANIFEST-*", "directory": data_folder}[target]
+        self.fail("sync", files=files, times=-1 if target == "directory" else 1)
+
+    def hang(self) -> None:
+        """Let no sync return until ``heal``. Not even SIGKILL ends a process that waits in one."""
+        self._tell("hang")
+
     def heal(self) -> None:
-        """End all faults of ``fail`` and ``slow``."""
+        """End all faults."""
         self._tell("heal")
 
     def leave(self, free_bytes: int) -> None:
@@ -117,8 +154,11 @@ class FuseDisk:
         self._tell("forget-pages")
 
     def look(self) -> dict[str, Any]:
-        """Return ``counts`` of operations, ``after_failed_sync``, ``used_bytes``, ``free_bytes``, and
-        ``unsynced_bytes`` and ``unsynced_names``: what a loss of power would take."""
+        """Return ``counts`` of operations, ``used_bytes``, ``free_bytes``, and
+        ``unsynced_bytes`` and ``unsynced_names``: what a loss of power would take.
+
+        Also, since the last ``heal``: ``failed_syncs``, the first ``failed_file``, and ``after_failed_sync``.
+        """
         return self._tell("look")
 
     def unmount(self) -> None:

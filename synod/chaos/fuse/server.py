@@ -53,7 +53,11 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         self.counts: Counter[str] = Counter()
         self.after_failed_sync: list[str] = []
         """What was written or synced after a sync had failed: must stay empty but for what was under way."""
-        self._sync_failed = False
+        self.failed_file: str | None = None
+        """The name of the file whose sync failed first."""
+        self.failed_syncs = 0
+        self.hang: trio.Event | None = None
+        """Syncs wait for it."""
         self._names: dict[int, str] = {}
 
     # -- faults -----------------------------------------------------------------------
@@ -62,8 +66,10 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         """Count an operation, delay it, fail it: whatever is due."""
         self.counts[operation] += 1
         name = self._names.get(number, "")
-        if self._sync_failed and operation in ("write", "sync"):
+        if self.failed_file is not None and operation in ("write", "sync"):
             self.after_failed_sync.append(f"{operation} {name}")
+        if operation == "sync" and self.hang is not None:
+            await self.hang.wait()
         fault = self.faults.get(operation)
         if fault is None or fault.times == 0 or not fnmatch.fnmatch(name, fault.files):
             return
@@ -73,14 +79,18 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         if fault.number:
             self.counts[f"failed {operation}"] += 1
             if operation == "sync":
-                self._sync_failed = True
+                self.failed_file = self.failed_file or name
+                self.failed_syncs += 1
                 self.disk.fail_sync(number)
             raise pyfuse3.FUSEError(fault.number)
 
     def healed(self) -> None:
         self.faults.clear()
         self.after_failed_sync = []
-        self._sync_failed = False
+        self.failed_file, self.failed_syncs = None, 0
+        if self.hang is not None:
+            self.hang.set()
+            self.hang = None
 
     # -- attributes -------------------------------------------------------------------
 
@@ -233,6 +243,8 @@ async def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
             if operation not in OPERATIONS:
                 raise ValueError(f"no operation {operation!r}: {', '.join(OPERATIONS)}")
             shown.faults[operation] = Fault(**told)
+        case "hang":
+            shown.hang = shown.hang or trio.Event()
         case "heal":
             shown.healed()
         case "leave":
@@ -245,6 +257,8 @@ async def _obey(shown: Shown, told: dict[str, Any]) -> dict[str, Any]:
             return {
                 "counts": dict(shown.counts),
                 "after_failed_sync": shown.after_failed_sync,
+                "failed_file": shown.failed_file,
+                "failed_syncs": shown.failed_syncs,
                 "used_bytes": disk.used_bytes,
                 "free_bytes": disk.free_bytes,
                 "unsynced_bytes": disk.unsynced_bytes,

@@ -10,6 +10,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -75,15 +76,21 @@ class ClientProcess:
 class Chaos:
     """A cluster, its clients, and the recording of what they went through."""
 
-    def __init__(self, folder: Path, nodes: int, cluster: LocalCluster | None = None) -> None:
-        """``cluster``: one that is planned and was not started yet."""
+    def __init__(
+        self, folder: Path, nodes: int, cluster: LocalCluster | None = None, tls: str = "require"
+    ) -> None:
+        """``cluster``: one that is planned and was not started yet. The test acts as its operator."""
         self.folder = folder
-        self.cluster = cluster or LocalCluster.create(folder / "cluster", nodes=nodes, node_args=FAST)
+        self.cluster = cluster or LocalCluster.create(
+            folder / "cluster", nodes=nodes, node_args=FAST, tls=tls
+        )
         self.recorder = Recorder(folder / "chaos.jsonl")
         self.clients: list[ClientProcess] = []
         self.killed_clients: list[ClientProcess] = []
         self.cluster.start()
         self.cluster.wait_ready(READY_TIMEOUT_S)
+        self._identity = ExitStack()
+        self._identity.enter_context(self.cluster.as_operator())
 
     def start_client(self, name: str, clients: int = 2, workers: int = 2) -> ClientProcess:
         process = ClientProcess(self, name, clients, workers, seed=len(self.clients))
@@ -160,10 +167,10 @@ class Chaos:
         return report
 
     async def _collect(self, after: int) -> None:
-        from journal.rpc.client.connection import GrpcConnector
+        from journal.rpc.client.connector import new_connector
         from synod.history.client import record_end
 
-        connector = GrpcConnector(cluster=self.cluster.cluster_id)
+        connector = new_connector(cluster=self.cluster.cluster_id)
         nodes = dict(zip(self.cluster.nodes, self.cluster.endpoints, strict=True))
         await record_end(connector, nodes, self.recorder, after=after, timeout_s=END_TIMEOUT_S)
         await connector.aclose()
@@ -174,15 +181,16 @@ class Chaos:
                 client.kill()
         self.recorder.close()
         self.cluster.kill_all()
+        self._identity.close()
 
 
 @pytest.fixture
-def chaos(tmp_path: Path) -> Iterator[Callable[[int], Chaos]]:
+def chaos(tmp_path: Path) -> Iterator[Callable[..., Chaos]]:
     """Start clusters that end with the test."""
     made: list[Chaos] = []
 
-    def make(nodes: int) -> Chaos:
-        found = Chaos(tmp_path, nodes)
+    def make(nodes: int, tls: str = "require") -> Chaos:
+        found = Chaos(tmp_path, nodes, tls=tls)
         made.append(found)
         return found
 

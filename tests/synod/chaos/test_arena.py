@@ -7,15 +7,18 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager, closing, nullcontext
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import psutil
 import pytest
+import trio
 
 from journal.errors import Unavailable
 from synod.chaos import arena as arenas
+from synod.chaos import faults
 from synod.chaos.arena import Arena, NoProgress
 from synod.chaos.judge import Verdict
+from synod.chaos.schedule import rounds
 from synod.local import LocalCluster
 from tests.support.waiting import until
 
@@ -96,3 +99,16 @@ async def test_compaction_spares_what_a_paused_client_has_not_read(arena, proces
     until(lambda: psutil.Process(process.pid).status() != psutil.STATUS_STOPPED)
     assert await compacted_at(30) == 11_000
     assert await compacted_at(40) == 31_000
+
+
+@pytest.mark.parametrize("kind", ["hung-disk", "thin-links"])
+@pytest.mark.parametrize(("offers_max", "result"), [(128, "FAILED"), (10**6, "PASSED")])
+async def test_commits_must_go_on_while_a_fault_lasts(
+    autojump_clock, arena, monkeypatch, kind, offers_max, result
+):
+    load(monkeypatch, 1)
+    arena.cluster, arena.network, arena.fuse = Mock(nodes=[1, 2, 3]), MagicMock(), {1: Mock()}
+    arena.write_bulk, began = AsyncMock(), trio.current_time()
+    arena.accepted = lambda: min(offers_max, int(10 * (trio.current_time() - began)))
+    await faults.INJECTORS[kind](arena, next(rounds(1, 3, [kind])).faults[0], [1])
+    assert word(arena) == result

@@ -44,8 +44,8 @@ METHODS = ("Submit", "SubmitOnce", "Get", "Scan", "Tail", "LeaseKeepAlive", "Out
 
 
 @pytest.mark.timeout(240)
-def test_bad_input_gets_its_error_and_harms_nothing(chaos: Callable[[int], Chaos]) -> None:
-    c = chaos(3)
+def test_bad_input_gets_its_error_and_harms_nothing(chaos: Callable[..., Chaos]) -> None:
+    c = chaos(3, tls="off")  # or the garbage would get no further than the handshake
     c.start_client("ann")
     c.progress(30)
     running = c.cluster.running()

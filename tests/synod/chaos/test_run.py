@@ -24,6 +24,7 @@ from synod.chaos.schedule import BY_NAME, KINDS, LEADER, MILD, rounds
 from synod.chaos.timeline import draw
 from synod.history import check, load
 from synod.history.report import Rule
+from synod.local import LocalCluster
 from tests.support.history_page import the_page_is_enough
 from tests.support.readme import recipe
 
@@ -32,6 +33,8 @@ SHORT_MINUTES = 0.5
 SHORT_SEED = 839819
 """Draws a failing disk while a client is paused, a node that is put back from an old copy, a loss of power of
 all nodes, and links that lose packets."""
+PLAINTEXT_SEED = 1
+"""Cuts off the leader and kills a node, both in the first round."""
 BOUND_S = 30.0
 
 
@@ -51,15 +54,12 @@ def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
 # -- the whole ------------------------------------------------------------------------
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(400)
-def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
+def run_passes(folder: Path, kinds: str, minutes: float, seed: int, *options: str) -> None:
     """Where this machine has no network namespaces it fails, with the words of ``require``."""
-    folder = tmp_path / "run"
     python, *arguments = recipe("chaos")  # the README's command; the options below override its own
     assert set(arguments[-1].removeprefix("--kinds=").split(",")) <= set(BY_NAME)
-    command = [python, "-P", *arguments, "--kinds=", "--dir", str(folder)]
-    command += ["--minutes", str(SHORT_MINUTES), "--seed", str(SHORT_SEED)]
+    command = [python, "-P", *arguments, f"--kinds={kinds}", "--dir", str(folder), *options]
+    command += ["--minutes", str(minutes), "--seed", str(seed)]
     done = subprocess.run(
         command,
         cwd=ROOT,
@@ -70,8 +70,23 @@ def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
-    assert f"PASSED, seed {SHORT_SEED}" in done.stdout
+    assert f"PASSED, seed {seed}" in done.stdout
 
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_a_plaintext_cluster_survives_a_kill_and_a_partition(tmp_path: Path) -> None:
+    run_passes(tmp_path, "kill,split", 0.1, PLAINTEXT_SEED, "--tls=off")
+    assert {event["fault"] for event in faults_of(tmp_path)} == {"kill", "split"}
+    assert LocalCluster(tmp_path / "cluster").tls == "off"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
+    folder = tmp_path / "run"
+    run_passes(folder, ",".join(kind.name for kind in KINDS if not kind.alone), SHORT_MINUTES, SHORT_SEED)
+    assert LocalCluster(folder / "cluster").tls == "require"
     report = check(load([folder / "history.jsonl"]))  # one file, as another checker would get it
     assert report.ok, str(report)
     assert report.counts["accepted"] > 300
@@ -136,7 +151,9 @@ def test_faults_name_nodes_that_exist_and_last_within_their_bounds() -> None:
                 assert low <= fault.for_s <= high
                 assert set(fault.ranks) <= set(range(nodes))
                 assert len(set(fault.ranks)) == len(fault.ranks) > 0
-                if fault.kind == "split":
+                if BY_NAME[fault.kind].alone:
+                    assert each.faults == (fault,)
+                if fault.kind in ("split", "hung-disk"):
                     assert len(fault.ranks) <= (nodes - 1) // 2
                 if fault.kind == "kill-majority":
                     assert len(fault.ranks) > nodes // 2

@@ -47,13 +47,13 @@ class FuseCluster(LocalCluster):
         return said.health if said is not None else ""
 
     def journal(self) -> AbstractContextManager[SyncJournal]:
-        return connect(self.endpoints, config=PATIENT)
+        return connect(self.endpoints, config=PATIENT, **self.terms)
 
 
 def plan(
     folder: Path, disks: Mapping[int, FuseDisk], program: Sequence[str] = ("-m", "synod")
 ) -> FuseCluster:
     """Plan a cluster with one node on each disk."""
-    cluster = FuseCluster.create(folder / "cluster", nodes=len(disks), node_args=FAST)
+    cluster = FuseCluster.create(folder / "cluster", nodes=len(disks), node_args=FAST, tls="require")
     cluster.disks, cluster.program = dict(disks), program
     return cluster

@@ -20,7 +20,7 @@ from journal.errors import JournalError, SpaceFull, StorageFailed
 from journal.files import sync_path
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
-from synod.chaos.fuse.disk import FuseDisk, without_merges
+from synod.chaos.fuse.disk import LOG_FILES, FuseDisk, forbidden_operations, without_merges
 from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
@@ -48,7 +48,7 @@ def cluster(
 def journal(cluster: FuseCluster) -> Iterator[SyncJournal]:
     cluster.start()  # where the test before has failed
     cluster.wait_ready(DEADLINE_S)
-    with cluster.journal() as journal:
+    with cluster.as_operator(), cluster.journal() as journal:
         journal.put(b"first", b"1")
         yield journal
 
@@ -90,13 +90,13 @@ def test_a_disk_that_fails_stops_its_node_at_once_and_the_rest_goes_on(
     for node in (cluster.leader(), follower(cluster)):
         assert node is not None
         disk = cluster.disks[node]
-        disk.fail(operation, errno.EIO, files="*.log", times=times)
+        disk.fail(operation, errno.EIO, files=LOG_FILES, times=times)
         for number in range(20):
             journal.put(b"key/%d" % number, b"%d" % node)
         assert "Input/output error" in ended(cluster, node)
         seen = disk.look()
         assert 1 <= seen["counts"][f"failed {operation}"] <= times
-        assert seen["after_failed_sync"] == []
+        assert set(seen["after_failed_sync"]) <= {"write audit.log"}
         journal.put(b"without it", b"1")
         lost = cluster.lose_power(node)
         assert operation == "sync" or lost >= 0
@@ -127,7 +127,7 @@ def test_neither_writer_nor_reclaimer_repeats_the_sync_that_is_failing_in_the_ot
             "reclaim": partial(storage.reclaim, b"a", b"z", is_empty=False),
         }
         syncs = disk.look()["counts"]["sync"]
-        disk.fail("sync", files="*.log", times=1, slow_s=1.0)
+        disk.fail("sync", files=LOG_FILES, times=1, slow_s=1.0)
         failing = threads.submit(calls.pop(first))
         until(lambda: disk.look()["counts"]["sync"] > syncs, "the sync begins")
         for call in (*calls.values(), failing.result):
@@ -145,23 +145,23 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
         with closing(LevelDBStorage(folder)) as storage:
             storage.write_now([(b"a", b""), (b"key/%d" % number, b"kept")], sync=True)
     disk.fail("write", 0, files="*.ldb", slow_s=3.0)
-    disk.fail("sync", files="*.log", times=1)
+    disk.fail("sync", files=LOG_FILES, times=1)
     with closing(LevelDBStorage(folder)) as storage:
         for _ in range(2):
             with pytest.raises(StorageFailed):
                 storage.write_now([(b"refused", b"")], sync=True)
         until(lambda: "sync MANIFEST" in str(disk.look()["after_failed_sync"]), "the merge ends")
-    assert without_merges(disk.look()["after_failed_sync"], "data") == []
+    assert forbidden_operations(disk.look(), "data") == []
 
     disk.lose_power()
     with closing(LevelDBStorage(folder)) as storage:
         assert [value for _, value in storage.iterate(b"key/", None)] == [b"kept"] * 4
         disk.heal()
-        disk.fail("sync", files="*.log", times=1)
+        disk.fail("sync", files=LOG_FILES, times=1)
         with pytest.raises(StorageFailed):
             storage.write_now([(b"refused", b"")], sync=True)
     LevelDBStorage(folder).close()
-    assert without_merges(disk.look()["after_failed_sync"], "data"), "opening it again is no merge"
+    assert forbidden_operations(disk.look(), "data"), "opening it again is no merge"
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,55 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
 )
 def test_a_merge_hides_no_retry_new_write_or_reopening(operation: str) -> None:
     merge = ["write MANIFEST-000015", "sync data", "sync MANIFEST-000015", "write LOG", "write 000018.ldb"]
-    assert without_merges([*merge, operation, *merge, operation], "data") == [operation] * 2
+    assert without_merges([*merge, operation, *merge, operation], "data", "000017.log") == [operation] * 2
+
+
+@pytest.mark.parametrize("failed_file", ["000018.ldb", "MANIFEST-000015", "data"])
+def test_the_file_that_failed_is_never_excused_as_part_of_a_merge(failed_file: str) -> None:
+    merge = ["sync 000018.ldb", "sync data", "sync MANIFEST-000015"]
+    assert without_merges(merge, "data", failed_file) == [f"sync {failed_file}"]
+    report = {"failed_file": failed_file, "failed_syncs": 1, "after_failed_sync": ["sync 000019.log", *merge]}
+    assert forbidden_operations(report, "data") == [f"sync {failed_file}"]
+
+
+@pytest.mark.parametrize("keep", ["nothing", "torn"])
+@pytest.mark.parametrize("target", ["table", "manifest", "directory"])
+def test_a_failed_sync_of_any_file_stops_writes_and_loses_nothing(disks, monkeypatch, target, keep) -> None:
+    monkeypatch.setattr("journal.storage.leveldb._drawn_write_buffer_bytes", lambda: MIB // 8)
+    [disk] = disks(1).values()
+    folder, acknowledged = disk.folder / "data", {}
+    folder.mkdir()
+    sync_path(disk.folder)
+
+    def write(count: int) -> None:
+        for _ in range(count):
+            batch = [(b"%d" % len(acknowledged), os.urandom(20_000))]
+            storage.write_now(batch, sync=True)
+            acknowledged.update(batch)
+
+    with closing(LevelDBStorage(folder)) as storage:
+        write(10)
+        disk.fail_sync_of(target, "data")
+        for count in (100, 1):
+            with pytest.raises(StorageFailed, match="Input/output"):
+                write(count)
+    assert forbidden_operations(disk.look(), "data") == []
+    disk.lose_power(keep)
+    disk.heal()
+    with closing(LevelDBStorage(folder)) as storage:
+        assert acknowledged.items() <= dict(storage.iterate(b"", None)).items()
+
+
+def test_a_hung_sync_returns_when_the_disk_is_healed(disks) -> None:
+    [disk] = disks(1).values()
+    (disk.folder / "file").write_bytes(b"data")
+    disk.hang()
+    with ThreadPoolExecutor() as threads:
+        threads.submit(sync_path, disk.folder / "file")
+        until(lambda: disk.look()["counts"].get("sync"), "the sync begins")
+        unsynced_bytes = disk.look()["unsynced_bytes"]
+        disk.heal()
+    assert (unsynced_bytes, disk.look()["unsynced_bytes"]) == (4, 0)
 
 
 def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
@@ -177,7 +225,7 @@ def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
 ) -> None:
     node = follower(cluster)
     cluster.kill_node(node)
-    cluster.disks[node].fail("read", errno.EIO, files="*.log")
+    cluster.disks[node].fail("read", errno.EIO, files=LOG_FILES)
     cluster.start_node(node)
     assert "cannot be opened" in ended(cluster, node)
     journal.put(b"without it", b"2")

@@ -1,0 +1,74 @@
+"""An idle spell: nothing is written while leases are renewed and the leader changes twice.
+
+Under load, the next write overwrites whatever a deposed leader left in an open slot. Here it stays. The
+leader is cut off just before a lease runs out, so that it alone accepts the expiry. The lease is then renewed
+at its successor, and the first leader is elected again. The history's check finds an expiry within a TTL.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import trio
+
+from journal.offers import LeaseGrant, Offer, Put
+from synod.chaos.arena import PROGRESS_TIMEOUT_S, SAMPLE_INTERVAL_S, Arena
+from synod.chaos.network import between
+from synod.chaos.schedule import Fault
+from synod.history.client import RecordingClient
+from synod.history.kinds import LEASE_TTL_MS
+
+TTL_S = max(LEASE_TTL_MS) / 1000 + 2
+"""The paused clients' leases expire well before this one."""
+CUT_BEFORE_EXPIRY_S = 0.5
+"""Less than an election timeout: the leader must still lead when the lease runs out."""
+RENEW_INTERVAL_S = 0.3
+
+
+async def idle_spell(arena: Arena, fault: Fault, _nodes: list[int]) -> None:
+    text = "idle: only leases are renewed, while the leader is cut off and then elected again"
+    with arena.fault(fault.kind, text, ()) as number, ExitStack() as pauses:
+        for process in arena.clients:
+            pauses.enter_context(arena.client_paused(process))
+        async with arena.recording_client() as client, trio.open_nursery() as nursery:
+            renewed, neglected = fault.facts["leases"]
+            await _grant(client, renewed)
+            nursery.start_soon(_renew, client, renewed)
+            await _grant(client, neglected)
+            nursery.start_soon(client.tail, client.journal.seen)  # it dates an expiry, for the check
+            await trio.sleep(TTL_S - CUT_BEFORE_EXPIRY_S)
+            leader = arena.leader() or arena.nodes[0]
+            await arena.cut(number, between([leader], arena.nodes))
+            await _await_successor(arena, leader)
+            nursery.start_soon(_renew, client, neglected)
+            await trio.sleep(fault.for_s)
+            await arena.cut(number, {})
+            await _elect(arena, leader)
+            await trio.sleep(fault.for_s)
+            nursery.cancel_scope.cancel()
+
+
+async def _grant(client: RecordingClient, lease: int) -> None:
+    await client.offer(Offer((LeaseGrant(lease, int(TTL_S * 1000)), Put(b"idle/%d" % lease, b"held", lease))))
+
+
+async def _renew(client: RecordingClient, lease: int) -> None:
+    while await client.keep_alive(lease) is not False:  # noqa: ASYNC110  # a pace, not a wait
+        await trio.sleep(RENEW_INTERVAL_S)
+
+
+async def _await_successor(arena: Arena, leader: int) -> None:
+    with trio.move_on_after(PROGRESS_TIMEOUT_S):
+        while arena.leader() in (None, leader):  # noqa: ASYNC110  # sampled
+            await trio.sleep(SAMPLE_INTERVAL_S)
+        return
+    arena.late(f"an idle cluster has no new leader {PROGRESS_TIMEOUT_S:g} s after node {leader} was cut off")
+
+
+async def _elect(arena: Arena, node: int) -> None:
+    with trio.move_on_after(PROGRESS_TIMEOUT_S):
+        while arena.leader() != node:
+            await arena.transfer(node)
+            await trio.sleep(2 * SAMPLE_INTERVAL_S)
+        return
+    arena.late(f"an idle cluster did not transfer leadership to node {node} in {PROGRESS_TIMEOUT_S:g} s")
