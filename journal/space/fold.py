@@ -46,7 +46,7 @@ from journal.space.conditions import Changed, Conditions
 from journal.space.ground import Aside
 from journal.space.leases import Lease, LeaseTable
 from journal.space.recent import RecentKeys
-from journal.space.record import MODIFIED, PAYLOAD, VERSION
+from journal.space.record import PAYLOAD, VERSION
 from journal.space.scan import read_page
 from journal.space.sessions import Session, Sessions
 from journal.space.slots import CHAIN_START, Slots, chain_link, chain_link_in_steps, packed
@@ -533,11 +533,9 @@ class Space:
         for key in (key for bounds in ranges for key in self.conditions.changed_keys(after, *bounds)):
             if key is None or not changes_max:
                 return Revision(after)
-            record = self.versions.at(key, self.versions.current(key), self.revision)
-            while (changes_max := changes_max - 1) >= 0 and record[MODIFIED] > after:
-                until = min(until, record[MODIFIED] - 1)
-                record = self.versions.at(key, record, record[MODIFIED] - 1)
-            if changes_max < 0:
+            count, first = self.versions.changes_after(key, after)
+            until, changes_max = min(until, first - 1), changes_max - count
+            if changes_max < 0 or until == after:
                 return Revision(after)
         return Revision(until)
 

@@ -243,7 +243,22 @@ class Versions:
 
         ``revision`` must not be below the compaction revision.
         """
-        is_whole = True
+        if record[MODIFIED] <= revision:
+            return record
+        record, is_whole, _end = self._walk_back(key, record, revision)
+        if is_whole or not record[VERSION]:
+            return record
+        return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
+
+    def changes_after(self, key: bytes, revision: int) -> tuple[int, int]:
+        """Return how often ``key`` has changed after ``revision``, and when first. It reads no log entry."""
+        current = self.current(key)
+        record, _is_whole, end = self._walk_back(key, current, revision)
+        return current[ORDINAL] - record[ORDINAL], end
+
+    def _walk_back(self, key: bytes, record: Stored, revision: int) -> tuple[Stored, bool, int]:
+        """Return the record as of ``revision``, whether it has its value, and the revision that ended it."""
+        is_whole, end = True, 0
         while record[MODIFIED] > revision:
             ordinal, payload = record[ORDINAL], record[PAYLOAD]
             bits = ordinal.bit_count()
@@ -252,17 +267,16 @@ class Versions:
             # The first of the trail that is too new, and what its ordinal is.
             index = bisect_right(trail, revision)
             ordinal = _without_low_bits(ordinal, bits - 1 - index)
+            end = trail[index]
             if ordinal == 1:
-                return ABSENT
-            record, is_whole = self._ended(key, trail[index])
+                return ABSENT, True, end
+            record, is_whole = self._ended(key, end)
             if record[ORDINAL] != ordinal - 1:
                 raise RecordDamaged(
-                    HISTORY + NUMBER.pack(trail[index]) + key,
+                    HISTORY + NUMBER.pack(end) + key,
                     f"it is record {record[ORDINAL]} of its key, but the trail leads to record {ordinal - 1}",
                 )
-        if is_whole or not record[VERSION]:
-            return record
-        return parse(record[PAYLOAD] + self._older.value(key, record[MODIFIED]))
+        return record, is_whole, end
 
     def _ended(self, key: bytes, end: int) -> tuple[Stored, bool]:
         """Return the record of ``key`` that revision ``end`` ended, and whether it has its value."""

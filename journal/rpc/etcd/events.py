@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from journal.commits import Change, Commit, Interest
 from journal.rpc.etcd import keys
 from journal.rpc.etcd.errors import over_limit
-from journal.rpc.etcd.view import KEY_VALUE_BYTES, RESPONSE_BYTES_MAX, STEP_KEYS, fill, size_of
+from journal.rpc.etcd.view import KEY_VALUE_BYTES, RESPONSE_BYTES_MAX, fill, size_of
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.space import Record, Space
 
@@ -47,20 +47,22 @@ class Wanted(NamedTuple):
 
 
 def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterator[pb.WatchResponse | None]:
-    """Yield the events of ``commits``, and None where the node should have its turn.
+    """Yield the events of ``commits``, and None between any two, where the caller may pause.
 
     A response's header has the revision of its last event. Raises ``RevisionCompacted``, and ``CallFailed``
     for a revision that no response can hold.
     """
     start, end = wanted.span
-    response, size, count = pb.WatchResponse(), 0, 0
+    response, size, is_first = pb.WatchResponse(), 0, True
     for commit in commits:
         if commit.revision < wanted.first:
             continue
         for change in commit.changes:
             if not start <= change.key < end or not (wanted.deletes if change.value is None else wanted.puts):
                 continue
-            before = None
+            if not is_first:
+                yield None
+            before, is_first = None, False
             if wanted.prev_kv or change.value is None:
                 before = space.get(change.key, commit.revision - 1)
             if change.value is None and before is None:
@@ -74,9 +76,6 @@ def responses(space: Space, wanted: Wanted, commits: Sequence[Commit]) -> Iterat
             if size > RESPONSE_BYTES_MAX:
                 why = f"the events of revision {commit.revision} are over {RESPONSE_BYTES_MAX} bytes"
                 raise over_limit(f"{why}: watch with fragment")
-            count += 1
-            if count % STEP_KEYS == 0:
-                yield None
     if response.events:
         yield response
 

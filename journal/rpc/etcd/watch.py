@@ -8,10 +8,10 @@ While one watch waits for the share of those that catch up, the task serves the 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from journal.commits import Commit
@@ -38,6 +38,8 @@ CHUNK_BYTES: Final = 256 * 1024
 """Of the log, read for one watch before the next has its turn."""
 PREVIOUS_READS_MAX: Final = 32
 """Previous values that are read to tell whether a chunk is large."""
+STEP_S: Final = 0.02
+"""Of making events without a pause. A count would not do: one old value may cost a whole slot."""
 NO_WATCH: Final = -1
 
 
@@ -51,26 +53,32 @@ class _Watcher:
 
 
 class _Events(NamedTuple):
-    """The steps of ``events.responses`` for one chunk."""
+    """One step's result. ``rest`` is None when the chunk is finished."""
 
-    ready: list[pb.WatchResponse | None]
-    """The result of the step that was taken last; empty at the end."""
-    rest: Iterator[pb.WatchResponse | None]
+    response: pb.WatchResponse | None
+    rest: Iterator[pb.WatchResponse | None] | None
 
 
-def _step(steps: Iterator[pb.WatchResponse | None]) -> _Events:
-    return _Events(list(islice(steps, 1)), steps)
+def _step(rest: Iterator[pb.WatchResponse | None]) -> _Events:
+    deadline = time.monotonic() + STEP_S
+    for response in rest:
+        if response is not None or time.monotonic() > deadline:
+            return _Events(response, rest)
+    return _Events(None, None)
 
 
 def _value_bytes(space: Space, wanted: Wanted, commits: Iterable[Commit]) -> int:
     """Return about the bytes of the values of a watch's events."""
     (start, end), size = wanted.span, 0
     reads_left = PREVIOUS_READS_MAX if wanted.prev_kv else 0
+    deadline = time.monotonic() + STEP_S
     for commit in commits:
         for change in commit.changes:
             if start <= change.key < end:
                 size += len(change.value or b"")
                 if reads_left and size <= LARGE_BYTES and commit.revision > space.compacted:
+                    if time.monotonic() > deadline:
+                        return LARGE_BYTES + 1  # the safe guess
                     previous = space.get(change.key, commit.revision - 1)
                     size, reads_left = size + len(previous.value if previous else b""), reads_left - 1
     return size
@@ -261,9 +269,9 @@ class _Stream:
         chunk = self._hub.take(watcher.watch, CHUNK_BYTES)
         return _step(responses(self._backend.node.space, watcher.wanted, chunk.commits))
 
-    def _continue(self, events: _Events) -> _Events:
+    def _continue(self, rest: Iterator[pb.WatchResponse | None]) -> _Events:
         self._backend.node.check_readable()
-        return _step(events.rest)
+        return _step(rest)
 
     async def _send_events(self, watch_id: int, share: Share, reading: asyncio.Future[_Events | int]) -> None:
         """Send one chunk's events."""
@@ -277,11 +285,11 @@ class _Stream:
                     await asyncio.sleep(0)
                 await self._backend.await_room(events)
                 events = share.charge(partial(self._read_large_chunk, watcher))
-            while events.ready:
-                if (response := events.ready.pop()) is not None:
+            while events.rest is not None:
+                if (response := events.response) is not None:
                     response.watch_id, watcher.is_idle = watch_id, False
                     await self._send(response)
-                events = await share.submit_first(partial(self._continue, events))
+                events = await share.submit_first(partial(self._continue, events.rest))
             watcher.watch.delivered()
         except RevisionCompacted:
             await self._cancel(watch_id, compact_revision=node.space.compacted + 1)

@@ -263,3 +263,22 @@ def test_resumed_watches_read_only_their_own_commits_and_miss_none(node, monkeyp
             received[keys[response.watch_id]] += [event.kv.mod_revision for event in response.events]
     assert received == expected
     assert read.call_count <= (40 if large_bytes else 80)
+
+
+@on_a_node
+def test_a_watch_pauses_between_events_that_are_slow_to_read(node, monkeypatch):
+    def counted(share, work):
+        get.reset_mock()
+        result = charge(share, work)
+        reads_per_step.append(get.call_count)
+        return result
+
+    for _ in range(2):
+        revision = node.offer(*[Put(b"etcd/%d" % number, b"") for number in range(10)])
+    charge, reads_per_step, space = shares.Share.charge, [], node.here.node.space
+    monkeypatch.setattr(watch, "STEP_S", -1)
+    monkeypatch.setattr(space, "get", get := Mock(wraps=space.get))
+    monkeypatch.setattr(shares.Share, "charge", counted)
+    with node.etcd.watch(**EVERYTHING, start_revision=revision, prev_kv=True) as stream:
+        assert [len(next(stream).events) for _ in range(2)] == [0, 10]
+    assert max(reads_per_step) == 2
