@@ -132,6 +132,10 @@ class SimConnection:
     def _refusal(life: Life, error: JournalError) -> JournalError:
         """What the node's server makes of an error (``journal.rpc.server.edge``, ``journal.rpc.errors``)."""
         if isinstance(error, RecordDamaged):
+            if not life.host.is_spoiled:
+                life.host.world.violate(
+                    "no read finds damage on a healthy disk", f"node {life.host.number}: {error}"
+                )
             life.node.damaged(error)
         return Unavailable(str(error)) if isinstance(error, StorageError) else error
 
