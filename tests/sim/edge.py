@@ -107,7 +107,11 @@ class SimConnection:
                 world.after(world.options.latency_s, lambda: call.answer(Unavailable(LOST)))
             return
 
+        is_repeated = False
+
         def reply(result: list[Verdict] | JournalError) -> None:
+            if is_repeated and isinstance(result, JournalError):
+                result = Unavailable(LOST)  # the refusal of one copy says nothing of the other
             world.watch.answered(life, data, result)
             if call is not None:
                 self._reply(life, call, result)
@@ -126,6 +130,7 @@ class SimConnection:
             and world.network.is_faulty
             and self._rng.random() < world.options.edge_repeat
         ):
+            is_repeated = True
             world.after(self._rng.random() * LATE_S, lambda: self._arrive(data, None))
 
     @staticmethod

@@ -11,8 +11,7 @@ from journal.node.renewals import Renewals
 from journal.node.tails import TailHub
 from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
-from journal.space import Space
-from journal.space.conditions import Changed
+from journal.space.ground import _Over
 from tests.sim.hunt import mutant
 
 
@@ -57,12 +56,8 @@ def confirms_a_gathered_renewal_before_the_leader_does(patch: pytest.MonkeyPatch
 
 @mutant(20, "scenarios=long_folds")
 def lets_reads_see_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
-    def fold_in_steps(self, slot, entry, batches=None):
-        self.changed = Changed()
-        self.conditions.begin_slot(self.changed)
-        return self._fold(self, slot, entry, batches)
-
-    patch.setattr(Space, "fold_in_steps", fold_in_steps)
+    original = _Over.__init__
+    patch.setattr(_Over, "__init__", lambda self, versions, _young: original(self, versions, versions.young))
 
 
 @mutant(40, "scenarios=long_folds,leases")
