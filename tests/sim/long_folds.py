@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from journal.errors import StorageError
 from journal.node.folding import STEPS_PART
 from journal.space import Folded
 from journal.space.work import Steps
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from tests.sim.host import Life
     from tests.sim.world import World
 
+RULE = "nothing of a slot shows until all of it is folded"
+BULK_KEYS = [b"bulk/%d" % number for number in range(4)]
 STEP_S = 0.02
 SHARE = 0.05
 """Of the real steps, until one of the slot has been long."""
@@ -50,16 +53,27 @@ class LongFolds:
             self._is_busy = False
             self._life.node.wake()
 
+    def _read(self) -> object:
+        """Return what a reader finds now. Clients seldom come between the last steps."""
+        space = self._life.node.space
+        try:
+            return space.revision, list(space.leases), space.get(BULK_KEYS[0])
+        except StorageError as error:
+            return str(error)
+
     def _steps(self, slot: Slot, *arguments: Any) -> Steps[Folded]:
         world, steps = self._world, self._real_steps(slot, *arguments)
         rng = world.rng(f"long fold/{slot}")  # the same at every node
         left = self._rng.choice(EMPTY_STEPS)
+        before = self._read()
         while True:
             try:
                 yield next(steps)
             except StopIteration as end:
                 folded: Folded = end.value
                 return folded
+            if not self._life.host.is_spoiled and (halfway := self._read()) != before:
+                world.violate(RULE, f"node {self._life.host.number}, slot {slot}: {before} became {halfway}")
             is_long = rng.random() < SHARE
             while is_long and left and world.is_storm:
                 left -= 1

@@ -123,8 +123,10 @@ async def _main(world: World) -> float:
                     world.hosts[number] = Host(world, number, membership)
                 for host in world.hosts.values():
                     host.start()
-                await _course(world)
-                world.end()
+                try:
+                    await _course(world)
+                finally:  # or a shielded write would hide the exception behind a hang
+                    world.end()
     except BaseException as error:
         if not world.violations:
             raise

@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from journal.entries import KIND_OFFERS, kind_of
+from journal.errors import JournalError
 from journal.offers import LEASE_REVOKE
 from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
 
@@ -73,6 +74,13 @@ class Turns:
             turn()
 
         node._turn = counted  # type: ignore[method-assign]
+        fail_all, self._has_ended = node._fail_all, False
+
+        def ended(error: JournalError) -> None:
+            self._has_ended = True  # it answers everybody at once, and no peer waits for its next turn
+            fail_all(error)
+
+        node._fail_all = ended  # type: ignore[method-assign]
         self._count(node.parts.core, "step", "messages stepped", answers, lambda _result: 1)
         self._count_checks(node, work)
         self._count(node.space, "fold", "offers folded", work, self._folded)
@@ -157,7 +165,7 @@ class Turns:
 
     def _begin(self, kind: str, units_max: int) -> None:
         done = self._done[kind]
-        if done >= units_max and self._life.is_alive:
+        if done >= units_max and self._life.is_alive and not self._has_ended:
             node = self._life.host.number
             self._world.violate(RULE, f"node {node}: {done} {kind} in a turn; its share is {units_max}")
 

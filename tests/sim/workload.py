@@ -34,6 +34,7 @@ from synod.history.client import RecordingClient, commit_json, record_json, text
 from synod.history.record import Recorder
 from tests.sim.edge import BALANCER, SimConnection, SimConnector
 from tests.sim.host import endpoint, limits_of
+from tests.sim.long_folds import BULK_KEYS
 from tests.sim.options import KINDS, Options
 from tests.sim.scenario_options import scenarios_of
 from tests.sim.world import World
@@ -280,15 +281,15 @@ async def run_client(world: World, recorder: Recorder, place: int, stop: trio.Ev
 
 async def run_range_deleter(world: World, place: int) -> None:
     """Make offers that are folded in steps, and read their keys meanwhile, until cancelled."""
-    rng, keys = world.rng("range deleter"), [b"bulk/%d" % number for number in range(4)]
+    rng = world.rng("range deleter")
     async with connect_client(world, place) as journal, trio.open_nursery() as nursery:
         client = RecordingClient(journal, world.recorder, f"c{-place}")
         while True:
-            puts = [Put(key, b"%d" % rng.randrange(100)) for key in rng.sample(keys, 2)]
+            puts = [Put(key, b"%d" % rng.randrange(100)) for key in rng.sample(BULK_KEYS, 2)]
             nursery.start_soon(client.offer, Offer((DeleteRange(*prefix_range(b"bulk/")), *puts)))
             for _ in range(3):
                 await world.sleep(rng.random() * 0.3)
-                await client.get(keys, rng.choice((LOCAL, LOCAL, LINEARIZABLE)))
+                await client.get(BULK_KEYS, rng.choice((LOCAL, LOCAL, LINEARIZABLE)))
 
 
 async def follow(
