@@ -4,7 +4,8 @@ A lease itself is in the space: granted, bound and revoked by offers. Only its c
 is here, at the leader, so that keeping a lease alive costs no journal write. Three
 rules keep that clock from ending a lease too early (too late is harmless):
 
-* a new leader gives every lease a full term, because it knows no older clock;
+* a new leader gives every lease a full term, because it knows no older clock, and more
+  while their holders are still returning (``lease_grace``);
 * a keep-alive counts from its answer, which is given only after a quorum has
   confirmed the leadership since it arrived (a read-index round, no disk), so a deposed
   leader cannot promise a term that its successor does not grant;
@@ -23,9 +24,11 @@ portions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Protocol
+
+from journal.node.lease_grace import Grace
 
 STALL_S = 0.5
 """A tick that comes this much later than the last one shows that the process stood still."""
@@ -58,10 +61,12 @@ class LeaseClock:
         self._round: Iterator[int] = iter(())
         self._ticked: float | None = None
         self._stood = 0.0
+        self._grace = Grace()
 
-    def lead(self, now: float) -> None:
+    def lead(self, now: float, inherited: Iterable[int] = ()) -> None:
         """Start to lead: every lease gets a full term, from when a tick first meets it."""
         self.follow()
+        self._grace = Grace(now - self._stood, inherited)
         self._ticked = now
 
     def follow(self) -> None:
@@ -70,6 +75,11 @@ class LeaseClock:
         self._expiring.clear()
         self._round = iter(())
         self._ticked = None
+        self._grace = Grace()
+
+    def note_held_up(self, now: float) -> None:
+        """Note that a client, which may hold a lease, has to wait for a connection."""
+        self._grace.note_held_up(now - self._stood)
 
     def is_expiring(self, lease: int) -> bool:
         return lease in self._expiring
@@ -78,6 +88,7 @@ class LeaseClock:
         """Give ``lease`` a term from ``since``; never shortens what it has."""
         if lease in self._expiring:
             return
+        self._grace.note_renewal(lease, term.ttl_ms / 1000, since - self._stood)
         deadline = since - self._stood + term.ttl_ms / 1000
         known = self._deadlines.get(lease)
         if known is None or known[0] is not term or known[1] < deadline:
@@ -89,7 +100,8 @@ class LeaseClock:
         known = self._deadlines.get(lease)
         if known is None or known[0] is not term:
             return term.ttl_ms
-        return max(0, round((known[1] - (now - self._stood)) * 1000))
+        deadline = max(known[1], self._grace.ends_at(term.ttl_ms / 1000))
+        return max(0, round((deadline - (now - self._stood)) * 1000))
 
     def settled(self, lease: int) -> None:
         """Its expiry was folded, or it could not be proposed: then it is met again."""
@@ -123,9 +135,12 @@ class LeaseClock:
                 deadlines.pop(lease, None)
             elif known is None or known[0] is not term:
                 deadlines[lease] = term, lived + term.ttl_ms / 1000
-            elif known[1] <= lived and lease not in self._expiring:
+            elif known[1] <= lived and lease not in self._expiring and not self._is_put_off(term, lived):
                 self._over[lease] = term
         return looks
+
+    def _is_put_off(self, term: LeaseTerm, lived: float) -> bool:
+        return lived < self._grace.ends_at(term.ttl_ms / 1000)
 
     def take(
         self, leases: Mapping[int, LeaseTerm], *, leases_max: int, keys_max: int, spared: Container[int] = ()

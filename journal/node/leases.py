@@ -63,10 +63,14 @@ class LeaseKeeper:
         self._leases.tick(self._space.leases, now)
         self._end_some()
 
+    def note_deferred(self) -> None:
+        """Note that this node has told a client to connect later."""
+        self._leases.note_held_up(self._clock.now())
+
     def _take_over(self, now: float) -> None:
         if self._is_taking_over and self._has_folded_inherited():
             self._is_taking_over = False
-            self._leases.lead(now)
+            self._leases.lead(now, self._space.leases)
 
     def _has_folded_inherited(self) -> bool:
         """Say whether all entries of earlier leaders are folded. Any of them may grant an id again."""

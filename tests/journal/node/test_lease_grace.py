@@ -1,0 +1,49 @@
+"""A new leader waits for holders that are still returning, but not for ever."""
+
+import pytest
+import trio
+
+from journal.node.lease_grace import Grace
+from journal.offers import LeaseGrant, Offer
+from tests.journal.node.cluster import running, submit
+
+TTL_S, DEAD = 2, 99
+
+
+async def restarted(cluster, leases):
+    grants = (Offer((LeaseGrant(lease, TTL_S * 1000),)) for lease in (*leases, DEAD))
+    await submit(await cluster.leader(), *grants)
+    await cluster.kill(1)
+    await cluster.start(1)
+    return await cluster.leader()
+
+
+@pytest.mark.parametrize(("apart_s", "ends_after_s"), [(0.1, TTL_S), (1.2, 5 * 1.2 + TTL_S)])
+async def test_only_late_first_renewals_put_expiry_off(autojump_clock, apart_s, ends_after_s):
+    async with running(1) as cluster:
+        leases = range(1, 6)
+        leader = await restarted(cluster, leases)
+        began = trio.current_time()
+        with trio.fail_after(30):
+            while DEAD in leader.space.leases:
+                for lease in leases[: int((trio.current_time() - began) / apart_s)]:
+                    leader.keep_alive(lease, lambda _: None)
+                await trio.sleep(0.1)
+        assert trio.current_time() - began == pytest.approx(ends_after_s + 0.3, abs=0.35)
+        assert set(leader.space.leases) == set(leases)
+
+
+async def test_deferred_handshakes_put_expiry_off_for_ten_terms_at_most(autojump_clock):
+    async with running(1) as cluster:
+        leader = await restarted(cluster, [])
+        for second in range(10 * TTL_S + 2):
+            assert second >= 10 * TTL_S or DEAD in leader.space.leases
+            leader.parts.leases.note_deferred()
+            await trio.sleep(1)
+        assert not leader.space.leases
+
+
+def test_a_long_lease_gains_ten_minutes_at_most():
+    grace = Grace(0.0)
+    grace.note_held_up(3_000.0)
+    assert grace.ends_at(3_600.0) == 4_200.0
