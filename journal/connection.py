@@ -62,6 +62,14 @@ class NotAdmitted(NotSent):
     """The node's machine took the connection, but the node did not answer in time: it may be overrun."""
 
 
+class Deferred(NotAdmitted):
+    """The node is busy with other clients' handshakes, and expects this client again after ``delay_s``."""
+
+    def __init__(self, message: str, delay_s: float) -> None:
+        super().__init__(message)
+        self.delay_s = delay_s
+
+
 class NotTrusted(WrongCluster):
     """By its certificate, what answers is no node of this program's cluster; or the node does not accept the
     program's own. To ask again does not help: the text says who must do what."""
@@ -281,6 +289,14 @@ class CanForward(Protocol):
     """
 
     forwards: bool
+
+
+@runtime_checkable
+class HasHandshake(Protocol):
+    """A connection that is expensive to open."""
+
+    def handshake_age_s(self) -> float:
+        """Return the time since the last handshake succeeded; 0 during one that is making progress."""
 
 
 @runtime_checkable

@@ -16,8 +16,12 @@ MOVES_PER_S = 200
 """Clients that go to another node in a second, so all of them within a quarter of a term."""
 SLOWDOWN_DOWN, SLOWDOWN_MAX = 2, 64
 """By how much that rate is divided while no node answers: if they are down, and at most if they are overrun.
-A handshake that times out has cost as much as one that succeeds, so at too high a rate none succeeds."""
+``Fleet.longest_wait_s`` bounds the result."""
 WINDOW_S_MAX = 400.0
+TRIES_PER_TERM = 3
+HANDSHAKE_S = 20.0
+"""How long both sides keep at a handshake that the node has admitted."""
+DEFERRAL_S_MAX = 30.0
 SIZE_ASSUMED = 25
 """By a client that has only found overrun nodes since it started, as after a power cut."""
 TERM_S_DEFAULT = 10.0
@@ -26,8 +30,11 @@ TERM_SLACK = 1.5
 
 
 def longest_backoff_s(size: int) -> float:
-    """Return how long one of so many clients may wait between two attempts."""
-    return Fleet(size, slowdown=SLOWDOWN_MAX, is_known=True).window_s()
+    """Return how long one of so many clients may stay away from nodes that were overrun.
+
+    Clients of 1.0.0 sleep this long. Later ones retry sooner, but may be deferred several times.
+    """
+    return min(size / MOVES_PER_S * SLOWDOWN_MAX, WINDOW_S_MAX)
 
 
 @dataclass(slots=True)
@@ -59,7 +66,19 @@ class Fleet:
     def window_s(self) -> float:
         """Return over how long the clients spread their moves to another node."""
         size = SIZE_ASSUMED if self.is_overrun and not self.is_known else self.size
-        return min(size / MOVES_PER_S * max(1, self.slowdown), WINDOW_S_MAX)
+        return min(size / MOVES_PER_S * max(1, self.slowdown), self.longest_wait_s())
+
+    def longest_wait_s(self) -> float:
+        """Return the longest time between two attempts to connect, unless a node names one.
+
+        Nothing tells a sleeping client that an outage is over, and from then on its lease runs. A client that
+        has never reached a node has no lease.
+        """
+        return self.term_s(TERM_S_DEFAULT) / TRIES_PER_TERM if self.is_known else WINDOW_S_MAX
+
+    def longest_deferral_s(self) -> float:
+        """Return the longest wait that a node may ask for. It leaves time for another try within the term."""
+        return (TRIES_PER_TERM - 1) * self.longest_wait_s()
 
     def interval_s(self, usual_s: float, per_s: float) -> float:
         """Return how often to do something that the whole fleet is to do ``per_s`` times a second at most."""

@@ -589,7 +589,7 @@ class connect(AbstractAsyncContextManager[Journal]):
             from journal.rpc.client.connector import new_connector
 
             endpoints = parse_endpoints(endpoints)
-            connector = new_connector(cluster, identity, tls)
+            connector = new_connector(cluster, identity, tls, is_quiet=config.is_quiet)
         elif isinstance(endpoints, str):
             endpoints = split(endpoints)
         self._pin: Pin = getattr(connector, "pin", None) or Pin(cluster)

@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 
 import trio
@@ -27,7 +27,7 @@ from journal.client.background import Background
 from journal.client.errors import LeaseLost, OfferRejected
 from journal.client.quiet import renew_at_home
 from journal.client.router import Router
-from journal.connection import Connection
+from journal.connection import Connection, Deferred
 from journal.errors import InvalidRequest, JournalError, LeaseNotFound, WrongCluster
 from journal.limits import LEASE_ID_BITS as LEASE_ID_BITS
 from journal.limits import LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN
@@ -149,7 +149,8 @@ class Lease:
         interval = self.ttl_s / KEEP_ALIVES_PER_TERM
         backoff = self._router.backoff()
         delay = self._until_due(interval)
-        with self._keeper:
+        with self._keeper, ExitStack() as at_exit:
+            at_exit.callback(self._router.note_renewal)
             while True:
                 await trio.sleep(delay)
                 try:
@@ -158,12 +159,22 @@ class Lease:
                     break
                 except JournalError as error:
                     log.info("lease %d could not be renewed yet: %s", self.id, error)
-                    turn_s = self._router.until_move_s() or self._router.stagger_s()
-                    delay = min(interval, max(turn_s, backoff.next_s()))
+                    self._router.note_renewal(error)
+                    delay = self._until_retry(interval, backoff.next_s(), error)
                 else:
+                    self._router.note_renewal()
                     backoff.reset()
                     delay = self._until_due(interval * self._router.rng.uniform(0.8, 1.0))
             self._lose(cancel=cancel_on_loss)
+
+    def _until_retry(self, interval: float, backoff_s: float, error: JournalError) -> float:
+        """Return the wait after a failed renewal: until this client's turn, but well within a term.
+
+        While the lease is sure, its term is known to be running out, so a busy node is asked early.
+        """
+        turn_s = self._router.until_move_s() or self._router.stagger_s()
+        may_wait_longer = isinstance(error, Deferred) and not self.sure
+        return min(self.ttl_s - interval if may_wait_longer else interval, max(turn_s, backoff_s))
 
     def _until_due(self, interval: float) -> float:
         """Return the time left of ``interval``, counted from the start of the term and not from now: the
@@ -179,9 +190,7 @@ class Lease:
 
         asked, router, ttl_ms = trio.current_time(), self._router, None
         if router.config.is_quiet:
-            ttl_ms = await renew_at_home(
-                router, self.id, max(interval * HOME_PATIENCE, 0.1), is_live=self.sure
-            )
+            ttl_ms = await renew_at_home(router, self.id, max(interval * HOME_PATIENCE, 0.1))
         if ttl_ms is None:
             router.fleet.generation = 0
             ttl_ms = await router.at_leader(keep_alive, max(interval, 0.1), is_urgent=True)

@@ -31,12 +31,13 @@ FOLLOWERS_MIN = 2
 LAG_SLOTS_MAX = 100
 
 
-async def renew_at_home(router: Router, lease: int, timeout_s: float, *, is_live: bool) -> int | None:
+async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | None:
     """Return a lease's new term in ms; None: ask the leader. Raises ``JournalError``."""
     endpoint = router.home
     try:
         with trio.move_on_after(timeout_s):
-            connection = await router.connection(endpoint, is_urgent=is_live)
+            # Also if the lease is in doubt: a new leader may just have given it a full term.
+            connection = await router.connection(endpoint, is_urgent=True)
             if not isinstance(connection, CanRenew):
                 return None
             ttl_ms, router.fleet.generation = await connection.lease_renew(lease)
@@ -57,6 +58,8 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float, *, is_live
 
 async def leave_the_leader(router: Router, home: NodeStatus) -> None:
     """If the client's home leads, move to the follower with the fewest tails."""
+    if router.is_fleet_returning:  # the choice costs a handshake with each follower
+        return
     well = {peer.node for peer in home.peers if peer.connected and peer.lag <= LAG_SLOTS_MAX}
     endpoints = [member.endpoint for member in home.members if member.node in well]
     if home.role != "leader" or len(endpoints) < FOLLOWERS_MIN:

@@ -13,6 +13,8 @@ moved, a node is dead) helps all, and so that a cluster in trouble sees few call
 * A balancer's address leads to another node only by another connection. So after trouble there the client
   connects anew, and leaves the old connection to its calls for a while.
 * Reads and tails stay with one node until it fails, and then all move on together.
+* A node that defers a quiet client's handshake is alive. The client keeps it and comes back when told to,
+  unless that is too late for its lease. Nor does it leave a node because a handshake used up a call's time.
 * Nodes come and go: once in a while a node is asked who the members are (``learn_members``). Members
   are asked before the endpoints that the client was given and that are none any more; these are kept, as
   the last resort, because they may be other names of the same nodes.
@@ -41,6 +43,8 @@ from journal.connection import (
     CanForward,
     Connection,
     Connector,
+    Deferred,
+    HasHandshake,
     NotAdmitted,
     NotSent,
     NotTrusted,
@@ -55,7 +59,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
-from journal.fleet import Fleet
+from journal.fleet import TERM_S_DEFAULT, Fleet
 from journal.limits import LEASE_ID_BITS
 from journal.types import Revision, Slot
 
@@ -179,9 +183,12 @@ class Router:
         self._at_home: dict[trio.CancelScope, str] = {}
         self.vouched_until = -math.inf
         """A renewal has shown that the home is well, and the next is due long before this."""
-        self._moves_at = -math.inf
+        self._moves_at = self._troubled_at = -math.inf
+        self._is_deferred = False
         self._left_for = ""
         self._awaiting_move = trio.lowlevel.ParkingLot()
+        self._is_renewal_searching = False
+        self._behind_renewal = trio.lowlevel.ParkingLot()
 
         self._leader = self._ring[0]
         self._ring_next = 1 % len(self._ring)
@@ -256,7 +263,7 @@ class Router:
     def _redial_if_proxy(self, endpoint: str, error: JournalError | None) -> None:
         now = trio.current_time()
         if (
-            isinstance(error, Overloaded)
+            isinstance(error, Overloaded | Deferred)
             or endpoint not in self._proxies
             or endpoint not in self._connections
         ):
@@ -282,13 +289,17 @@ class Router:
         self._silent.pop(endpoint, None)
         self._out_of_reach.discard(endpoint)
         self._silent_since = math.inf
-        self._end_slowdown()
+        self._end_slowdown(is_at_home=endpoint == self.home)
+        if self._is_renewal_searching and endpoint == self.home:
+            self.note_renewal()
 
-    def _end_slowdown(self) -> None:
-        was_overrun, self.fleet.slowdown = self.fleet.is_overrun, 0
-        if was_overrun:  # else it would count as connected, and hear nothing for minutes
-            self._home_changed()
-            self._moves_at = -math.inf
+    def _end_slowdown(self, *, is_at_home: bool = False) -> None:
+        """End the wait for this client's turn if its handshake is done, or the overload is over."""
+        may_go = is_at_home or (self.fleet.is_overrun and not self._is_deferred)
+        was_slowed, self.fleet.slowdown = self.fleet.slowdown > 0 or self._is_deferred, 0
+        if was_slowed and may_go:  # else it would count as connected while its tails sleep
+            self._is_deferred = False
+            self._home_changed(0.0)
             self._awaiting_move.unpark_all()
 
     def unheard(self) -> list[str]:
@@ -387,6 +398,9 @@ class Router:
             self.heard(endpoint)
             if not self._begin_forwarding(epoch, endpoint, error):
                 self._move_on(epoch, error, error.endpoint)
+            raise
+        except Deferred as error:
+            self._defer_probe(epoch, error)
             raise
         except Unavailable as error:
             self._silent.setdefault(endpoint, began)
@@ -504,6 +518,25 @@ class Router:
         self._probe_not_before = trio.current_time() + delay
         self._end_probe(wake_all=False)
 
+    def _defer_probe(self, epoch: int, error: Deferred) -> None:
+        """The node of ``epoch`` has deferred the handshake: no call for the leader is made meanwhile."""
+        if epoch != self._epoch:
+            return
+        endpoint = self._leader
+        self._move_on(epoch, error, None)
+        if self._can_wait_for(error):
+            self._leader = endpoint
+        self._probe_not_before = trio.current_time() + self._deferral_s(error)
+
+    def _can_wait_for(self, error: JournalError | None) -> bool:
+        """Say whether a node has named a time to come back that is early enough."""
+        return isinstance(error, Deferred) and error.delay_s <= self.fleet.longest_deferral_s()
+
+    def _deferral_s(self, error: Deferred) -> float:
+        if self._can_wait_for(error):
+            return max(error.delay_s, self.config.backoff_min_s)
+        return self.fleet.longest_deferral_s() * self.rng.uniform(0.5, 1.0)
+
     def _next_in_ring(self, unlike: str) -> str:
         for _ in range(len(self._ring)):
             endpoint = self._ring[self._ring_next]
@@ -521,7 +554,7 @@ class Router:
 
     def leave(self, endpoint: str, error: JournalError | None = None) -> None:
         """Reads and tails had trouble with ``endpoint``: the next ones go to another node."""
-        if self._holds_back:
+        if self._holds_back or self._was_connecting(endpoint, error):
             return
         self.counters.troubles += 1
         self._redial_if_proxy(endpoint, error)
@@ -529,19 +562,42 @@ class Router:
             self.heard(endpoint)
             if error.endpoint and error.endpoint not in self._ring:
                 self._ring.append(error.endpoint)
-        if self._ring[self._home] == endpoint:
-            # While a lease runs out there is no time for the addresses of former members.
-            is_urgent = trio.current_time() < self.vouched_until
-            has_members = any(self._ours.intersection(self._ring) - self._proxies - {endpoint})
-            passed_over = self._proxies if is_urgent and has_members else ()
-            for _ in range(len(self._ring)):
-                self._home = (self._home + 1) % len(self._ring)
-                if not self.is_skipped(self.home) and self.home not in passed_over:
-                    break
-            if self.config.is_quiet:
-                self.fleet.note_failure(may_be_overrun=isinstance(error, NotAdmitted | NoAnswer | Overloaded))
-                self._left_for = str(error)
-            self._home_changed()
+        if self.home != endpoint:
+            return
+        if not self._can_wait_for(error):
+            self._choose_next_home()
+        if self.config.is_quiet:
+            self.fleet.note_failure(may_be_overrun=isinstance(error, NotAdmitted | NoAnswer | Overloaded))
+            self._left_for, self._troubled_at = str(error), trio.current_time()
+        self._is_deferred = isinstance(error, Deferred)
+        self._home_changed(self._deferral_s(error) if isinstance(error, Deferred) else None)
+
+    def _was_connecting(self, endpoint: str, error: JournalError | None) -> bool:
+        """Say whether a quiet client's call timed out during an admitted handshake, or soon after it.
+
+        That is no sign of a bad node, and moving on would cost the fleet another handshake.
+        """
+        connection = self._connections.get(endpoint)
+        if not (
+            self.config.is_quiet and isinstance(error, NoAnswer) and isinstance(connection, HasHandshake)
+        ):
+            return False
+        return connection.handshake_age_s() < self.fleet.patience_s(self.config.attempt_timeout_s)
+
+    def _choose_next_home(self) -> None:
+        # While a lease runs out there is no time for the addresses of former members.
+        is_urgent = trio.current_time() < self.vouched_until
+        has_members = any(self._ours.intersection(self._ring) - self._proxies - {self.home})
+        passed_over = self._proxies if is_urgent and has_members else ()
+        for _ in range(len(self._ring)):
+            self._home = (self._home + 1) % len(self._ring)
+            if not self.is_skipped(self.home) and self.home not in passed_over:
+                break
+
+    @property
+    def is_fleet_returning(self) -> bool:
+        """Whether this client had trouble so recently that others may still wait for their handshakes."""
+        return trio.current_time() < self._troubled_at + 2 * self.fleet.term_s(0)
 
     def may_be_proxy(self, endpoint: str) -> bool:
         return endpoint in self._proxies
@@ -565,11 +621,24 @@ class Router:
         if left_s := self.until_move_s():
             with trio.move_on_after(left_s):
                 await self._awaiting_move.park()
+        await self._let_renewal_go_first()
+
+    async def _let_renewal_go_first(self) -> None:
+        """Wait while a renewal searches for a node. Other calls would only fail with it, or delay it."""
+        if self._is_renewal_searching:
+            with trio.move_on_after(self.fleet.term_s(TERM_S_DEFAULT)):  # a long lease searches slowly
+                await self._behind_renewal.park()
+
+    def note_renewal(self, error: JournalError | None = None) -> None:
+        """A lease's keeper will retry after ``error``. None: it has succeeded, or has ended."""
+        self._is_renewal_searching = self.config.is_quiet and isinstance(error, NotSent | NoAnswer)
+        if not self._is_renewal_searching:
+            self._behind_renewal.unpark_all()
 
     @property
     def _holds_back(self) -> bool:
-        """Whether the nodes seem overrun, so that only live leases are renewed before this client's turn."""
-        return self.fleet.is_overrun and self.until_move_s() > 0
+        """Whether the nodes seem overrun, so that only renewals go out before this client's turn."""
+        return (self.fleet.is_overrun or self._is_deferred) and self.until_move_s() > 0
 
     @contextmanager
     def while_home(self, endpoint: str) -> Iterator[trio.CancelScope]:
@@ -582,8 +651,8 @@ class Router:
             finally:
                 self._at_home.pop(scope, None)
 
-    def _home_changed(self) -> None:
-        due = self._moves_at = trio.current_time() + self.stagger_s()
+    def _home_changed(self, wait_s: float | None = None) -> None:
+        due = self._moves_at = trio.current_time() + (self.stagger_s() if wait_s is None else wait_s)
         for scope, endpoint in self._at_home.items():
             scope.deadline = math.inf if endpoint == self.home else min(scope.deadline, due)
 

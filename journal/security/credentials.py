@@ -83,15 +83,16 @@ class Credentials:
             self._contexts["server"] = context
         return self._contexts["server"]
 
-    def client_context(self) -> ssl.SSLContext:
+    def client_context(self, *extra_protocols: str) -> ssl.SSLContext:
         """Return what a port is spoken to by. The server's name to give is ``host_name_of`` the role that is
-        expected there."""
+        expected there. ``extra_protocols`` are offered after those of ``ALPN``."""
         self._refresh()
-        if "client" not in self._contexts:
-            self._contexts["client"] = self._context(ssl.PROTOCOL_TLS_CLIENT)
-        return self._contexts["client"]
+        name = " ".join(("client", *extra_protocols))
+        if name not in self._contexts:
+            self._contexts[name] = self._context(ssl.PROTOCOL_TLS_CLIENT, *extra_protocols)
+        return self._contexts[name]
 
-    def _context(self, protocol: int) -> ssl.SSLContext:
+    def _context(self, protocol: int, *extra_protocols: str) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         try:
@@ -99,7 +100,7 @@ class Credentials:
             context.load_verify_locations(self.folder / TRUSTED)
         except (OSError, ssl.SSLError) as error:
             raise self._unusable(str(error)) from None
-        context.set_alpn_protocols(list(ALPN))
+        context.set_alpn_protocols([*ALPN, *extra_protocols])
         return context
 
     def _refresh(self) -> None:

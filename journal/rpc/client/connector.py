@@ -37,8 +37,10 @@ def new_connector(
     tls: str | None = None,
     *,
     may_fork: bool = False,
+    is_quiet: bool = False,
 ) -> Connector:
     """Arguments as of ``journal.client.connect``. ``may_fork``: do without gRPC's library in any case.
+    ``is_quiet``: as in ``ClientConfig``.
 
     Raises ``InvalidRequest``, ``CredentialsUnusable``.
     """
@@ -51,4 +53,4 @@ def new_connector(
         return GrpcConnector(cluster)
     from journal.rpc.client.secure import SecureConnector
 
-    return SecureConnector(access, cluster)
+    return SecureConnector(access, cluster, is_deferrable=is_quiet)

@@ -9,16 +9,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
+from functools import partial
+from math import inf
 from typing import Any
 
 import trio
 from google.protobuf.message import DecodeError, Message
 
-from journal.connection import NotAdmitted, NotSent, TailMessage
+from journal.connection import Deferred, NotAdmitted, NotSent, TailMessage
 from journal.endpoints import host_of, parse_endpoint
 from journal.errors import Unavailable
+from journal.fleet import HANDSHAKE_S
 from journal.pages import Page
 from journal.rpc import methods
+from journal.rpc.client.dial import Dial
 from journal.rpc.client.link import Link
 from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import decoded
@@ -31,14 +35,18 @@ from journal.security.credentials import Credentials
 from journal.witness import Pin
 
 OPEN_S = 2.5
-"""Within so long a node must have answered."""
+"""How long a call waits for a node's first response. The handshake itself has ``HANDSHAKE_S``."""
 
 
 class SecureConnector:
     """``journal.connection.Connector`` by an identity. ``cluster``: as of ``GrpcConnector``; None: the
-    identity's. Without ``access`` it speaks plaintext."""
+    identity's. Without ``access`` it speaks plaintext. ``is_deferrable``: a busy node may put its
+    handshakes off."""
 
-    def __init__(self, access: Access | None, cluster: str | None = None) -> None:
+    def __init__(
+        self, access: Access | None, cluster: str | None = None, *, is_deferrable: bool = False
+    ) -> None:
+        self._is_deferrable = is_deferrable
         self._access = access
         self.pin = Pin(cluster or (access.credentials.identity.cluster if access else None))
         self._connections: set[SecureConnection] = set()
@@ -53,7 +61,9 @@ class SecureConnector:
         endpoint = parse_endpoint(endpoint)
         if self._is_closed:
             raise NotSent("the connector is closed")
-        connection = SecureConnection(endpoint, self.pin, self._access, self._connections.discard)
+        connection = SecureConnection(
+            endpoint, self.pin, self._access, self._connections.discard, is_deferrable=self._is_deferrable
+        )
         self._connections.add(connection)
         return connection
 
@@ -67,9 +77,33 @@ class SecureConnector:
 class SecureLink(Link):
     """A node's endpoint, by TLS; or plain, where the node knows no other way and that is allowed."""
 
-    def __init__(self, endpoint: str, pin: Pin, access: Access | None) -> None:
+    def __init__(
+        self, endpoint: str, pin: Pin, access: Access | None, *, is_deferrable: bool = False
+    ) -> None:
         super().__init__(endpoint, pin)
         self._access = access
+        self._is_deferrable = is_deferrable
+        self._dial: Dial | None = None
+        self._tcp_connected = trio.Event()
+        self._tunnel: Tunnel | None = None
+        self._opened_at = -inf
+
+    def handshake_age_s(self) -> float:
+        return 0.0 if self._is_promising() else trio.current_time() - self._opened_at
+
+    def _is_promising(self) -> bool:
+        """Say whether the node has responded to the present attempt, or has not had its chance yet."""
+        if self._dial is None or self._dial.is_stale:
+            return False
+        return self._dial.is_starved or (self._tunnel is not None and self._tunnel.has_answered)
+
+    def close(self) -> None:
+        super().close()
+        self._hang_up()
+
+    def _hang_up(self) -> None:
+        if self._dial is not None:
+            self._dial.close()
 
     async def open(self) -> bool:
         if not await super().open():
@@ -84,32 +118,53 @@ class SecureLink(Link):
         return status
 
     async def _opened(self) -> Socket:
-        reached = trio.Event()
+        if self._dial is None or not self._may_resume(self._dial):
+            self._hang_up()
+            self._tcp_connected, self._tunnel = trio.Event(), None
+            self._dial = Dial(partial(self._handshake, self._tcp_connected), OPEN_S)
+        dial = self._dial
+        while not dial.done.is_set():
+            with trio.move_on_after(OPEN_S):
+                await dial.done.wait()
+            if not (dial.done.is_set() or self._is_promising()):
+                failure = NotAdmitted if self._tcp_connected.is_set() else NotSent
+                raise failure(f"{self._endpoint}: no answer within {OPEN_S:g} s")
+        self._dial = self._tunnel = None
         try:
-            with trio.fail_after(OPEN_S):
-                opened = await self._reached(reached)
-                try:
-                    status = await self._status_at(opened)
-                    self._pin.meet(status.cluster, status.history)
-                    self._blocks.clear()
-                except BaseException:
-                    opened.close()
-                    raise
-                return opened
+            return dial.result()
+        except Deferred:
+            raise
         except trio.TooSlowError:
-            failure = NotAdmitted if reached.is_set() else NotSent
-            raise failure(f"{self._endpoint}: no answer within {OPEN_S:g} s") from None
+            raise NotAdmitted(f"{self._endpoint}: no handshake within {HANDSHAKE_S:g} s") from None
         except (OSError, DecodeError) as error:
             raise NotSent(f"{self._endpoint}: {getattr(error, 'strerror', None) or error}") from None
         except Unavailable as error:
             raise NotSent(str(error)) from None
+
+    def _may_resume(self, dial: Dial) -> bool:
+        """Say whether to go on with an earlier call's attempt. One that found no host retries too rarely."""
+        return not dial.is_stale and (self._tcp_connected.is_set() or not dial.is_overdue)
+
+    async def _handshake(self, tcp_connected: trio.Event) -> Socket:
+        with trio.fail_after(HANDSHAKE_S):
+            opened = await self._reached(tcp_connected)
+            try:
+                status = await self._status_at(opened)
+                self._pin.meet(status.cluster, status.history)
+                self._blocks.clear()
+            except BaseException:
+                opened.close()
+                raise
+            self._opened_at = trio.current_time()
+            return opened
 
     async def _reached(self, reached: trio.Event) -> Socket:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
         if self._access is None:
             return await Socket.open(host, port, self._lost, None, reached)
         try:
-            tunnel = Tunnel(self._access.credentials, self._endpoint)
+            tunnel = Tunnel(self._access.credentials, self._endpoint, is_deferrable=self._is_deferrable)
+            self._tunnel = tunnel
             return await Socket.open(host, port, self._lost, tunnel, reached)
         except SpeaksPlain as found:
             if not found.is_sure:  # a node that ends hangs up, too; one that speaks plain only says something
@@ -122,16 +177,25 @@ class SecureConnection(Requests):
     """``journal.connection.Connection`` by TLS."""
 
     def __init__(
-        self, endpoint: str, pin: Pin, access: Access | None, closed: Callable[[SecureConnection], None]
+        self,
+        endpoint: str,
+        pin: Pin,
+        access: Access | None,
+        closed: Callable[[SecureConnection], None],
+        *,
+        is_deferrable: bool = False,
     ) -> None:
         self._endpoint = endpoint
-        self._link = SecureLink(endpoint, pin, access)
+        self._link = SecureLink(endpoint, pin, access, is_deferrable=is_deferrable)
         self._on_close = closed
         self._turn = trio.StrictFIFOLock()
 
     async def aclose(self) -> None:
         self._on_close(self)
         self._link.close()
+
+    def handshake_age_s(self) -> float:
+        return self._link.handshake_age_s()
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:
         request = pb.SubmitRequest(packed=data, forward=self.forwards)

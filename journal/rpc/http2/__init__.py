@@ -11,6 +11,7 @@ direct port, once they have learned by gRPC where that is and whose.
 * ``end``: what both ends of a connection do with frames. No I/O.
 * ``client``: the end that calls. No I/O. ``on_asyncio`` puts it on a socket for peers, ``on_trio`` for
   clients.
+* ``deferral``: how a busy node puts a TLS handshake off. No I/O.
 * ``server``: the end that is called: flow control, calls in, replies out. ``call`` and ``conversation``:
   one call, and its streams as a handler sees them. ``packing``: messages that are compressed.
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from journal.connection import NotTrusted
+from journal.connection import Deferred, NotTrusted
 from journal.rpc.channels import notice_silence
 from journal.rpc.http2.client import Caller
 
@@ -34,7 +34,7 @@ class Socket:
         self._socket = connected
         self._lost = lost
         self._tunnel = tunnel
-        self._distrust: NotTrusted | None = None
+        self._refusal: NotTrusted | Deferred | None = None
         self._is_retired = False
         self._unwritten = bytearray()
         self._why = ""
@@ -80,7 +80,7 @@ class Socket:
         if opened.is_closed:
             if tunnel is not None:
                 tunnel.check_answered(address)
-            raise opened._distrust or OSError(opened._why or "the connection was closed")
+            raise opened._refusal or OSError(opened._why or "the connection was closed")
         return opened
 
     def close(self) -> None:
@@ -127,8 +127,8 @@ class Socket:
                     self._settled.set()
         except (OSError, trio.ClosedResourceError) as error:
             self._why = self._why or str(error)
-        except NotTrusted as error:
-            self._distrust, self._why = error, str(error)
+        except (NotTrusted, Deferred) as error:
+            self._refusal, self._why = error, str(error)
         except Exception:
             _log.exception("internal error of the client")
         finally:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import ssl
 
-from journal.connection import NotSent, NotTrusted
+from journal.connection import Deferred, NotSent, NotTrusted
+from journal.rpc.http2.deferral import DEFERRABLE, unpack_deferral
 from journal.rpc.http2.seal import Seal
 from journal.security.access import Access
 from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
@@ -47,7 +48,7 @@ class SpeaksPlain(Exception):
 class Tunnel(Seal):
     """To one node."""
 
-    def __init__(self, credentials: Credentials, endpoint: str) -> None:
+    def __init__(self, credentials: Credentials, endpoint: str, *, is_deferrable: bool = False) -> None:
         """Raises ``NotTrusted`` where the own identity is of no use any more."""
         self._endpoint = endpoint
         try:
@@ -56,21 +57,35 @@ class Tunnel(Seal):
                     f"the certificate of {credentials.identity.short} in {credentials.folder} has expired: it"
                     " needs a new one"
                 )
-            context = credentials.client_context()
+            context = credentials.client_context(*[DEFERRABLE] * is_deferrable)
         except CredentialsUnusable as error:
             raise NotTrusted(str(error)) from None
         self._who = f"{credentials.identity.short} ({credentials.folder})"
-        self._has_answered = self._is_plain = False
+        self._is_deferrable = is_deferrable
+        self._has_begun = self._has_answered = self._is_plain = False
         super().__init__(context, host_name_of(Role.NODE))
-        self.received(b"")
+
+    @property
+    def unsent(self) -> bytes:
+        if not self._has_begun:  # the hello needs a new key, which is wasted on a node that is down
+            self._has_begun = True
+            self.received(b"")
+        return super().unsent
+
+    @property
+    def has_answered(self) -> bool:
+        """Whether the node has responded to the hello."""
+        return self._has_answered
 
     def received(self, data: bytes) -> bytes:
-        """Take what came; return what it says. Raises ``NotTrusted`` or ``OSError``."""
+        """Take what came; return what it says. Raises ``NotTrusted``, ``Deferred`` or ``OSError``."""
         if data and not self._has_answered:
             if data[0] not in (_ALERT, _HANDSHAKE):
                 self._is_plain = True
                 raise OSError("it does not use TLS")
             self._has_answered = True
+            if self._is_deferrable and (delay_s := unpack_deferral(data)) is not None:
+                raise Deferred(f"{self._endpoint} is busy with other clients' handshakes", delay_s)
         try:
             return super().received(data)
         except ssl.SSLError as error:

@@ -4,6 +4,9 @@ Whoever has connected and is not known yet costs the node little. It has a few s
 of them, and the one that has taken longest makes room for the next; and of all their handshakes, which are
 computed here, each turn of the loop does one step. The newest caller begins first: if more come than the node
 can serve, a queue would make each of them wait until it has given up.
+
+A fleet's clients announce that they can wait. Only they are paced (``pacing``), so they neither fill the
+entrance nor stand in line before a peer, whatever its release.
 """
 
 from __future__ import annotations
@@ -13,20 +16,24 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 
 from journal.endpoints import host_of
+from journal.fleet import HANDSHAKE_S
 from journal.open_files import allowed
+from journal.rpc.http2.deferral import is_deferrable, pack_deferral
 from journal.rpc.http2.seal import Seal
 from journal.rpc.http2.sealed import Sealed
 from journal.rpc.http2.server import Connection
 from journal.rpc.server.edge import Edge
+from journal.rpc.server.pacing import HANDSHAKES_MAX, HANDSHAKES_SHARE, Pacing
 from journal.security.access import Access
 from journal.security.credentials import CredentialsUnusable, Tls, caller_of
 from journal.security.policy import Caller
 
 ENTRY_S = 5.0
-"""Within so long whoever has connected must have said something, and have ended its handshake."""
+"""Within so long whoever has connected must have said something, and have ended an unpaced handshake."""
 ENTERING_MAX, ENTERING_SHARE = 512, 1 / 8
 """How many may be about that at a time."""
 REFUSALS_LOGGED_MAX, REFUSALS_LOGGED_S = 60, 60.0
@@ -55,7 +62,10 @@ class Door:
         self._entering: dict[Entering, None] = {}
         self._steps: deque[Callable[[], None]] = deque()
         self._first_steps: deque[Callable[[], None]] = deque(maxlen=ENTERING_MAX)
-        self._is_due = self._was_first = False
+        self._paced_steps: deque[Callable[[], None]] = deque()
+        self._queues = deque((self._first_steps, self._steps, self._paced_steps))
+        self._pacing = Pacing(allowed(HANDSHAKES_MAX, HANDSHAKES_SHARE))
+        self._is_due = False
         self._trouble = ""
         self._logged: set[str] = set()
         self._logged_since = 0.0
@@ -110,34 +120,55 @@ class Door:
             next(iter(self._entering)).give_up()
         self._entering[entering] = None
 
-    def left(self, entering: Entering) -> None:
+    def admit(self, entering: Entering) -> float:
+        """Return 0 if a deferrable handshake may begin, or else the delay after which to try again."""
+        delay_s = self._pacing.admit(entering, time.monotonic())
+        if delay_s:
+            self._counters.limits_hit["handshakes_max"] += 1
+            self._edge.node.parts.leases.note_deferred()
+        return delay_s
+
+    def left(self, entering: Entering, *, is_authenticated: bool) -> None:
         """It is known, or has gone."""
         self._entering.pop(entering, None)
+        self._pacing.finished(entering, time.monotonic(), is_authenticated=is_authenticated)
 
     def close(self) -> None:
         """Nobody comes in any more."""
         for entering in list(self._entering):
             entering.give_up()
-        self._steps.clear()
-        self._first_steps.clear()
+        for queue in self._queues:
+            queue.clear()
 
     def turn(self, step: Callable[[], None], *, is_first: bool) -> None:
         """Have a step of a handshake done, in a turn of the loop in which no other one is."""
         (self._first_steps if is_first else self._steps).append(step)
         self._go_on()
 
+    def paced_turn(self, entering: Entering, step: Callable[[], None]) -> None:
+        """As ``turn``, for an admitted handshake. These are few, so they are served in order."""
+
+        def answer() -> None:
+            step()
+            self._pacing.answered(entering, time.monotonic())
+
+        self._paced_steps.append(answer)
+        self._go_on()
+
     def _go_on(self) -> None:
-        if (self._steps or self._first_steps) and not self._is_due:
+        if any(self._queues) and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._next)
 
     def _next(self) -> None:
+        """Do one step. The queues take turns, so none starves another."""
         self._is_due = False
-        self._was_first = bool(self._first_steps) and not (self._was_first and self._steps)  # in turns
-        if self._was_first:
-            self._first_steps.pop()()
-        elif self._steps:
-            self._steps.popleft()()
+        for queue in tuple(self._queues):
+            self._queues.rotate(-1)
+            if queue:
+                step = queue.pop() if queue is self._first_steps else queue.popleft()
+                step()
+                break
         self._go_on()
 
 
@@ -161,7 +192,12 @@ class Entering(asyncio.Protocol):
         assert self._transport is not None
         speaker: asyncio.Protocol = self._speaker
         if data[0] == _HANDSHAKE:
-            speaker = Sealed(Seal(self._door.context()), speaker, self._shaken, self._turn)
+            is_paced = is_deferrable(data)
+            if is_paced and not self._ask_admission():
+                return
+            turn = partial(self._door.paced_turn, self) if is_paced else self._turn
+            seal = Seal(self._door.context())
+            speaker = Sealed(seal, speaker, partial(self._shaken, seal), turn)
         else:
             self._leave()
         self._transport.set_protocol(speaker)
@@ -169,12 +205,24 @@ class Entering(asyncio.Protocol):
         if not self._transport.is_closing():
             speaker.data_received(data)
 
+    def _ask_admission(self) -> bool:
+        """Return whether the handshake may begin; if not, tell the client when to come back."""
+        assert self._transport is not None and self._timer is not None
+        if delay_s := self._door.admit(self):
+            self._leave()
+            self._transport.write(pack_deferral(delay_s))
+            self._transport.close()
+            return False
+        self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.give_up)
+        return True
+
     def _turn(self, step: Callable[[], None]) -> None:
         self._door.turn(step, is_first=not self._has_begun)
         self._has_begun = True
 
-    def _shaken(self, error: Exception | None) -> None:
-        self._leave()
+    def _shaken(self, seal: Seal, error: Exception | None) -> None:
+        self._leave(is_authenticated=error is None and bool(seal.tls.getpeercert(binary_form=True)))
         if isinstance(error, ssl.SSLError) and self._transport is not None:
             caller = caller_of(self._transport.get_extra_info("peername"), None)
             self._door.log_refusal(caller, _words_of(error))
@@ -182,10 +230,10 @@ class Entering(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self._leave()
 
-    def _leave(self) -> None:
+    def _leave(self, *, is_authenticated: bool = False) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._door.left(self)
+        self._door.left(self, is_authenticated=is_authenticated)
 
     def give_up(self) -> None:
         self._leave()

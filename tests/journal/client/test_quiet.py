@@ -247,16 +247,16 @@ async def test_calls_that_wait_for_one_connection_share_its_failure(autojump_clo
 @pytest.mark.parametrize(
     ("size", "errors", "window_s"),
     [
-        (1_000, [NotSent], 10),
-        (1_000, [NotAdmitted], 320),
-        (1_000, [NotSent, NotAdmitted], 320),
-        (5_000, [NotAdmitted], 400),
+        (1_000, [NotSent], 20 / 3),
+        (1_000, [NotAdmitted], 20 / 3),
+        (1_000, [NotSent, NotAdmitted], 20 / 3),
+        (5_000, [NotAdmitted], 100 / 3),
         (3, [NotAdmitted], 0.96),
         (0, [NotAdmitted], 8),
         (0, [NotSent], 0),
     ],
 )
-async def test_a_fleet_backs_off_far_only_from_nodes_that_are_overrun(autojump_clock, size, errors, window_s):
+async def test_a_fleet_backs_off_for_a_third_of_a_term_at_most(autojump_clock, size, errors, window_s):
     router = Router(["a", "b"], LocalConnector({}, "test"), ClientConfig(is_quiet=True), Random(1))
     router.fleet.size, router.fleet.is_known = size, bool(size)
     for error in errors * 10:
@@ -285,6 +285,7 @@ async def test_a_node_that_is_down_is_told_from_one_that_does_not_answer(monkeyp
                 await link.open()
             assert raised.type is expected
             port.listen()
+        link.close()
 
 
 @pytest.mark.parametrize("size", [0, 5_000])

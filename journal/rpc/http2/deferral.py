@@ -1,0 +1,34 @@
+"""How a node tells a client to come back later, before it has done any cryptography. PURE.
+
+A client that can wait lists ``DEFERRABLE`` among the protocols (ALPN) of its ClientHello. No server selects
+it, and nodes of earlier releases ignore it. A busy node responds with a TLS alert, followed by the delay.
+Nothing authenticates that response, so the client bounds the delay.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from journal.fleet import DEFERRAL_S_MAX
+
+DEFERRABLE = "synod-deferrable"
+
+_ALERT = bytes.fromhex("15 0303 0002 02 50")  # fatal: internal_error
+_DELAY_MS = struct.Struct(">I")
+
+
+def is_deferrable(hello: bytes) -> bool:
+    """Say whether the first bytes of a connection come from a client that can wait."""
+    return DEFERRABLE.encode() in hello
+
+
+def pack_deferral(delay_s: float) -> bytes:
+    return _ALERT + _DELAY_MS.pack(round(delay_s * 1000))
+
+
+def unpack_deferral(response: bytes) -> float | None:
+    """Return the delay that a node's first bytes ask for; None if they are anything else."""
+    if not response.startswith(_ALERT) or len(response) != len(_ALERT) + _DELAY_MS.size:
+        return None
+    delay_ms: int = _DELAY_MS.unpack_from(response, len(_ALERT))[0]
+    return min(delay_ms / 1000, DEFERRAL_S_MAX)

@@ -1,0 +1,80 @@
+"""The pace at which a node admits a fleet's TLS handshakes. PURE.
+
+Only a window of them is under way at a time. It grows while handshakes are quick and shrinks while they are
+slow, whether the node, the network or the clients are the bottleneck. Every other client gets an appointment,
+which reserves nothing and only spreads the retries. Only authenticated handshakes are measured, so that
+strangers cannot lower the pace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from math import inf
+
+from journal.fleet import DEFERRAL_S_MAX
+
+HANDSHAKES_MAX, HANDSHAKES_SHARE = 32, 1 / 32
+"""The share of open files is a part of ``door.ENTERING_SHARE``: the rest is for peers and other clients."""
+HANDSHAKES_MIN = 4
+QUICK_S = 0.5
+"""From the hello to the end of a handshake, which takes one round trip."""
+STALLED_FACTOR = 3
+"""A handshake that takes this many times the usual goes on, but gives up its place in the window."""
+DELAY_S_MIN = 0.1
+OVERBOOKING = 1.25
+SMOOTHING = 0.2
+
+
+class Pacing:
+    """The deferrable handshakes of one node."""
+
+    def __init__(self, handshakes_max: int) -> None:
+        self._window_max = handshakes_max
+        self._window_min = min(HANDSHAKES_MIN, handshakes_max)
+        self._window = min(2 * HANDSHAKES_MIN, handshakes_max)
+        self._admitted_at: dict[Hashable, float] = {}
+        self._places: dict[Hashable, float] = {}
+        """The clients in the window, each with the time of the node's first response; inf before that."""
+        self._usual_s = QUICK_S / 2
+        """How long a handshake takes, as a moving average."""
+        self._booked_until = -inf
+
+    def admit(self, client: Hashable, now: float) -> float:
+        """Return 0 if the client's handshake may begin, or else the delay after which to try again."""
+        self._drop_stalled(now)
+        if len(self._places) >= self._window:
+            return self._book(now)
+        if not self._places:  # the appointments were too far apart, or were not kept
+            self._booked_until = now
+        self._admitted_at[client], self._places[client] = now, inf
+        return 0.0
+
+    def answered(self, client: Hashable, now: float) -> None:
+        """Note that the node has responded to the client's hello."""
+        if self._places.get(client) == inf:
+            self._places[client] = now
+
+    def finished(self, client: Hashable, now: float, *, is_authenticated: bool) -> None:
+        """Note that a handshake has succeeded or failed."""
+        self._places.pop(client, None)
+        admitted_at = self._admitted_at.pop(client, None)
+        if admitted_at is not None and is_authenticated:
+            self._adapt(now - admitted_at)
+
+    def _adapt(self, handshake_s: float) -> None:
+        self._usual_s += SMOOTHING * (handshake_s - self._usual_s)
+        if handshake_s > QUICK_S:
+            self._window = max(self._window - 1, self._window_min)
+        elif len(self._places) >= self._window // 2:  # a quick one on an idle node proves nothing
+            self._window = min(self._window + 1, self._window_max)
+
+    def _drop_stalled(self, now: float) -> None:
+        oldest = now - max(QUICK_S, STALLED_FACTOR * self._usual_s)
+        self._places = {client: since for client, since in self._places.items() if since > oldest}
+
+    def _book(self, now: float) -> float:
+        """Return the delay until the next free appointment."""
+        step_s = self._usual_s / self._window / OVERBOOKING
+        delay_s = min(max(self._booked_until - now + step_s, DELAY_S_MIN), DEFERRAL_S_MAX)
+        self._booked_until = now + delay_s
+        return delay_s

@@ -1,0 +1,130 @@
+"""A node paces a fleet's handshakes, and nobody else's."""
+
+import heapq
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from journal.client import ClientConfig, connect
+from journal.connection import Deferred
+from journal.fleet import DEFERRAL_S_MAX
+from journal.rpc import bridge
+from journal.rpc.client.secure import SecureLink
+from journal.rpc.http2.deferral import pack_deferral, unpack_deferral
+from journal.rpc.http2.on_asyncio import Dialed
+from journal.rpc.http2.tunnel import Tunnel
+from journal.rpc.server import door, pacing
+from journal.rpc.server.pacing import HANDSHAKES_MAX, Pacing
+from journal.security.access import Access
+from journal.security.authority import Authority
+from journal.security.credentials import Tls
+from journal.witness import Pin
+from tests.journal.rpc.harness import CLUSTER, guest, served
+from tests.journal.rpc.secure import made
+from tests.support.waiting import eventually
+
+
+@pytest.mark.parametrize(("cost_s", "round_trip_s"), [(0.003, 0), (0.01, 0), (0.1, 0), (0.01, 0.3)])
+def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, round_trip_s):
+    size, pace, busy_until, tries = 2_000, Pacing(HANDSHAKES_MAX), 0.0, 0
+    events = [(client / size * 5, "hello", client) for client in range(size)]
+    while events:
+        now, kind, client = heapq.heappop(events)
+        tries += kind == "hello"
+        if kind == "answered":
+            pace.answered(client, now)
+            heapq.heappush(events, (now + round_trip_s, "finished", client))
+        elif kind == "finished":
+            pace.finished(client, now, is_authenticated=True)
+        elif delay_s := pace.admit(client, now):
+            heapq.heappush(events, (now + delay_s, "hello", client))
+        else:
+            busy_until = max(busy_until, now) + cost_s
+            assert busy_until - now < 1.5, "no admitted client waits long enough to give up"
+            heapq.heappush(events, (busy_until, "answered", client))
+    assert now < 1.6 * size * cost_s and tries < 10 * size
+
+
+def test_clients_that_never_finish_neither_keep_their_places_nor_lower_the_pace():
+    pace = Pacing(HANDSHAKES_MAX)
+    for second in range(40):
+        admitted = [number for number in range(100) if not pace.admit((second, number), second)]
+        assert len(admitted) == 8
+        for number in admitted:
+            pace.answered((second, number), second)
+            pace.finished((second - 20, number), second, is_authenticated=False)
+
+
+def test_a_deferral_is_bounded_and_nothing_else_is_taken_for_one():
+    packed = pack_deferral(1.5)
+    assert (unpack_deferral(packed), unpack_deferral(pack_deferral(10**6))) == (1.5, DEFERRAL_S_MAX)
+    for other in (b"", packed[:7], packed[:-1], packed + b"x", bytes(len(packed))):
+        assert unpack_deferral(other) is None
+
+
+@pytest.fixture
+def identities(tmp_path):
+    authority = Authority.new(CLUSTER)
+    return made(tmp_path / "node", authority, "node", "1"), made(tmp_path / "agent", authority)
+
+
+def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identities, monkeypatch):
+    node, agent = identities
+    monkeypatch.setattr(door, "HANDSHAKES_MAX", 1)
+    monkeypatch.setattr(door, "Seal", seal := Mock(wraps=door.Seal))
+    monkeypatch.setattr(pacing, "STALLED_FACTOR", 10**6)
+
+    @guest
+    async def run():
+        async def dial_as_peer():
+            (await Dialed.through(Tunnel(node, here.endpoint), here.endpoint)).close()
+
+        async with (
+            served(access=Access(node, Tls.REQUIRE)) as here,
+            await trio.open_tcp_stream("127.0.0.1", here.server.port) as stalled,
+            connect([here.endpoint], identity=agent, config=ClientConfig(is_quiet=True)) as quiet,
+            connect([here.endpoint], identity=agent) as ordinary,
+        ):
+            monkeypatch.setattr(here.node.parts.leases, "note_deferred", noted := Mock())
+            await stalled.send_all(Tunnel(agent, here.endpoint, is_deferrable=True).unsent)
+            await stalled.receive_some()
+            with pytest.raises(Deferred):
+                await quiet.status(here.endpoint)
+            assert seal.call_count == noted.call_count == here.node.counters.limits_hit["handshakes_max"] == 1
+            await bridge.host().run(dial_as_peer)
+            await ordinary.status(here.endpoint)
+            await stalled.aclose()
+            await quiet.revision()
+
+    run()
+
+
+def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
+    node, agent = identities
+    steps, paced_turn = [], door.Door.paced_turn
+    monkeypatch.setattr(door.Door, "paced_turn", lambda *arguments: steps.append(arguments))
+    monkeypatch.setattr(door, "Seal", seal := Mock(wraps=door.Seal))
+
+    @guest
+    async def run():
+        async def next_step():
+            paced_turn(*steps.pop())
+
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            with closing(link):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(link.open)
+                    await eventually(lambda: steps)
+                    nursery.cancel_scope.cancel()
+                await bridge.host().run(next_step)
+                await eventually(lambda: steps)
+                assert link.handshake_age_s() == 0
+                monkeypatch.setattr(door.Door, "paced_turn", paced_turn)
+                await bridge.host().run(next_step)
+                await link.status()
+                assert seal.call_count == 1 and link.handshake_age_s() > 0
+
+    run()
