@@ -44,6 +44,8 @@ ROWS = {
             ("leases lost; tasks stopped", "{leases:,.0f}; {stopped:,.0f}"),
         )
     },
+    "… return once a node listens; handshakes alone": "{return_s:.1f} s; {handshakes_s:.1f} s",
+    "… their ratio (goal: at most 2); leases lost (goal: 0)": "{return_ratio:.2f}; {reconnect_leases:,.0f}",
     "zone lost: all replaced; other tasks stopped": "{zone_s:.0f} s; {zone_stopped:,.0f}",
 }
 
@@ -56,6 +58,10 @@ async def inside(options: argparse.Namespace) -> dict[str, float]:
     tasks = options.tasks or (TASKS_OF_REAL if real else max(10, TASKS_A_MACHINE * fleet.machines))
     async with connect(fleet.cluster.endpoints, **fleet.cluster.terms) as journal, share(journal) as feed:
         scenes = Scenes(fleet, journal, feed, tasks, options.idle)
+        if options.return_only:
+            await scenes.join()
+            await scenes.reconnect_all()
+            return scenes.figures
         await scenes.join_and_idle()
         if not options.tree:
             await scenes.start_tasks()
@@ -91,6 +97,7 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--idle", type=float, default=30.0, metavar="SECONDS")
     parser.add_argument("--grace", type=float, default=GRACE_S_DEFAULT, metavar="SECONDS")
+    parser.add_argument("--return-only", action="store_true", help="only restart all nodes, without tasks")
     parser.add_argument("--against", metavar="COMMIT", help="also measure its idle cost, with 30 real agents")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--tree", type=Path, help=argparse.SUPPRESS)
@@ -117,14 +124,15 @@ def main() -> int:
             with tree_of(options.against) as tree:
                 columns[f"{FLEETS[0]} at {options.against}"] = _measure(FLEETS[0], options, f"--tree={tree}")
         for fleet in options.fleets:
-            columns[fleet] = _measure(fleet, options)
+            columns[fleet] = _measure(fleet, options, *["--return-only"] * options.return_only)
     except (subprocess.CalledProcessError, Failed) as error:
         print(f"bench: {error if isinstance(error, Failed) else 'that fleet failed'}", file=sys.stderr)
         return 2
     finally:
         print(f"| machines | {' | '.join(columns)} |\n|---|{'---|' * len(columns)}")
         for title, form in ROWS.items():
-            print(f"| {title} | {' | '.join(_cell(form, figures) for figures in columns.values())} |")
+            if any(cells := [_cell(form, figures) for figures in columns.values()]):
+                print(f"| {title} | {' | '.join(cells)} |")
     stopped = (figures[name] for figures in columns.values() for name in figures if name.endswith("stopped"))
     return 1 if any(stopped) else 0
 

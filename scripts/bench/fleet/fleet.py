@@ -64,7 +64,8 @@ class Fleet:
             words = (str(self.cluster.folder), zone, str(len(self._numbers(zone))))
             with self.cluster.log(f"zone-{zone}").open("ab") as log:
                 command = [sys.executable, "-m", "scripts.bench.fleet.light", *words]
-                self._light[zone] = subprocess.Popen(command, stdout=log, stderr=log)
+                # A session of its own, as each node has: Linux may share the CPU out by sessions.
+                self._light[zone] = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
 
     def check_agents(self) -> None:
         """Raise ``RuntimeError`` if a zone's process has ended by itself."""

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count
+from itertools import count, cycle
 
 import trio
 from trio.to_thread import run_sync
@@ -17,11 +17,13 @@ from trio.to_thread import run_sync
 from cluster.feed import SharedFeed
 from cluster.records import LastStatus
 from journal.client import Journal
+from journal.endpoints import address_of
 from journal.errors import JournalError
-from journal.fleet import TERM_S_DEFAULT, TERM_SLACK, TERMS_PER_S
+from journal.fleet import TERM_S_DEFAULT, TERM_SLACK, TERMS_PER_S, TRIES_PER_TERM
 from schedulers.placement import ZONE_ATTRIBUTE
 from scripts.bench import api
 from scripts.bench.fleet.fleet import Fleet
+from scripts.bench.fleet.handshakes import handshakes_s
 from scripts.bench.fleet.light import ZONES
 from scripts.bench.moto import CLUSTER
 
@@ -78,14 +80,18 @@ class Scenes:
         followers = (cores[name] for name in cores if name.startswith("node") and name != leader)
         return cores[leader], max(followers), sum(cores.values())
 
-    async def join_and_idle(self) -> None:
-        await trio.sleep(self.idle_s / 10)
-        leader_alone, _, all_alone = await self._idle_cores()
+    async def join(self) -> None:
         began, machines = trio.current_time(), self.fleet.machines
         await run_sync(self.fleet.start_agents)
         await self._until(lambda: len(self._connected()), machines)
         self._note(join_s=trio.current_time() - began)
         await trio.sleep(2 * self.idle_s)  # a new agent makes its periodic calls once more within a minute
+
+    async def join_and_idle(self) -> None:
+        await trio.sleep(self.idle_s / 10)
+        leader_alone, _, all_alone = await self._idle_cores()
+        await self.join()
+        machines = self.fleet.machines
         leader, follower, total = await self._idle_cores()
         self._note(leader_alone=leader_alone, leader=leader, follower=follower)
         self._note(leader_each=(leader - leader_alone) / machines, all_each=(total - all_alone) / machines)
@@ -137,25 +143,25 @@ class Scenes:
         return statistics.median(counts)
 
     @asynccontextmanager
-    async def _recovery(self, name: str) -> AsyncIterator[None]:
+    async def _recovery(self, name: str) -> AsyncIterator[float]:
         """Time a fault until an offer is accepted, and until all leases and 99 % of the tails are back."""
         connected, running, tails = self._connected(), self._running(), await self._usual_tails()
         began = trio.current_time()
-        yield
+        yield began
         with trio.fail_after(WAIT_S_MAX):
             revision = await self.journal.put(b"bench", b"", timeout_s=None)
             written_at = trio.current_time()
             await self.feed.reached(revision)
-            # By then, the lease of an agent that has not come back is over.
-            judged_at = (
-                written_at + max(TERM_S_DEFAULT, TERM_SLACK * self.fleet.machines / TERMS_PER_S) + EXPIRY_S
-            )
+            # By then, the lease of an agent that has not come back is over: the leader's grace ends a term
+            # after the last of the others has renewed.
+            term_s = max(TERM_S_DEFAULT, TERM_SLACK * self.fleet.machines / TERMS_PER_S)
+            judged_after_s = term_s + term_s / TRIES_PER_TERM + EXPIRY_S
             whole_since = None
             for number in count():
                 leases, open_tails = len(self._connected()), await self._tails()
                 is_whole = leases == self.fleet.machines and (whole_since or open_tails >= tails * 0.99)
                 whole_since = (whole_since or trio.current_time()) if is_whole else None
-                if whole_since and trio.current_time() > judged_at:
+                if whole_since and trio.current_time() > whole_since + judged_after_s:
                     break
                 await self._pause(number, f"{leases} leases, {open_tails} of {tails} tails")
         assert whole_since is not None
@@ -180,10 +186,23 @@ class Scenes:
     async def reconnect_all(self) -> None:
         """Kill all nodes and start them again: every connection, tail and renewal comes back at once."""
         cluster = self.fleet.cluster
-        async with self._recovery("reconnect"):
+        needed_s = await run_sync(handshakes_s, cluster, self.fleet.machines)
+        async with self._recovery("reconnect") as began, trio.open_nursery() as nursery:
             for node in cluster.nodes:
                 await run_sync(cluster.kill_node, node)
-            await run_sync(partial(cluster.start, agents=False))
+            nursery.start_soon(run_sync, partial(cluster.start, agents=False))
+            await self._until_a_node_listens()
+            down_s = trio.current_time() - began
+        return_s = self.figures["reconnect_whole_s"] - down_s
+        self._note(return_s=return_s, handshakes_s=needed_s, return_ratio=return_s / needed_s)
+
+    async def _until_a_node_listens(self) -> None:
+        with trio.fail_after(WAIT_S_MAX):
+            for endpoint in cycle(self.fleet.cluster.endpoints):
+                with suppress(OSError):
+                    async with await trio.open_tcp_stream(*address_of(endpoint)):
+                        return
+                await trio.sleep(LOOK_S / 10)
 
     async def lose_a_zone(self) -> None:
         views = self.feed.state.instances(CLUSTER)
