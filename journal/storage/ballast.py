@@ -14,6 +14,8 @@ from typing import Final
 
 NAME: Final = "BALLAST"
 """No name of LevelDB's own: it leaves the file alone."""
+PIECE_BYTES: Final = 1024 * 1024
+"""Allocated in one call. On a file system without fallocate, libc visits every block, which takes seconds."""
 
 
 class Ballast:
@@ -22,6 +24,11 @@ class Ballast:
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._lock = threading.Lock()
+        self._may_grow = True
+
+    def stop_growing(self) -> None:
+        """Cut a ``resize`` short, so that it does not delay the exit of a node whose disk has failed."""
+        self._may_grow = False
 
     @property
     def size(self) -> int:
@@ -42,7 +49,9 @@ class Ballast:
             try:
                 os.ftruncate(file, min(size, had))
                 if size > had:
-                    os.posix_fallocate(file, 0, size)
+                    for offset in range(0, size, PIECE_BYTES):
+                        if self._may_grow:
+                            os.posix_fallocate(file, offset, min(PIECE_BYTES, size - offset))
             finally:
                 os.close(file)
 

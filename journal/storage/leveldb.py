@@ -229,6 +229,7 @@ class LevelDBStorage(_Reads):
     def _fail(self, error: Exception) -> StorageFailed:
         self._is_full = _lacks_space(error) and (self._failed is None or self._is_full)
         self._failed = f"a write failed: {error}"
+        self._ballast.stop_growing()
         return self._failure(f"{self._path}: {self._failed}")
 
     def _failure(self, text: str) -> StorageFailed:

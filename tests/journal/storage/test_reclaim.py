@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from journal.errors import StorageFailed
 from journal.node.full_disks import LAST_PART
 from journal.node.reclaim import Reclaimer
 from journal.node.room import Survey
@@ -141,3 +142,17 @@ def test_a_node_that_has_spent_all_that_it_may_can_still_merge_its_top_levels(mi
     capacity = mib * MIB
     left = ballast_bytes(capacity, capacity // 2) + merge_bytes(capacity) * LAST_PART
     assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)
+
+
+def test_a_failed_sync_stops_the_growth_of_the_ballast(tmp_path, monkeypatch):
+    def fail_meanwhile(_file, _offset, size):
+        sizes.append(size)
+        with pytest.raises(StorageFailed):
+            storage.write_now([(b"key", b"")], sync=True)
+
+    sizes = []
+    with closing(LevelDBStorage(tmp_path / "db")) as storage:
+        monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError("Input/output error")))
+        monkeypatch.setattr(os, "posix_fallocate", fail_meanwhile)
+        storage.tend_ballast(0)
+    assert sizes == [MIB]
