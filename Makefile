@@ -92,6 +92,10 @@ sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the run that catches each
 	@$(BIN)/python -m tests.sim.mutants $(ARGS)
 
+.PHONY: model
+model: ## Check the Promela model of elections, the fence, a lease and a removal (needs spin and gcc)
+	@sh tests/model/check $(ARGS)
+
 chaos: $(STAMP) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 

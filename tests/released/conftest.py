@@ -86,3 +86,9 @@ def second(tmp_path_factory: pytest.TempPathFactory) -> Released:
 def third(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return what the third release left."""
     return Released(THIRD, tmp_path_factory.mktemp("third"))
+
+
+@pytest.fixture(scope="session")
+def fourth(tmp_path_factory: pytest.TempPathFactory) -> Released:
+    """Return the source and the promises of 1.0.0."""
+    return Released(FOURTH, tmp_path_factory.mktemp("fourth"))

@@ -18,6 +18,33 @@ from tests.support.mixed_cluster import Mixed
 pytestmark = pytest.mark.slow
 
 
+def exchange_nodes(cluster, journal):
+    padding, written = bytes(500_000), 0  # such an entry travels in parts
+    for node in cluster.nodes:
+        cluster.kill_node(node)
+        cluster.old.remove(f"node-{node}")
+        cluster.start_node(node)
+        cluster.wait_ready(READY_S)
+        for leader in cluster.nodes:
+            journal.transfer_leadership(NodeId(leader))
+            written += 1
+            journal.put(b"exchanged", b"%d" % written + padding)
+    record = journal.get(b"exchanged")
+    assert (record.version, record.value.removesuffix(padding)) == (written, b"9")
+
+
+def test_secure_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_path):
+    cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls="local")
+    cluster.source, cluster.old = fourth.source(), {f"node-{node}" for node in cluster.nodes}
+    try:
+        cluster.start(agents=False)
+        cluster.wait_ready(READY_S)
+        with sync.connect(cluster.endpoints) as journal:
+            exchange_nodes(cluster, journal)
+    finally:
+        cluster.kill_all()
+
+
 def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: Path) -> None:
     """The cluster of the release takes offers all the time; each kind of node leads the other one."""
     cluster = Mixed.load(released.cluster(tmp_path / "mixed"))
@@ -26,20 +53,8 @@ def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: P
     try:
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
-        written = 0
         with sync.connect(cluster.endpoints) as journal:
-            for node in cluster.nodes:
-                cluster.kill_node(node)
-                cluster.old.remove(f"node-{node}")
-                cluster.start_node(node)
-                cluster.wait_ready(READY_S)
-                for leader in cluster.nodes:
-                    journal.transfer_leadership(NodeId(leader))
-                    written += 1
-                    journal.put(b"exchanged", b"%d" % written)
-            record = journal.get(b"exchanged")
-            assert record is not None
-            assert (record.version, record.value) == (written, b"9")
+            exchange_nodes(cluster, journal)
             assert records(journal, released.said["scan"]["revision"]) == released.said["scan"]["records"]
     finally:
         cluster.kill_all()

@@ -29,11 +29,11 @@ async def run_contender(world: World, place: int, stop: trio.Event, *, hold_s: f
         nursery.cancel_scope.cancel()
 
 
-async def run_contenders(world: World, place: int) -> None:
+async def run_contenders(world: World, place: int, hold_s: float = 1.5) -> None:
     """Run two clients that pass the lock between them, until cancelled."""
     async with trio.open_nursery() as nursery:
         for own in (place, place - 1):
-            nursery.start_soon(partial(run_contender, world, own, trio.Event(), hold_s=1.5))
+            nursery.start_soon(partial(run_contender, world, own, trio.Event(), hold_s=hold_s))
 
 
 async def _contend(world: World, journal: Journal, name: str, rng: random.Random, hold_s: float) -> None:

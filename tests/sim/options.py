@@ -416,6 +416,7 @@ def idle(options: Options) -> Options:
         partition_s=rng.choice((0.7, 1.5)),
         transfer_s=rng.choice((0.5, 2.0)),
         client_cut_s=rng.choice((0.0, 1.0, 3.0)),
+        scenarios=rng.choice(("", "", "idle_lock", "quiet")),
     )
 
 

@@ -14,7 +14,7 @@ import trio
 
 import journal.space.recent
 import journal.space.sessions
-from journal.client import ClientConfig, Journal, OfferRejected, connect
+from journal.client import ClientConfig, Journal, OfferRejected, OfferUnknown, connect
 from journal.connection import LOCAL, Connection
 from journal.connection_local import LocalConnection
 from journal.errors import JournalError, RecordDamaged, SpaceFull, StorageError
@@ -335,6 +335,10 @@ async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
             world.recorder.complete("fair", number, refused=str(error))
             await trio.sleep(0.2)
         except (JournalError, OfferRejected) as error:
+            if isinstance(error, OfferUnknown) and "forgotten this client" in str(error):
+                # Its first try met a deposed leader, and this run's table of offer ids is tiny.
+                world.recorder.complete("fair", number, unknown=str(error))
+                continue
             world.violate("progress after healing", f"{when}: {error}")
             return False
         else:

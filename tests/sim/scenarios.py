@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from unittest.mock import patch
 
 import trio
@@ -29,6 +30,7 @@ async def _gather_short_leases(_world: World, _place: int) -> None:
 
 SCENARIOS: dict[str, Callable[[World, int], Awaitable[None]]] = {
     "lock": run_contenders,
+    "idle_lock": partial(run_contenders, hold_s=30.0),
     "quiet": _gather_short_leases,
     "leases": run_reused_leases,
     "one_shots": run_one_shots,

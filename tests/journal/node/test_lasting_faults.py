@@ -1,0 +1,187 @@
+"""Whole nodes with default settings, in an idle journal and under faults that do not heal."""
+
+from contextlib import asynccontextmanager, suppress
+from math import inf
+
+import pytest
+import trio
+
+from journal.errors import ChangeRefused, JournalError, Unavailable
+from journal.node.leader_calls import Kind
+from journal.offers import LeaseGrant, Offer, pack_batch, pack_offer
+from journal.paxos.changes import Remove
+from journal.paxos.messages import Forward
+from journal.storage.memory import MemoryStorage
+from tests.journal.node.cluster import Cluster, barrier, put, submit
+from tests.journal.node.test_node import call
+
+
+class Disk(MemoryStorage):
+    sync_s = 0.0
+
+    async def write(self, writes, *, sync):
+        began = trio.current_time()
+        while sync and trio.current_time() < began + self.sync_s:  # noqa: ASYNC110  # it may be changed
+            await trio.sleep(0.1)
+        await super().write(writes, sync=sync)
+
+
+def set_syncs(cluster, sync_s):
+    for disk in cluster.storages.values():
+        disk.sync_s = sync_s
+
+
+async def lead(cluster, number):
+    await trio.sleep(0.5)
+    await call((await cluster.leader()).transfer_leadership, number)
+    assert await cluster.leader() is cluster.nodes[number]
+    await trio.sleep(0.5)
+
+
+@asynccontextmanager
+async def led_by_1(count=3):
+    async with trio.open_nursery() as nursery:
+        cluster = Cluster(nursery, count)
+        cluster.storages = {number: Disk() for number in cluster.storages}
+        nursery.start_soon(cluster.network.run)
+        try:
+            with trio.fail_after(120):
+                await cluster.start()
+                await cluster.leader()
+                await lead(cluster, 1)
+                yield cluster, cluster.nodes[1]
+        finally:
+            set_syncs(cluster, 0)
+        nursery.cancel_scope.cancel()
+
+
+def offer_and_leave(node, **options):
+    results = []
+    node.submit(pack_batch(b"", 0, 0, [pack_offer(1, put("k"))]), results.append, **options)
+    return results
+
+
+async def test_a_deposed_leaders_expiry_does_not_end_a_renewed_lease(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        await submit(old, Offer((LeaseGrant(7, 5_000),)))
+        await trio.sleep(4.6)
+        cluster.isolate(old)
+        offer_and_leave(old)  # so that one no-op would not reach the expiry
+        await cluster.until(lambda: old.slots_in_flight == 2)
+        new = await cluster.leader(other_than=1)
+        assert await call(new.keep_alive, 7) == 5_000
+        cluster.network.cut.clear()
+        await lead(cluster, 1)
+        assert 7 in old.space.leases and old.space.get(b"k") is None
+
+
+async def test_a_deposed_leaders_removal_is_not_made_at_a_later_election(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        old.change_members(Remove(3), lambda _result: None)
+        while not old.slots_in_flight:  # noqa: ASYNC110  # virtual time
+            await trio.sleep(0.0004)
+        cluster.isolate(old)
+        await barrier(await cluster.leader(other_than=1))
+        cluster.network.cut.clear()
+        await lead(cluster, 1)
+        assert len(old.newest_members) == 3
+
+
+async def test_a_leader_whose_disk_hangs_is_replaced_however_little_waits(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        cluster.storages[1].sync_s = inf
+        await submit(old, put("k"))
+        await submit(await cluster.leader(other_than=1), put("k"))
+        assert "disk hangs" in old.parts.core.step_down_reason
+
+
+async def test_a_leader_that_hears_a_majority_but_cannot_commit_says_so_and_is_replaced(autojump_clock):
+    async with led_by_1(5) as (cluster, old):
+        cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
+        cluster.storages[2].sync_s = inf
+        offer_and_leave(old)
+        await cluster.until(lambda: "cannot commit" in old.status().health, within_s=4)
+        await submit(await cluster.leader(other_than=1), put("k"))
+        assert "without a commit" in await cluster.until(lambda: old.parts.core.step_down_reason)
+
+
+@pytest.mark.parametrize("sync_s", [6, inf])
+async def test_a_leader_stays_and_confirms_reads_if_no_disk_is_better(autojump_clock, sync_s):
+    async with led_by_1() as (cluster, leader):
+        ballot = leader.ballot
+        set_syncs(cluster, sync_s)
+        for _ in range(8):
+            offer_and_leave(leader)
+            await trio.sleep(2.5)
+            await barrier(leader)
+        assert leader.ballot == ballot
+
+
+async def test_a_full_leader_that_reaches_one_follower_gives_way(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        cluster.network.cut |= {(1, 3), (3, 1)}
+        await trio.sleep(2)
+        cluster.storages[1].capacity_bytes = cluster.limits.disk_reserve_bytes
+        with suppress(JournalError):
+            await submit(old, put("k"))
+        await submit(await cluster.leader(other_than=1), put("k"))
+
+
+@pytest.mark.parametrize("sync_s", [1, 4])
+async def test_slow_disks_elect_at_the_first_ballot(autojump_clock, sync_s):
+    async with led_by_1() as (cluster, old):
+        set_syncs(cluster, sync_s)
+        await submit(old, put("k"))
+        await cluster.kill(1)
+        new = await cluster.leader()
+        await submit(new, put("k"))
+        assert new.ballot.round == old.ballot.round + 1
+
+
+async def test_a_transfer_allows_for_slow_disks(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        set_syncs(cluster, 1)
+        await submit(old, put("k"))
+        offer_and_leave(old)
+        await lead(cluster, 2)
+
+
+async def test_nobody_counts_on_a_follower_whose_disk_hangs(autojump_clock):
+    async with led_by_1() as (cluster, leader):
+        cluster.storages[2].sync_s = inf
+        await submit(leader, put("k"))
+        await trio.sleep(4)
+        with pytest.raises(ChangeRefused, match="disk of node 2 hangs"):
+            await call(leader.change_members, Remove(3))
+        with pytest.raises(Unavailable, match="disk of node 2 hangs"):
+            await call(leader.transfer_leadership, 2)
+        assert await call(leader.transfer_leadership, None) == 3
+
+
+@pytest.mark.parametrize("unreachable", [1, 2], ids=["from a follower", "from a hung disk"])
+async def test_a_follower_learns_from_whoever_it_reaches(autojump_clock, unreachable):
+    async with led_by_1() as (cluster, leader):
+        cluster.network.cut |= {(1, 3), (3, unreachable)}
+        await submit(leader, put("missed"))
+        await trio.sleep(0.3)
+        cluster.storages[1].sync_s = inf
+        offer_and_leave(leader)
+        cluster.network.cut.remove((1, 3))
+        await cluster.until(lambda: cluster.nodes[3].space.get(b"missed"), within_s=2)
+
+
+async def test_a_forwarded_offer_is_served_after_a_renewal_has_overtaken_it(autojump_clock):
+    async with led_by_1() as (cluster, leader):
+        await submit(leader, Offer((LeaseGrant(7, 60_000),)))
+        post, delayed = cluster.network.post, []
+
+        def delay_offers(envelopes):
+            for envelope in envelopes:
+                is_offer = isinstance(envelope.message, Forward) and envelope.message.kind == Kind.SUBMIT
+                (delayed.extend if is_offer else post)([envelope])
+
+        cluster.network.post = delay_offers
+        results = offer_and_leave(cluster.nodes[2], forward=True)
+        await call(cluster.nodes[2].renew, 7)
+        post(delayed)
+        assert await cluster.until(lambda: results) == [[2]]

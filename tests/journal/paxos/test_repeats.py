@@ -1,0 +1,80 @@
+"""Repeats back off, unanswered bytes are bounded, and a hopeless candidate stops nobody."""
+
+import pytest
+
+from journal.paxos.leader import IN_FLIGHT_BYTES_MAX
+from journal.paxos.messages import Accept, Accepted, Envelope, Heartbeat, Learn, Learned, Prepare, Promise
+from tests.journal.paxos.harness import Cluster
+
+
+def lose_always(cluster, kind, to):
+    deliver = cluster.deliver
+    cluster.deliver = lambda sent: (isinstance(sent.message, kind) and sent.to == to) or deliver(sent)
+
+
+def count(cluster, kind):
+    return sum(isinstance(envelope.message, kind) for envelope in cluster.sent)
+
+
+def test_a_large_entry_is_repeated_ever_more_slowly():
+    cluster = Cluster(2)
+    cluster.elect(1)
+    lose_always(cluster, Accepted, to=1)
+    cluster.sent.clear()
+    cluster.hosts[1].propose(b"x" * 1_000_000)
+    cluster.run(10)
+    assert count(cluster, Accept) == 4  # at 0, 1.2, 3.6 and 8.4 s
+
+
+def test_an_unanswered_learn_backs_off():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.isolate(3)
+    cluster.propose(b"missed")
+    cluster.heal()
+    lose_always(cluster, Learned, to=3)
+    cluster.sent.clear()
+    cluster.run(10)
+    assert 10 <= count(cluster, Learn) <= 15
+
+
+def test_bytes_in_flight_are_bounded():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    while cluster.hosts[1].propose(b"x" * (IN_FLIGHT_BYTES_MAX // 4)):
+        pass
+    assert cluster[1].slots_in_flight == 4
+    cluster.propose(b"later")
+
+
+@pytest.mark.parametrize(("overtook", "learns"), [(False, 1), (True, 0)])
+def test_entries_that_a_heartbeat_overtook_are_not_asked_for(overtook, learns):
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.run(1)
+    cluster.sent.clear()
+    ahead = cluster[2].chosen + 5
+    cluster.deliver(Envelope(1, 2, Heartbeat(cluster[1].ballot, ahead, 1, overtook=overtook)))
+    assert (count(cluster, Learn), cluster[2].known_chosen) == (learns, ahead)
+
+
+def test_a_promise_that_takes_many_timeouts_to_fetch_wins_the_first_ballot():
+    cluster = Cluster(3, message_bytes_max=1)
+    cluster.stand(1, 2, 3)
+    for number in range(20):
+        cluster.hosts[1].propose(b"%d" % number)
+    cluster.talk(1, 2, kinds=(Accept,))
+    cluster.hosts[1].crash()
+    cluster.lose()
+    cluster[2].abstains = True
+    cluster.delay_s = (0.15, 0.15)
+    assert cluster.elect(seconds=15) == 3
+    assert cluster[3].ballot.round == 2 and count(cluster, Prepare) >= 20
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_candidate_that_receives_no_promise_lets_another_win(seed):
+    cluster = Cluster(3, seed=seed)
+    lose_always(cluster, Promise, to=1)
+    cluster.stand(1, 2, 3)
+    assert cluster.elect(seconds=2.5) != 1

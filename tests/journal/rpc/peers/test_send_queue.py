@@ -1,0 +1,98 @@
+"""The order in which messages leave for a peer, and which are dropped."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from journal.node.leader_calls import Kind
+from journal.paxos.messages import Accept, AcceptedValue, Forward, Heartbeat, Learn, Learned, Promise
+from journal.rpc.peers.send_queue import PARCEL_BYTES_MAX, SendQueue
+from journal.types import Ballot
+
+OLD, NEW = Ballot(1, 1), Ballot(2, 2)
+LARGE = bytes(3 * PARCEL_BYTES_MAX)
+HEARTBEAT = Heartbeat(OLD, 0, 1)
+
+
+def accept(slot, value=LARGE):
+    return Accept(OLD, slot, value, 0)
+
+
+def queue_of(*messages, bytes_max=1 << 26):
+    queue = SendQueue(bytes_max)
+    for message in messages:
+        assert queue.put(message)
+    return queue
+
+
+def delivered(queue):
+    messages = []
+    while queue:
+        parcel = queue.take()
+        assert parcel.messages
+        if parcel.part == parcel.parts - 1:
+            messages += parcel.messages
+    return messages
+
+
+def test_small_messages_share_a_parcel_in_their_order():
+    messages = [accept(1, b"a"), HEARTBEAT, accept(2, b"b")]
+    assert queue_of(*messages).take().messages == messages
+
+
+def test_a_heartbeat_goes_between_two_parts_and_says_so():
+    queue = queue_of(accept(1))
+    assert queue.take().part == 0
+    queue.put(HEARTBEAT)
+    assert queue.take().messages == [replace(HEARTBEAT, overtook=True)]
+    queue.put(HEARTBEAT)
+    assert queue.take().part == 1, "control messages must not starve entries"
+
+
+def test_renewals_overtake_forwarded_offers():
+    offers, renewal = (
+        Forward(OLD, 0, 1, Kind.SUBMIT, LARGE, b""),
+        Forward(OLD, 1, 2, Kind.KEEP_ALIVES, b"", b""),
+    )
+    assert delivered(queue_of(offers, renewal)) == [renewal, offers]
+
+
+def test_a_repeat_is_dropped_only_while_its_original_waits():
+    queue = queue_of(accept(1))
+    for _ in range(2):
+        queue.put(accept(1))
+        assert [message.slot for message in delivered(queue)] == [1]
+
+
+def test_a_promise_drops_older_entries_and_keeps_its_pages_in_order():
+    pages = [Promise(NEW, 1, 0, (AcceptedValue(1, OLD, LARGE),)), Promise(NEW, 2, 0, ())]
+    assert delivered(queue_of(accept(1), *pages)) == pages
+
+
+def test_learned_values_replace_their_accepts_and_go_first():
+    learned = Learned(1, (AcceptedValue(1, OLD, LARGE),))
+    assert delivered(queue_of(accept(1), accept(2), learned)) == [learned, accept(2)]
+
+
+def test_a_queue_full_of_entries_takes_control_messages():
+    queue = SendQueue(10_000)
+    assert not all([queue.put(accept(slot, b"")) for slot in range(200)])
+    assert queue.put(HEARTBEAT) and queue.put(HEARTBEAT)
+    assert queue.bytes <= 10_000
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_queue_empties_after_any_mix_of_calls(seed):
+    rng, queue = random.Random(seed), SendQueue(1 << 21)
+    for _ in range(300):
+        slot, value = rng.randint(1, 9), rng.choice((b"", LARGE))
+        learned = Learned(slot, (AcceptedValue(slot, OLD, value),))
+        queue.put(rng.choice((accept(slot, value), learned, Learn(1, 2), Heartbeat(OLD, slot, 0))))
+        if rng.random() < 0.7:
+            queue.take()
+        if rng.random() < 0.05:
+            queue.trim(1000)
+            assert queue.bytes <= 1000
+    delivered(queue)
+    assert queue.bytes == 0 and not queue._keys
