@@ -20,7 +20,7 @@ from journal.paxos.core import Paxos
 from journal.types import NodeId, Revision
 
 LEAVE_RETRY_TIMEOUTS = 3
-"""Between two tries of a leader with a full disk to hand over. Nothing is proposed during one."""
+"""Between two tries of a leader with a bad disk to hand over. Nothing is proposed during one."""
 
 Command = Callable[[bytes, CommandReply], None]
 """Proposes an entry that is not made of offers, and says what became of it."""
@@ -95,8 +95,8 @@ class Members:
             else:
                 self.handed_to = target
 
-    def leave_full_disk(self, now: float) -> None:
-        """This leader's disk is full, and a quorum has room: one of those is to lead."""
+    def leave_disk(self, now: float, event: str) -> None:
+        """Hand over, because this leader's disk takes no more entries. ``event`` says why in the log."""
         if now < self._leaves_at or self._transfer_reply is not None or not self._standing.leads:
             return
         try:
@@ -104,7 +104,7 @@ class Members:
         except Unavailable:
             return  # nobody is far enough yet
         self._leaves_at = now + LEAVE_RETRY_TIMEOUTS * self._config.paxos.election_timeout_s
-        self._logger.warning("leader.disk_full", action="the leadership is handed over")
+        self._logger.warning(event, action="the leadership is handed over")
 
     # -- the members ------------------------------------------------------------------
 

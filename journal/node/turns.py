@@ -240,7 +240,10 @@ class Turns:
                 self._floor.tend()
         self._writer.tick(now)
         if self._room.plan(now).hands_over:
-            self._members.leave_full_disk(now)
+            self._members.leave_disk(now, "leader.disk_full")
+        elif self._is_behind_its_disk and self._core.disk_hangs:
+            # No challenge has come: the followers may be of an older version, or short of room.
+            self._members.leave_disk(now, "leader.disk_hangs")
         if self._folding.is_long:
             self._reads.prolong(now, self.space.revision)
         self._reads.expire(now, self.space.revision)

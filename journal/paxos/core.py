@@ -222,6 +222,10 @@ class Paxos:
         return 0.0 if self._lead is None else self._lead.stalled_s(self._now)
 
     @property
+    def disk_hangs(self) -> bool:
+        return self._timeouts.disk_hangs
+
+    @property
     def transfer_timeout_s(self) -> float:
         """How long proposals pause for a transfer that starts now."""
         return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
@@ -422,7 +426,9 @@ class Paxos:
 
     @property
     def _is_healthy(self) -> bool:
-        """Whether another leader could count on this node's disk."""
+        """Whether another leader could count on this node to store its fence."""
+        if self.known_chosen > self.chosen + self.config.accept_ahead_slots_max:
+            return False
         return not (self.full or self.rests) and self._timeouts.is_disk_healthy(self._now)
 
     def _promise(self, ballot: Ballot) -> None:
@@ -526,7 +532,7 @@ class Paxos:
         if self._lead is not None:
             return self._lead.transfer is not None and self._lead.transfer.to == asker
         silence = self._silence
-        if self._timeouts.disk_hangs or (silence.candidate != asker and silence.is_electing(self._now)):
+        if self._timeouts.disk_hangs or silence.must_wait(asker, self._now):
             return False
         is_led = (
             self.leader not in (None, asker) and self._now - silence.since < self.config.election_timeout_s
@@ -573,16 +579,16 @@ class Paxos:
             return
         if message.ballot > self._acceptor.promised:
             self._promise(message.ballot)
-        page_bytes = self._send_promise(sender, message.first)
+        page_bytes = self._send_promise(sender, message.first, paged=message.paged)
         # A mere repeat earns no more time: that candidate may never receive a promise.
         if self.leader is None and (message.ballot, message.first) > self._prepared:
             self._prepared, self._pre_vote = (message.ballot, message.first), None
             self._silence.await_election(sender, page_bytes, self._now)
 
-    def _send_promise(self, to: NodeId, first: Slot) -> int:
-        """Send one page of values, so that the candidate sets the pace; return its size."""
+    def _send_promise(self, to: NodeId, first: Slot, *, paged: bool = False) -> int:
+        """Return the size of the first page. ``paged``: send no other, so the candidate sets the pace."""
         pages = self._acceptor.promises(first, self.chosen, self.config.message_bytes_max)
-        if len(pages) > 2 and to != self._node:  # the last page is always empty
+        if paged and len(pages) > 2:  # the last page is always empty
             pages = [replace(pages[0], more=True)]
         for page in pages:
             self._outbox.send_durable(to, page)

@@ -48,8 +48,10 @@ class Silence:
         """``candidate`` has begun phase 1, or advanced in it: allow for syncs and for a page of a promise."""
         self.since, self.candidate, self._page_bytes = now, candidate, page_bytes
 
-    def is_electing(self, now: float) -> bool:
-        """Whether a candidate has not had its time yet."""
+    def must_wait(self, asker: NodeId, now: float) -> bool:
+        """Whether a candidate has not had its time yet; or has failed, and wants to go before this node."""
+        if asker == self.candidate:
+            return now < self.ends_at
         shortest_s = self._timeouts.step_s(self._timeout_s, self._page_bytes)
         return self.candidate is not None and now < self.since + shortest_s
 
@@ -147,7 +149,7 @@ class Phase1:
             if voter not in self.complete and now >= due_at:
                 wait_s = self._timeouts.repeat_s(repeats, self.page_bytes, syncs=2)
                 self._asked[voter] = now + wait_s, repeats + 1
-                prepares.append((voter, Prepare(self.ballot, self.first_missing(voter))))
+                prepares.append((voter, Prepare(self.ballot, self.first_missing(voter), paged=True)))
         return prepares
 
     @property

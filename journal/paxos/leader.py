@@ -133,7 +133,7 @@ class Leadership:
         self._fence_end: Slot | None = None
         """None until the first slot without a value is reached."""
         self._lost_before = -inf
-        """A repeat at this time was answered: what is older and still unanswered was probably lost too."""
+        """The last timeout. What was sent earlier and is still unanswered was probably lost too."""
         self._covered: Membership | None = None
         """A membership of which phase 1 holds a quorum (a cache of the last one checked)."""
         self._told_chosen = Slot(0)
@@ -260,8 +260,6 @@ class Leadership:
                 break
             del in_flight[proposal.record.slot]
             self._in_flight_bytes -= len(proposal.record.value)
-            if proposal.repeats:
-                self._lost_before = proposal.sent_at
             learner.choose(proposal.record)
         if learner.chosen != self._last_chosen:
             self._last_chosen = learner.chosen
@@ -470,9 +468,11 @@ class Leadership:
         """Send again what lacks its quorum, to those who have not answered; a bounded amount at once."""
         chosen = self._learner.chosen
         oldest = self._in_flight.get(Slot(chosen + 1))
-        if oldest is None or not self._is_overdue(oldest):
+        if oldest is not None and self._is_overdue(oldest):
+            self._lost_before = self._now
+        elif oldest is None or oldest.sent_at >= self._lost_before:
             return
-        overdue = self._now - self._config.retry_interval_s
+        overdue = self._lost_before - self._config.retry_interval_s / 2
         budget = self._config.message_bytes_max
         for slot in range(chosen + 1, self.next_slot):
             proposal = self._in_flight[Slot(slot)]
@@ -488,8 +488,6 @@ class Leadership:
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
         """While slots are being chosen, later ones are only waiting for the link: count from the last."""
-        if oldest.sent_at < self._lost_before:
-            return True
         wait_s = self._timeouts.repeat_s(oldest.repeats, len(oldest.record.value), syncs=2)
         return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 

@@ -60,6 +60,7 @@ class Learner:
         self._source: NodeId | None = None
         self._attempt = 0
         self._timeouts = timeouts
+        self._asked_after = chosen
         self._unanswered = 0
         self.response_bytes = 0
         """The size of the last response, if more is missing: the next may be as large."""
@@ -124,6 +125,9 @@ class Learner:
     def promised_anew(self) -> None:
         """The promise rose: what the leader of the old ballot announced matches no more records."""
         self.announced = Slot(0)
+        if self._unanswered and not self._blind:  # the peer that was asked may be the leader that has died
+            self.retry_at = float("-inf")
+        self._unanswered = 0
 
     # -- to ask ----------------------------------------------------------------
 
@@ -153,6 +157,9 @@ class Learner:
         node, which lacks what its promisers knew). Such a blind question does not delay one to
         somebody who turns out to know.
         """
+        if self._asked_after != self.chosen and not self._blind:  # another gap: begin afresh
+            self._attempt = self._unanswered = 0
+        self._asked_after = self.chosen
         knowing = sorted(node for node, chosen in self.known.items() if chosen > self.chosen)
         if self._blind and knowing:
             self._attempt = self._unanswered = 0

@@ -70,6 +70,8 @@ class Prepare:
 
     ballot: Ballot
     first: Slot
+    paged: bool = False
+    """The candidate asks for each page of the promise. Older versions expect all at once."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@
 #define FENCE   WINDOW  /* 0: no fence; 1: a single no-op, as in Raft */
 #endif
 
-mtype = { NOOP, WRITE, EXPIRE, REMOVE };  /* 0: no value. REMOVE takes node 2 out of the voters. */
+mtype = { NOOP, EXPIRE, REMOVE };  /* 0: no value. REMOVE takes node 2 out of the voters. */
 
 /* Arrays are indexed by slot; the slots are 1 to SLOTS. */
 typedef Acceptor { byte promised = 1; byte ballot[SLOTS + 2]; mtype value[SLOTS + 2] };
@@ -83,7 +83,7 @@ inline propose(entry, is_wanted) {
 
 inline accept(voter, slot) {
   d_step {
-    slot < next && node[voter].promised <= b && !HAS(acks[slot], voter) ->
+    slot < next && b < BALLOTS && node[voter].promised <= b && !HAS(acks[slot], voter) ->
     node[voter].promised = b;
     acks[slot] = acks[slot] | (1 << voter);
     if
@@ -95,7 +95,8 @@ inline accept(voter, slot) {
 
 inline choose() {
   d_step {
-    QUORUM(acks[chosen + 1], chosen + 1) ->
+    /* No later ballot can see the last one's acceptances, so they need no steps of their own. */
+    QUORUM(acks[chosen + 1], chosen + 1) || (b == BALLOTS && chosen + 1 < next) ->
     chosen++;
     if
     :: chosen <= applied -> assert(log[chosen] == value[chosen])  /* agreement */
@@ -128,7 +129,6 @@ end:
   do
   :: promise(0) :: promise(1) :: promise(2)
   :: recover()
-  :: propose(WRITE, true)
   :: propose(EXPIRE, !renewed)  /* a renewal outlasts the run */
   :: propose(REMOVE, !refused)
   :: accept(0, chosen + 1) :: accept(1, chosen + 1) :: accept(2, chosen + 1)

@@ -203,11 +203,11 @@ async def stall(world: World, rng: random.Random) -> None:
     await trio.sleep(lasts + 0.5)
 
 
-async def transfer(world: World, rng: random.Random) -> None:
+async def transfer(world: World, rng: random.Random, to: int | None = None) -> None:
     leader = leader_of(world)
     if leader is None or leader.is_paused or leader.node is None:
         return
-    to = rng.choice([None, *world.hosts])
+    to = to or rng.choice([None, *world.hosts])
     try:
         leader.node.transfer_leadership(to, lambda result: world.log(leader.number, f"transfer: {result}"))  # type: ignore[arg-type]
     except JournalError as error:
@@ -240,6 +240,22 @@ async def coup(world: World, rng: random.Random) -> None:
             world.after(0.0005, lambda: when_it_stands(tries - 1))
 
     when_it_stands(400)
+
+
+async def ambush(world: World, rng: random.Random) -> None:
+    """The leader is cut off just as it proposes something. Later it returns, and may lead again."""
+    if rng.random() < 0.4:  # entries that nobody proposes again
+        await compact(world, rng)
+        await compact(world, rng)
+    leader = await world.network.next_proposer()
+    peers = [number for number in world.hosts if number != leader]
+    lasts = rng.uniform(2.0, 3.5) * world.options.election_timeout_s
+    world.log(leader, f"cut off with its proposal, for {lasts:.2f} s")
+    world.after(
+        lasts, world.network.cut([link for peer in peers for link in ((leader, peer), (peer, leader))])
+    )
+    await trio.sleep(lasts + world.options.election_timeout_s / 2)
+    await transfer(world, rng, leader if rng.random() < 0.7 else None)
 
 
 async def compact(world: World, rng: random.Random) -> None:
@@ -318,6 +334,7 @@ KINDS: dict[str, Fault] = {
     "stall_s": stall,
     "transfer_s": transfer,
     "coup_s": coup,
+    "ambush_s": ambush,
     "compact_s": compact,
     "stop_s": stop,
     "outage_s": outage,

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from journal.paxos.messages import Envelope
+from journal.entries import NOOP
+from journal.paxos.messages import Accept, Envelope
 from journal.types import NodeId
 from tests.sim.links import Streams
 from tests.sim.thin_links import ThinLink
@@ -39,6 +40,7 @@ class Network:
         self._picky: list[tuple[frozenset[tuple[int, int]], frozenset[type]]] = []
         """Links that lose messages of some kinds only."""
         self.thin_links: dict[tuple[Life, int], ThinLink] = {}
+        self._proposed, self._proposer = trio.Event(), 0
         self.is_faulty = True
         self.sent = 0
         self.delivered = 0
@@ -77,6 +79,12 @@ class Network:
                 self._picky.remove(rule)
 
         return mend
+
+    async def next_proposer(self) -> int:
+        """Return the next node that sends an entry, before that arrives anywhere."""
+        self._proposed = trio.Event()
+        await self._proposed.wait()
+        return self._proposer
 
     def clog(self, link: tuple[int, int], until: float) -> None:
         self._clogged[link] = max(until, self._clogged.get(link, 0.0))
@@ -130,6 +138,9 @@ class Network:
                 continue
             sender, to = int(envelope.sender), int(envelope.to)
             self.sent += 1
+            if type(envelope.message) is Accept and envelope.message.value != NOOP:
+                self._proposer = sender
+                self._proposed.set()
             if world.is_watched_closely:
                 world.trace(sender, f"-> {to} {envelope.message}")
             if self.is_lost(sender, to):

@@ -44,6 +44,7 @@ FAULTS = (
     "stall_s",
     "hung_disk_s",
     "client_cut_s",
+    "ambush_s",
 )
 """What goes wrong beside slow disks."""
 
@@ -135,6 +136,7 @@ class Options:
     partition_s: float = 0.0
     picky_s: float = 0.0
     coup_s: float = 0.0
+    ambush_s: float = 0.0
     clog_s: float = 0.0
     crash_s: float = 0.0
     crash_leader: float = 0.5
@@ -401,6 +403,8 @@ def idle(options: Options) -> Options:
     """Each worker makes one call; then clients at most hold leases. No write hides an open slot."""
     rng = random.Random(f"synod-sim/idle/{options.seed}")
     leases = rng.random() < 0.8
+    if rng.random() < 0.6 or options.fill_disks_s:
+        options = replace(_with_leases_and_no_faults(options), members_s=options.members_s)
     return replace(
         options,
         clients=rng.choice((1, 2)),
@@ -411,10 +415,10 @@ def idle(options: Options) -> Options:
         replicas=0,
         compact_s=0.0,
         retain_revisions=0,
-        storm_s=15.0,
+        storm_s=10.0,
         election_timeout_s=0.3,
-        partition_s=rng.choice((0.7, 1.5)),
-        transfer_s=rng.choice((0.5, 2.0)),
+        ambush_s=0.3,
+        keeps_leases=False,
         client_cut_s=rng.choice((0.0, 1.0, 3.0)),
         scenarios=rng.choice(("", "", "idle_lock", "quiet")),
     )

@@ -50,7 +50,8 @@ def one_full_disk_stops_all_offers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(20, shape=short)
 def a_full_leader_stays(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Members, "leave_full_disk", lambda self, now: None)
+    patch.setattr(Members, "leave_disk", lambda self, now, event: None)
+    patch.setattr("journal.paxos.leader.Leadership.should_give_way", lambda self, now: False)
 
 
 @mutant(20, shape=short)

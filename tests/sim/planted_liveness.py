@@ -16,28 +16,28 @@ def _shaped(shape, **settings):
     return lambda options: replace(shape(options), **settings)
 
 
-@mutant(60, shape=idle)
+@mutant(60, "nodes=3", shape=idle)
 def answers_without_a_fence(patch):
     patch.setattr(Leadership, "_fence_slots", 0)
 
 
-@mutant(100, "window_slots=4", pressure=True)
+@mutant(100, "nodes=3", shape=idle)
 def fences_with_one_no_op(patch):
     """As in Raft."""
     patch.setattr(Leadership, "_fence_slots", 1)
 
 
-@mutant(200, shape=only_lasting_faults)
+@mutant(200, "nodes=3", shape=only_lasting_faults)
 def a_leader_whose_disk_hangs_stays(patch):
     patch.setattr(Timeouts, "disk_hangs", False)
 
 
-@mutant(200, shape=only_lasting_faults)
+@mutant(200, "nodes=3", shape=only_lasting_faults)
 def a_leader_that_cannot_commit_stays(patch):
     patch.setattr(Leadership, "stalled_s", lambda self, now: 0.0)
 
 
-@mutant(200, shape=only_lasting_faults)
+@mutant(200, "nodes=3", shape=only_lasting_faults)
 def nobody_challenges_a_stalled_leader(patch):
     patch.setattr(Silence, "plan_challenge", lambda self, now: None)
 

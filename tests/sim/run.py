@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 import traceback
 from collections.abc import Iterator, Sequence
@@ -335,8 +336,8 @@ async def _fair_offer(world: World, journal: Journal, when: str) -> bool:
             world.recorder.complete("fair", number, refused=str(error))
             await trio.sleep(0.2)
         except (JournalError, OfferRejected) as error:
-            if isinstance(error, OfferUnknown) and "forgotten this client" in str(error):
-                # Its first try met a deposed leader, and this run's table of offer ids is tiny.
+            if isinstance(error, OfferUnknown) and re.search("forgotten this client|is full", str(error)):
+                # Its first try met a deposed leader; its second a full disk, or a tiny table of offer ids.
                 world.recorder.complete("fair", number, unknown=str(error))
                 continue
             world.violate("progress after healing", f"{when}: {error}")

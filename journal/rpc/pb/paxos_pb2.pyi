@@ -130,12 +130,14 @@ class PreVoteReply(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., granted: _Optional[bool] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ..., chosen: _Optional[int] = ...) -> None: ...
 
 class Prepare(_message.Message):
-    __slots__ = ("ballot", "first")
+    __slots__ = ("ballot", "first", "paged")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
+    PAGED_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     first: int
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ...) -> None: ...
+    paged: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., first: _Optional[int] = ..., paged: _Optional[bool] = ...) -> None: ...
 
 class Promise(_message.Message):
     __slots__ = ("ballot", "first", "chosen", "accepted", "lost", "more")

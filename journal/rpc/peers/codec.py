@@ -132,7 +132,7 @@ def pack_message(message: messages.Message) -> px.Envelope:
                 )
             )
         case messages.Prepare(ballot, first):
-            return px.Envelope(prepare=px.Prepare(ballot=_ballot(ballot), first=first))
+            return px.Envelope(prepare=px.Prepare(ballot=_ballot(ballot), first=first, paged=message.paged))
         case messages.Promise(ballot, first, chosen, accepted, lost):
             return px.Envelope(
                 promise=px.Promise(
@@ -216,7 +216,7 @@ _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
     "pre_vote_reply": lambda m: messages.PreVoteReply(
         _ballot_back(m.ballot), m.granted, _ballot_back(m.promised), Slot(m.chosen)
     ),
-    "prepare": lambda m: messages.Prepare(_ballot_back(m.ballot), Slot(m.first)),
+    "prepare": lambda m: messages.Prepare(_ballot_back(m.ballot), Slot(m.first), m.paged),
     "promise": lambda m: messages.Promise(
         _ballot_back(m.ballot),
         Slot(m.first),

@@ -112,12 +112,12 @@ class SendQueue:
     def _lane_of(self, message: Message, key: Hashable) -> deque[_Queued]:
         if type(message) is Accept or is_commit_notice(message):
             return self._entries
-        if type(message) is Forward:
-            return self._control if message.kind in ABOUT_LEASES else self._entries
+        if type(message) is Forward and message.kind not in ABOUT_LEASES:
+            return self._entries
         # The empty page that ends a promise must stay behind the page before it.
         if key is not None or (type(message) is Promise and message.first > message.chosen + 1):
             return self._responses
-        return self._control
+        return self._control if message_bytes(message) <= PARCEL_BYTES_MAX else self._responses
 
     def _drop_superseded(self, message: Message) -> None:
         """Drop what ``message`` makes useless to the peer."""
@@ -161,13 +161,11 @@ class SendQueue:
 
     def take(self) -> Parcel:
         """Return the next parcel; it has no messages if nothing waits."""
+        bulk = self._responses or self._entries
+        if self._large is None and bulk and bulk[0].size > PARCEL_BYTES_MAX:
+            self._large, self._next_part, self._is_part_due = bulk.popleft(), 0, False
         if self._large is None:
-            for lane in (self._control, self._responses or self._entries):
-                if lane and lane[0].size > PARCEL_BYTES_MAX:
-                    self._large, self._next_part, self._is_part_due = lane.popleft(), 0, False
-                    break
-        if self._large is None:
-            taken = self._take_from(self._control) + self._take_from(self._responses or self._entries)
+            taken = self._take_from(self._control) + self._take_from(bulk)
             taken.sort()
         else:
             taken = [] if self._is_part_due else self._take_from(self._control)

@@ -483,7 +483,8 @@ async def test_a_leader_with_too_much_waiting_for_its_disk_proposes_no_more(
         assert len(done) == 20
 
 
-async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock) -> None:
+async def test_a_leader_whose_disk_hangs_hands_over(autojump_clock: MockClock, monkeypatch) -> None:
+    monkeypatch.setattr("journal.paxos.election.Silence.plan_challenge", lambda *_: None)  # as in 1.0.0
     async with running(3, Limits(write_queue_bytes_max=5_000)) as cluster:
         leader = await cluster.leader()
         await submit(leader, put("first"))

@@ -78,3 +78,31 @@ def test_a_candidate_that_receives_no_promise_lets_another_win(seed):
     lose_always(cluster, Promise, to=1)
     cluster.stand(1, 2, 3)
     assert cluster.elect(seconds=2.5) != 1
+
+
+@pytest.mark.parametrize(("paged", "pages"), [(True, 1), (False, 4)])
+def test_an_older_candidate_gets_all_pages_at_once(paged, pages):
+    cluster = Cluster(3, message_bytes_max=1)
+    cluster.stand(1, 2, 3)
+    for value in (b"a", b"b", b"c"):
+        cluster.hosts[1].propose(value)
+    cluster.talk(1, 2, kinds=(Accept,))
+    cluster.sent.clear()
+    cluster.deliver(Envelope(3, 2, Prepare(cluster[1].ballot.next_for(3), 1, paged)))
+    assert count(cluster, Promise) == pages
+
+
+def test_voters_that_are_far_behind_depose_no_stalled_leader():
+    cluster = Cluster(5, window_slots_max=2)
+    cluster.elect(1)
+    for node in (4, 5):
+        cluster.isolate(node)
+        lose_always(cluster, Learned, to=node)
+    for _ in range(20):
+        cluster.propose(b"missed")
+    cluster.heal()
+    cluster.hosts[3].crash()
+    ballot = cluster[1].ballot
+    cluster.hosts[1].propose(b"waits")
+    cluster.run(10)
+    assert cluster[1].stalled_s and cluster[1].ballot == ballot
