@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from journal.errors import StorageError
+from journal.errors import JournalError
 from journal.node.folding import STEPS_PART
 from journal.space import Folded
 from journal.space.work import Steps
@@ -58,7 +58,7 @@ class LongFolds:
         space = self._life.node.space
         try:
             return space.revision, list(space.leases), space.get(BULK_KEYS[0])
-        except StorageError as error:
+        except JournalError as error:
             return str(error)
 
     def _steps(self, slot: Slot, *arguments: Any) -> Steps[Folded]:

@@ -522,6 +522,14 @@ def said_to_be_gone(events: list[Event]) -> None:
     done["lease_gone"] = True
 
 
+def renewed_after_its_end(events: list[Event]) -> None:
+    call, end = {"client": "late", "op": 1}, max(event.get("t", 0) for event in events)
+    events += [
+        {"event": "invoke", **call, "t": end + 1, "kind": "keep_alive", "lease": 7},
+        {"event": "complete", **call, "t": end + 2, "ttl_ms": 100},
+    ]
+
+
 FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
     (dropped_from_one_tail, Rule.TAIL_GAP),
     (dropped_from_all_tails, Rule.TAIL_GAP),
@@ -566,6 +574,7 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
     (wrong_outcome, Rule.OUTCOME),
     (forgotten_outcome, Rule.OUTCOME),
     (expired_too_early, Rule.LEASE_TERM),
+    (renewed_after_its_end, Rule.LEASE_TERM),
     (said_to_be_gone, Rule.LEASE_GONE),
 ]
 
