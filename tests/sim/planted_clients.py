@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from journal.client.leases import Lease
+from journal.fleet import WINDOW_S_MAX, Fleet
 from journal.intake import compares
 from journal.node import Node, folding
 from journal.node.leases import LeaseKeeper
@@ -13,6 +15,7 @@ from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
 from journal.space.ground import _Over
 from tests.sim.hunt import mutant
+from tests.sim.scenario_options import only_a_fleet
 
 
 @mutant(20, "scenarios=lock")
@@ -26,6 +29,18 @@ def takes_a_lock_without_waiting_in_line(patch: pytest.MonkeyPatch) -> None:
 @mutant(30, "scenarios=leases", "disk_s=0.02")
 def expires_a_later_lease_of_the_same_id(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseKeeper, "_spared", lambda self: self._renewing)
+
+
+@mutant(10, shape=only_a_fleet)
+def stays_away_for_minutes_after_an_outage(patch: pytest.MonkeyPatch) -> None:
+    async def renew(self, interval):
+        if not self.sure:
+            await self._router.connection(self._router.home)  # raises until it is this client's turn
+        await original(self, interval)
+
+    original = Lease._renew
+    patch.setattr(Lease, "_renew", renew)
+    patch.setattr(Fleet, "longest_wait_s", lambda _self: WINDOW_S_MAX)
 
 
 @mutant(20, "scenarios=one_shots", "sessions=3")
