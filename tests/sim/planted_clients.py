@@ -15,7 +15,13 @@ from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
 from journal.space.ground import _Over
 from tests.sim.hunt import mutant
+from tests.sim.options import Options
 from tests.sim.scenario_options import only_a_fleet
+
+
+def alone(options: Options) -> Options:
+    """Keep only the scenarios. Races between clients need commits, of which a storm allows few."""
+    return Options(seed=options.seed, scenarios=options.scenarios, clients=0, disk_s=0.02, storm_s=10.0)
 
 
 @mutant(20, "scenarios=lock")
@@ -26,7 +32,7 @@ def takes_a_lock_without_waiting_in_line(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(locks, "reach_front", reach_front)
 
 
-@mutant(30, "scenarios=leases", "disk_s=0.02")
+@mutant(30, "scenarios=leases", shape=alone)
 def expires_a_later_lease_of_the_same_id(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseKeeper, "_spared", lambda self: self._renewing)
 
@@ -75,12 +81,12 @@ def lets_reads_see_a_half_folded_slot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(_Over, "__init__", lambda self, versions, _young: original(self, versions, versions.young))
 
 
-@mutant(40, "scenarios=long_folds,leases")
+@mutant(40, "scenarios=long_folds,leases", shape=alone)
 def renews_a_lease_that_a_long_fold_ends(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(folding, "_revoked_by", lambda _entry: set())
 
 
-@mutant(20, "scenarios=etcd")
+@mutant(20, "scenarios=etcd", shape=alone)
 def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyPatch) -> None:
     def offer(self):
         self._ranges.clear()
@@ -90,7 +96,7 @@ def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyP
     patch.setattr(Plan, "offer", property(offer))
 
 
-@mutant(40, "scenarios=etcd")
+@mutant(20, "scenarios=etcd", shape=alone)
 def takes_deferred_compares_for_true(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compares, "_holds", lambda *_arguments: True)
 
