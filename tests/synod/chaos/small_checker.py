@@ -286,6 +286,8 @@ class Judge:
                 offer = {"mutations": [{"lease_revoke": int(expired[1])}]}
             elif not client and label == "above the forgotten clients":
                 offer = {"mutations": []}
+            elif not client and label == "bound the history" and revision == 1:
+                offer = {"mutations": [{"put": "synod/retention", "value": "{}"}]}
             if offer:
                 for failure in failures(self.space, revision - 1, offer):
                     self.wrong.append(f"revision {revision}: {label!r} was accepted in spite of {failure}")
