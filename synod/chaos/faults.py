@@ -14,7 +14,7 @@ from synod.chaos.clients import ClientFailed
 from synod.chaos.fuse.disk import LOG_FILES, forbidden_operations
 from synod.chaos.idle import idle_spell
 from synod.chaos.network import CLIENTS, Cuts, between
-from synod.chaos.schedule import BY_NAME, Fault, Round
+from synod.chaos.schedule import Fault, Round
 from synod.chaos.small_buffer import BUFFER_BYTES_MAX
 from synod.local.cluster import LocalClusterError
 
@@ -43,9 +43,6 @@ async def round_of(arena: Arena, each: Round) -> float:
         except (NoProgress, ClientFailed, LocalClusterError) as error:
             failures.append(error)
 
-    if arena.disks and BY_NAME[each.faults[0].kind].alone:
-        # These rounds write much. The small disk's retention would remove history that the check needs.
-        await arena.compact()
     async with trio.open_nursery() as nursery:
         for fault in each.faults:
             nursery.start_soon(attempt, fault)
