@@ -8,17 +8,18 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 
 import trio
 
-from journal.connection import NotAdmitted
+from journal.connection import NotSent
 from journal.rpc.client.secure import SecureLink
 from journal.security.access import find_access
 from journal.witness import Pin
 from synod.local import LocalCluster
 
 AT_ONCE = 8
+CONNECT_S, RETRY_S = 60.0, 0.5
 
 
 def handshakes_s(cluster: LocalCluster, machines: int) -> float:
@@ -49,10 +50,13 @@ async def _connect(identity: str, endpoint: str, count: int) -> None:
 
     async def one_by_one() -> None:
         for _ in remaining:
-            with closing(SecureLink(endpoint, Pin(None), access)) as link:
+            with closing(SecureLink(endpoint, Pin(None), access)) as link, trio.fail_after(CONNECT_S):
                 while not link.is_open:
-                    with suppress(NotAdmitted):
+                    try:
                         await link.open()
+                    except NotSent as error:
+                        print(f"    {error}", file=sys.stderr)
+                        await trio.sleep(RETRY_S)
 
     async with trio.open_nursery() as nursery:
         for _ in range(AT_ONCE):
@@ -60,6 +64,7 @@ async def _connect(identity: str, endpoint: str, count: int) -> None:
 
 
 if __name__ == "__main__":
+    trio.run(_connect, sys.argv[1], sys.argv[2], 1)  # the node may still be starting
     print("ready", flush=True)
     sys.stdin.read()
     trio.run(_connect, sys.argv[1], sys.argv[2], int(sys.argv[3]))
