@@ -86,6 +86,7 @@ class SecureLink(Link):
         self._dial: Dial | None = None
         self._tcp_connected = trio.Event()
         self._tunnel: Tunnel | None = None
+        self._deferred: Tunnel | None = None
         self._opened_at = -inf
 
     def handshake_age_s(self) -> float:
@@ -158,14 +159,25 @@ class SecureLink(Link):
             self._opened_at = trio.current_time()
             return opened
 
+    def _next_tunnel(self, credentials: Credentials) -> Tunnel:
+        """Return a deferred tunnel, whose key is paid for and unused, unless the identity has changed."""
+        tunnel = Tunnel(credentials, self._endpoint, is_deferrable=self._is_deferrable)
+        deferred, self._deferred = self._deferred, None
+        if deferred is None or deferred.tls.context is not tunnel.tls.context:
+            return tunnel
+        deferred.rewind()
+        return deferred
+
     async def _reached(self, reached: trio.Event) -> Socket:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
         if self._access is None:
             return await Socket.open(host, port, self._lost, None, reached)
+        tunnel = self._tunnel = self._next_tunnel(self._access.credentials)
         try:
-            tunnel = Tunnel(self._access.credentials, self._endpoint, is_deferrable=self._is_deferrable)
-            self._tunnel = tunnel
             return await Socket.open(host, port, self._lost, tunnel, reached)
+        except Deferred:
+            self._deferred = tunnel
+            raise
         except SpeaksPlain as found:
             if not found.is_sure:  # a node that ends hangs up, too; one that speaks plain only says something
                 raise OSError(str(found)) from None

@@ -62,15 +62,23 @@ class Tunnel(Seal):
             raise NotTrusted(str(error)) from None
         self._who = f"{credentials.identity.short} ({credentials.folder})"
         self._is_deferrable = is_deferrable
+        self._hello = b""
         self._has_begun = self._has_answered = self._is_plain = False
         super().__init__(context, host_name_of(Role.NODE))
 
     @property
     def unsent(self) -> bytes:
-        if not self._has_begun:  # the hello needs a new key, which is wasted on a node that is down
-            self._has_begun = True
+        if self._has_begun:
+            return super().unsent
+        self._has_begun = True
+        if not self._hello:  # it needs a new key, which would be wasted on a node that is down
             self.received(b"")
-        return super().unsent
+            self._hello = super().unsent
+        return self._hello
+
+    def rewind(self) -> None:
+        """Send the same hello on the next connection. Only after a deferral, which TLS has not seen."""
+        self._has_begun = self._has_answered = False
 
     @property
     def has_answered(self) -> bool:

@@ -1,6 +1,7 @@
 """A node paces a fleet's handshakes, and nobody else's."""
 
 import heapq
+import os
 from contextlib import closing
 from unittest.mock import Mock
 
@@ -19,7 +20,7 @@ from journal.rpc.server import door, pacing
 from journal.rpc.server.pacing import HANDSHAKES_MAX, Pacing
 from journal.security.access import Access
 from journal.security.authority import Authority
-from journal.security.credentials import Tls
+from journal.security.credentials import OWN, Tls
 from journal.witness import Pin
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
@@ -128,3 +129,24 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
                 assert seal.call_count == 1 and link.handshake_age_s() > 0
 
     run()
+
+
+def test_a_hello_is_sent_again_only_after_a_deferral_and_by_the_same_identity(identities, monkeypatch):
+    node, agent = identities
+    monkeypatch.setattr(Pacing, "admit", Mock(side_effect=[1, 1, 0, 0]))
+    monkeypatch.setattr(door, "is_deferrable", hellos := Mock(return_value=True))
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            for changed_at in (1, 2):
+                os.utime(agent.folder / OWN, (changed_at, changed_at))
+                with pytest.raises(Deferred):
+                    await link.open()
+            for _ in range(2):
+                (await link._opened()).close()
+
+    run()
+    first, renewed, admitted, later = hellos.call_args_list
+    assert first != renewed == admitted != later
