@@ -465,7 +465,7 @@ class Paxos:
         if lead.is_removed:
             self._step_down("it is no longer a voter")
         elif not lead.hears_quorum(now):
-            self._step_down(f"no majority has responded for {self.config.election_timeout_s:g} s")
+            self._step_down(f"no majority has responded for {lead.quorum_timeout_s:.1f} s")
         elif lead.is_stuck(now):
             self._step_down(f"no peer sends the chosen slot {self.chosen + 1}")
             self._start_pre_vote()

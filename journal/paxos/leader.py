@@ -60,6 +60,8 @@ from journal.types import Ballot, NodeId, Slot
 NOTHING = Slot(0)
 IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 """With this much unchosen, nothing more is proposed: a successor must fetch and send all of it again."""
+BUFFERED_BYTES_MAX = 512 * 1024
+"""What the network is assumed to hold for one peer."""
 
 
 @dataclass(slots=True)
@@ -351,14 +353,20 @@ class Leadership:
         answered[self._config.node] = self.reads.probe
         self.reads.confirm(answered)
 
+    @property
+    def quorum_timeout_s(self) -> float:
+        """Heartbeats overtake entries in the send queue, but not in the buffers of sockets and routers."""
+        buffered_bytes = min(self._in_flight_bytes, BUFFERED_BYTES_MAX) * len(self._peer_nodes)
+        return self._config.election_timeout_s + self._timeouts.transfer_s(buffered_bytes)
+
     def hears_quorum(self, now: float) -> bool:
-        """Check-quorum: whether a quorum was heard within an election timeout."""
+        """Check-quorum: whether a quorum was heard lately."""
         membership = self._memberships.at(self._learner.chosen + 1)
         for node in membership.nodes:
             self._peers.setdefault(node, _Peer(now))
         heard: dict[NodeId, float] = {node: peer.last_heard for node, peer in self._peers.items()}
         heard[self._config.node] = now
-        return now - quorum_reached(heard, membership.voter_ids, -1e300) < self._config.election_timeout_s
+        return now - quorum_reached(heard, membership.voter_ids, -1e300) < self.quorum_timeout_s
 
     def is_stuck(self, now: float) -> bool:
         """Whether what the promisers knew chosen cannot be learned: who knew it may be gone.
@@ -388,7 +396,7 @@ class Leadership:
         """
         if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now):
             return True
-        since = now - self._config.election_timeout_s
+        since = now - self.quorum_timeout_s
         with_room = {node for node, peer in self._peers.items() if peer.last_heard > since and not peer.full}
         voters = self._memberships.at(self._learner.chosen + 1).voter_ids
         return not is_quorum(with_room | {self._config.node}, voters)
@@ -488,7 +496,9 @@ class Leadership:
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
         """While slots are being chosen, later ones are only waiting for the link: count from the last."""
-        wait_s = self._timeouts.repeat_s(oldest.repeats, len(oldest.record.value), syncs=2)
+        wait_s = self._timeouts.repeat_s(
+            oldest.repeats, len(oldest.record.value) * len(self._peer_nodes), syncs=2
+        )
         return self._now >= max(oldest.sent_at, self._progress_at) + wait_s
 
     def flush(self) -> None:

@@ -67,9 +67,15 @@ class Timeouts:
             loss_s + syncs * min(self.sync_s, self._election_s) + factor * size_bytes / THIN_LINK_BYTES_PER_S
         )
 
+    def transfer_s(self, size_bytes: int) -> float:
+        return size_bytes / THIN_LINK_BYTES_PER_S * backoff(self.ballots_without_progress - 1)
+
     def step_s(self, base_s: float, size_bytes: int) -> float:
         """Return how long a step of an election or a commit may take, if ``base_s`` suits fast hardware.
 
         Phase 1 takes two syncs in a row, and the first may have to wait for a write that is under way."""
-        transfer_s = size_bytes / THIN_LINK_BYTES_PER_S
-        return (base_s + transfer_s) * backoff(self.ballots_without_progress - 1) + 3 * self.sync_s
+        return (
+            base_s * backoff(self.ballots_without_progress - 1)
+            + self.transfer_s(size_bytes)
+            + 3 * self.sync_s
+        )

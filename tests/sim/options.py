@@ -116,6 +116,8 @@ class Options:
     latency_s: float = 0.001
     link_mbit: float = 0.0
     """The rate of each link between nodes. With one, the nodes have their default limits and timers."""
+    shared_uplink: bool = False
+    """A node's links divide that rate among them."""
     import_bytes: int = 0
     """What one more client offers all at once."""
     loss: float = 0.0
@@ -448,6 +450,7 @@ def slow_hardware(options: Options) -> Options:
         crash_s=rng.choice((0.0, 6.0)),
         crash_leader=0.8,
         down_s=3.0,
+        shared_uplink=import_mb != 8 and rng.random() < 0.5,
     )
 
 

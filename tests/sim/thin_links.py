@@ -7,13 +7,14 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from journal.paxos.messages import Envelope, message_bytes
+from journal.rpc.http2.on_asyncio import UNSENT_BYTES, UNWRITTEN_BYTES
 from journal.rpc.peers.send_queue import SendQueue
 
 if TYPE_CHECKING:
     from tests.sim.host import Life
 
-SOCKET_BYTES = 256 * 1024
-"""What the sender's buffers take from the queue before the link has carried it."""
+SOCKET_BYTES = UNSENT_BYTES + UNWRITTEN_BYTES + 64 * 1024
+"""What the sender's buffers and a router's take from the queue before the link has carried it."""
 
 
 class ThinLink:
@@ -24,6 +25,8 @@ class ThinLink:
         self._world = life.host.world
         self._queue = SendQueue(life.host.config.limits.peer_queue_bytes_max)
         self._bytes_per_s = self._world.options.link_mbit * 125_000
+        if self._world.options.shared_uplink:
+            self._bytes_per_s /= self._world.options.nodes - 1
         self._free_at = 0.0
         self._is_blocked = False
         self.carried_bytes = 0

@@ -13,9 +13,9 @@ from journal.rpc.http2.client import Caller
 from journal.rpc.http2.sealed import Sealed
 from journal.rpc.http2.tunnel import Tunnel
 
-UNWRITTEN_BYTES = 64 * 1024
+UNWRITTEN_BYTES = 16 * 1024
 """While the kernel has not taken so much of what was sent, the connection is not ready for more."""
-UNSENT_BYTES = 128 * 1024
+UNSENT_BYTES = 32 * 1024
 """What the kernel may hold beyond the bytes in flight. By default, heartbeats wait behind megabytes."""
 
 

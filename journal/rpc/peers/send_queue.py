@@ -33,8 +33,8 @@ from journal.paxos.messages import (
 )
 from journal.types import Ballot
 
-PARCEL_BYTES_MAX: Final = 128 * 1024
-"""A larger message travels in parts. One takes 0.1 s at 10 Mbit/s."""
+PARCEL_BYTES_MAX: Final = 64 * 1024
+"""A larger message travels in parts. One takes 0.2 s if four peers share 10 Mbit/s."""
 
 
 class Parcel(NamedTuple):

@@ -77,7 +77,7 @@ def test_learned_values_replace_their_accepts_and_go_first():
 
 def test_a_queue_full_of_entries_takes_control_messages():
     queue = SendQueue(10_000)
-    assert not all([queue.put(accept(slot, b"")) for slot in range(200)])
+    assert not all(queue.put(accept(slot, b"")) for slot in range(200))
     assert queue.put(HEARTBEAT) and queue.put(HEARTBEAT)
     assert queue.bytes <= 10_000
 
