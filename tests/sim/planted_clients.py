@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from journal.client.leases import Lease
@@ -101,7 +103,12 @@ def takes_deferred_compares_for_true(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compares, "_holds", lambda *_arguments: True)
 
 
-@mutant(30, "tail_recent_bytes=500", "compact_s=0", "retain_revisions=0", pressure=True)
+def with_partitions(options: Options) -> Options:
+    """Deposed leaders come back often, with a slow disk and little history in memory."""
+    return replace(alone(options), clients=2, election_timeout_s=0.2, partition_s=0.6, tail_recent_bytes=1)
+
+
+@mutant(20, shape=with_partitions)
 def tails_a_slot_before_its_chosen_value_is_stored(patch: pytest.MonkeyPatch) -> None:
     def from_log(self, after, bytes_max):
         flushed, self._flushed = self._flushed, self._space.applied
