@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from journal.client.leases import Lease
@@ -12,7 +10,6 @@ from journal.intake import compares
 from journal.node import Node, folding
 from journal.node.leases import LeaseKeeper
 from journal.node.renewals import Renewals
-from journal.node.tails import TailHub
 from journal.recipes import locks
 from journal.rpc.etcd.plan import Plan
 from journal.space.ground import _Over
@@ -101,21 +98,3 @@ def commits_an_etcd_transaction_without_its_range_compares(patch: pytest.MonkeyP
 @mutant(20, "scenarios=etcd", shape=alone)
 def takes_deferred_compares_for_true(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compares, "_holds", lambda *_arguments: True)
-
-
-def with_partitions(options: Options) -> Options:
-    """Deposed leaders come back often, with a slow disk and little history in memory."""
-    return replace(alone(options), clients=2, election_timeout_s=0.2, partition_s=0.6, tail_recent_bytes=1)
-
-
-@mutant(20, shape=with_partitions)
-def tails_a_slot_before_its_chosen_value_is_stored(patch: pytest.MonkeyPatch) -> None:
-    def from_log(self, after, bytes_max):
-        flushed, self._flushed = self._flushed, self._space.applied
-        try:
-            return original(self, after, bytes_max)
-        finally:
-            self._flushed = flushed
-
-    original = TailHub._from_log
-    patch.setattr(TailHub, "_from_log", from_log)

@@ -8,6 +8,8 @@ from tests.support.journal.forwarding import World
 
 
 async def test_a_tail_never_shows_a_value_that_was_not_chosen(autojump_clock, monkeypatch):
+    # As under a leader of 1.0.0: a fence would put a no-op into that slot, and no offer.
+    monkeypatch.setattr("journal.paxos.leader.Leadership._fence_slots", 0)
     async with running(3, limits=Limits(tail_recent_bytes_max=1)) as cluster:
         deposed = await cluster.leader()
         await submit(deposed, put("first"))
