@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.journal.paxos.planted import BUGS
+from tests.sim.mutants import MUTANTS
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -45,7 +46,8 @@ def test_every_planted_bug_of_the_core_is_named() -> None:
         for name in re.findall(r"`([a-z0-9_]+)`", row.rsplit("|", 2)[1])
         if not name.startswith("test_")
     }
-    assert stories and not stories - BUGS.keys(), f"no such bug is planted: {sorted(stories - BUGS.keys())}"
+    unplanted = stories - BUGS.keys() - MUTANTS.keys()
+    assert stories and not unplanted, f"no such bug is planted: {sorted(unplanted)}"
 
 
 @pytest.mark.parametrize("path", [str(page.relative_to(DOCS)) for page in PAGES])

@@ -36,7 +36,7 @@ from tests.sim.options import only_stalls
 # -- the core (see tests/journal/paxos/planted.py for what each does) ----------------------------------------
 
 for _name, _seeds, _settings in (
-    ("accepts_below_its_promise", 100, ()),
+    ("accepts_below_its_promise", 100, ("nodes=3", "pause_node_s=0.3", "clog_s=0.1", "crash_leader=0.9")),
     ("promises_below_its_promise", 100, ()),
     ("forgets_its_promise_in_a_crash", 20, ()),
     ("forgets_what_it_accepted_in_a_crash", 20, ()),
@@ -48,7 +48,7 @@ for _name, _seeds, _settings in (
     ("proposes_new_values_in_open_slots", 100, ()),
     ("chooses_below_a_quorum", 20, ()),
     ("follower_chooses_without_a_ballot_match", 200, ()),
-    ("answers_reads_without_a_probe", 200, ()),
+    ("answers_reads_without_a_probe", 200, ("nodes=3", "coup_s=0.3", "election_timeout_s=0.6", "picky_s=0")),
     ("answers_reads_while_slots_of_phase_1_are_open", 200, ()),
     ("sends_accepts_only_once", 100, ()),
 ):

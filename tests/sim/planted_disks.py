@@ -234,10 +234,10 @@ def a_failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
 def keep_alives_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     """A lease expires because a disk is slow: it is renewed when the leader's next write has ended."""
 
-    def keep_alive(self: Node, lease: int, reply: Callable[[Any], None]) -> None:
+    def keep_alive(self: Node, lease: int, reply: Callable[[Any], None], **options: Any) -> None:
         def written() -> None:
             try:
-                original(self, lease, reply)
+                original(self, lease, reply, **options)
             except Exception as error:
                 reply(error)
 
