@@ -151,7 +151,8 @@ class Journal:
         that it has not been applied so far, and ``Expired`` that it may have been applied and forgotten.
 
         The journal cannot tell a forgotten client from a new one. So once it has forgotten any, only ``base``
-        lets it say None: a revision from before the offer was made, such as ``seen`` at that time.
+        lets it say None: a revision from before the offer was made, such as ``seen`` at that time. Without
+        ``base``, another client's offer may be reported as ``Expired`` while undecided, and commit later.
         """
         if not 0 <= base <= INT64_MAX:
             raise InvalidRequest("base", f"expected a revision, got {base}")

@@ -177,6 +177,8 @@ async def change_members(
                 may_be_made = True
                 last_slot = max(last_slot, error.slot if isinstance(error, Unfinished) else math.inf)
             if router.closed:
+                if may_be_made:
+                    raise Unavailable("this client is closed, but its attempt may still change the members")
                 raise NotSent("this client is closed")
             await trio.sleep(backoff.next_s())
     raise Unavailable(f"the change was not confirmed within {limit:g} s; last error: {trouble}")

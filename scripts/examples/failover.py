@@ -17,7 +17,7 @@ async def write(journal: Journal, number: int, accepted: set[bytes]) -> None:
             await journal.put(key, b"", timeout_s=10.0)
             accepted.add(key)
         except OfferUnknown as unknown:  # no answer in time: ask what became of it
-            if await journal.outcome(unknown.id, timeout_s=30.0) is not None:
+            if isinstance(await journal.outcome(unknown.id, timeout_s=30.0), int):  # its revision
                 accepted.add(key)
         except Unavailable as error:
             print("not committed, and will not be:", error)

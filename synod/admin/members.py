@@ -53,6 +53,11 @@ async def ensure(journal: Journal, change: MemberChange) -> bool:
     return True
 
 
+def is_refusal(error: Unavailable) -> bool:
+    """Say whether a change was refused. After an attempt whose outcome is unknown, that is only the cause."""
+    return isinstance(error, ChangeRefused) or isinstance(error.__cause__, ChangeRefused)
+
+
 async def promote(journal: Journal, node: int, endpoint: str, patience_s: float, tell: Tell) -> None:
     """Promote a learner as soon as it has caught up, and say meanwhile how far it is.
 
@@ -65,9 +70,7 @@ async def promote(journal: Journal, node: int, endpoint: str, patience_s: float,
             await ensure(journal, Promote(NodeId(node)))
             return
         except Unavailable as refused:
-            # After an attempt whose outcome is unknown, the refusal is only the cause.
-            is_refusal = isinstance(refused, ChangeRefused) or isinstance(refused.__cause__, ChangeRefused)
-            if not (patience_s and is_refusal):
+            if not (patience_s and is_refusal(refused)):
                 raise
             tell(await _how_far(journal, node, endpoint))
             if trio.current_time() >= deadline:

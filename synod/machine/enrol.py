@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes
 
 from journal.client import Journal
 from journal.client.join_tokens import signing_fingerprint
-from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied
+from journal.errors import InvalidRequest, PermissionDenied, Unavailable
 from journal.once import statuses
 from journal.paxos.changes import AddLearner
 from journal.program.options import membership_of
@@ -31,7 +31,7 @@ from journal.types import NodeId
 from journal.witness import mark_of
 from synod.admin.enrolment import make_authority
 from synod.admin.identities import create_token, keep_tokens
-from synod.admin.members import LOOK_INTERVAL_S, ensure, settled
+from synod.admin.members import LOOK_INTERVAL_S, ensure, is_refusal, settled
 from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import NODE_PORT, SERVER, Machine
@@ -155,8 +155,8 @@ async def _add_learner(folder: MachineFolder, journal: Journal) -> tuple[Machine
             if "never given again" not in str(error) and "is a member already" not in str(error):
                 raise
             used = machine.node
-        except ChangeRefused:  # another server's change is under way
-            if trio.current_time() > deadline:
+        except Unavailable as error:  # a refusal means that another server's change is under way
+            if not is_refusal(error) or trio.current_time() > deadline:
                 raise
             await trio.sleep(LOOK_INTERVAL_S)
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from journal.client import ClientConfig, Journal, connect
-from journal.client.members import is_made
+from journal.client.members import change_members, is_made
+from journal.connection import NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.errors import ChangeRefused, InvalidRequest, Unavailable, Unfinished
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
@@ -172,3 +174,11 @@ def test_what_is_made() -> None:
     assert is_made(Move(NodeId(1), "a:1"), members)
     assert not is_made(Move(NodeId(1), "c:1"), members)
     assert not is_made(Remove(NodeId(2)), members)
+
+
+@pytest.mark.parametrize("failure", [NotSent, Unavailable])
+async def test_a_closed_client_says_not_sent_only_if_nothing_was(failure: type[Unavailable]) -> None:
+    router = Mock(closed=True, at_leader=AsyncMock(side_effect=failure("closed")))
+    with pytest.raises(Unavailable) as raised:
+        await change_members(router, Remove(NodeId(1)), None)
+    assert raised.type is failure

@@ -8,15 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from journal.errors import ChangeRefused, Unavailable
 from journal.security.authority import Authority
 from journal.security.tokens import TokenInvalid
 from synod.cli.common import LOCAL_FOLDER, or_machine
 from synod.cli.machine_setup import planned, prepared
 from synod.cli.systemd import machine_units
-from synod.machine import disk, host
+from synod.machine import disk, enrol, host
 from synod.machine.enrol import add_node, require_same_cluster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
@@ -274,3 +276,11 @@ def test_a_worker_without_iptables_is_refused_with_the_package_to_install(
     with pytest.raises(MachineError, match="worker needs iptables, which") as refusal:
         prepared(Machine("main", "m-1234", "127.0.0.1", "1234", False), ["worker"], ["worker"])
     assert refusal.value.hint.endswith("apt-get install iptables")
+
+
+async def test_a_joining_server_retries_a_refusal_that_follows_a_lost_answer(autojump_clock, monkeypatch):
+    refused = Unavailable("its retry was refused")
+    refused.__cause__ = ChangeRefused("another change is under way")
+    monkeypatch.setattr(enrol, "ensure", AsyncMock(side_effect=[refused, Unavailable("no leader")]))
+    with pytest.raises(Unavailable, match="no leader"):
+        await enrol._add_learner(Mock(), Mock(members=AsyncMock(return_value=[Mock(node=1)])))
