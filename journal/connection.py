@@ -296,7 +296,7 @@ class HasHandshake(Protocol):
     """A connection that is expensive to open."""
 
     def handshake_age_s(self) -> float:
-        """Return the time since the last handshake succeeded; 0 during one that is making progress."""
+        """Return the time since a handshake last advanced; 0 while this process is what delays it."""
 
 
 @runtime_checkable

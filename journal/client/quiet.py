@@ -45,7 +45,7 @@ async def renew_at_home(router: Router, lease: int, timeout_s: float) -> int | N
             router.counters.answered()
             router.vouched_until = trio.current_time() + router.fleet.term_s(router.config.members_interval_s)
             return ttl_ms
-        raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s")
+        raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
     except (Overloaded, WrongCluster):  # the latter also from an earlier release, which lacks the method
         return None
     except ANOTHER_NODE as error:

@@ -81,6 +81,10 @@ class StaleAnswer(Unavailable):
 class NoAnswer(Unavailable):
     """A node did not answer in the time of one try."""
 
+    def __init__(self, message: str, timeout_s: float = 0.0) -> None:
+        super().__init__(message)
+        self.timeout_s = timeout_s
+
 
 REDIAL_S = 1.0
 """The least time between two connections to a balancer."""
@@ -393,7 +397,7 @@ class Router:
                 self.heard(endpoint)
                 self._confirm(epoch)
                 return result
-            raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s")
+            raise NoAnswer(f"{endpoint} did not answer within {timeout_s:g} s", timeout_s)
         except NotLeader as error:
             self.heard(endpoint)
             if not self._begin_forwarding(epoch, endpoint, error):
@@ -573,16 +577,17 @@ class Router:
         self._home_changed(self._deferral_s(error) if isinstance(error, Deferred) else None)
 
     def _was_connecting(self, endpoint: str, error: JournalError | None) -> bool:
-        """Say whether a quiet client's call timed out during an admitted handshake, or soon after it.
+        """Say whether a quiet client's call timed out because a handshake took most of its time.
 
-        That is no sign of a bad node, and moving on would cost the fleet another handshake.
+        That is no sign of a bad node, and moving on would cost the fleet another handshake. A node that has
+        been silent for half of the call may hang, and a lease leaves no time for a second try there.
         """
         connection = self._connections.get(endpoint)
         if not (
             self.config.is_quiet and isinstance(error, NoAnswer) and isinstance(connection, HasHandshake)
         ):
             return False
-        return connection.handshake_age_s() < self.fleet.patience_s(self.config.attempt_timeout_s)
+        return connection.handshake_age_s() < error.timeout_s / 2
 
     def _choose_next_home(self) -> None:
         # While a lease runs out there is no time for the addresses of former members.
@@ -683,7 +688,7 @@ class Router:
                         result = await call(await self.connection(endpoint))
                         self.heard(endpoint)
                         return result
-                    error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s")
+                    error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)
                 except Overloaded as overloaded:
                     error = overloaded
                     self.counters.overloads += 1

@@ -208,7 +208,8 @@ class Tail(Generic[E]):
             if at_home.cancelled_caught:
                 return
             error: JournalError = NoAnswer(
-                f"{endpoint} sent nothing for {self._config.tail_silence_max_s:g} s"
+                f"{endpoint} sent nothing for {self._config.tail_silence_max_s:g} s",
+                self._router.fleet.term_s(self._config.tail_silence_max_s),
             )
         except RevisionCompacted:
             if not self._snapshot:
@@ -272,7 +273,7 @@ class Tail(Generic[E]):
                         # After a pause of this process, ``silence`` may be over already, and cancel the send.
                         await self._send.send(message)
                         self._position = message.last
-                    elif not is_quiet:
+                    elif not is_quiet and message.current <= message.last:  # else it is queued at the node
                         await self._check_idle(endpoint)
                     silence.deadline = trio.current_time() + silence_s
             raise Unavailable(f"{endpoint} ended the stream")

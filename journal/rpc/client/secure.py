@@ -26,6 +26,7 @@ from journal.rpc.client.dial import Dial
 from journal.rpc.client.link import Link
 from journal.rpc.client.requests import Requests
 from journal.rpc.client.streamed import decoded
+from journal.rpc.http2.deferral import Deferrals
 from journal.rpc.http2.on_trio import Socket
 from journal.rpc.http2.tunnel import SpeaksPlain, Tunnel
 from journal.rpc.methods import Method
@@ -87,10 +88,16 @@ class SecureLink(Link):
         self._tcp_connected = trio.Event()
         self._tunnel: Tunnel | None = None
         self._deferred: Tunnel | None = None
-        self._opened_at = -inf
+        self._deferrals = Deferrals()
+        self._advanced_at = -inf
 
     def handshake_age_s(self) -> float:
-        return 0.0 if self._is_promising() else trio.current_time() - self._opened_at
+        if self._dial is not None and not self._dial.done.is_set() and self._dial.is_starved:
+            return 0.0
+        return trio.current_time() - self._advanced_at
+
+    def _note_advance(self) -> None:
+        self._advanced_at = trio.current_time()
 
     def _is_promising(self) -> bool:
         """Say whether the node has responded to the present attempt, or has not had its chance yet."""
@@ -156,12 +163,14 @@ class SecureLink(Link):
             except BaseException:
                 opened.close()
                 raise
-            self._opened_at = trio.current_time()
+            self._note_advance()
+            self._deferrals = Deferrals()
             return opened
 
     def _next_tunnel(self, credentials: Credentials) -> Tunnel:
         """Return a deferred tunnel, whose key is paid for and unused, unless the identity has changed."""
-        tunnel = Tunnel(credentials, self._endpoint, is_deferrable=self._is_deferrable)
+        is_deferrable = self._is_deferrable and self._deferrals.begin_attempt()
+        tunnel = Tunnel(credentials, self._endpoint, is_deferrable=is_deferrable)
         deferred, self._deferred = self._deferred, None
         if deferred is None or deferred.tls.context is not tunnel.tls.context:
             return tunnel
@@ -171,11 +180,12 @@ class SecureLink(Link):
     async def _reached(self, reached: trio.Event) -> Socket:
         host, port = host_of(self._endpoint), int(self._endpoint.rpartition(":")[2])
         if self._access is None:
-            return await Socket.open(host, port, self._lost, None, reached)
+            return await Socket.open(host, port, self._lost, None, reached, self._note_advance)
         tunnel = self._tunnel = self._next_tunnel(self._access.credentials)
         try:
-            return await Socket.open(host, port, self._lost, tunnel, reached)
-        except Deferred:
+            return await Socket.open(host, port, self._lost, tunnel, reached, self._note_advance)
+        except Deferred as deferral:
+            self._deferrals.note(deferral.delay_s)
             self._deferred = tunnel
             raise
         except SpeaksPlain as found:

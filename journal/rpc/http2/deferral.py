@@ -12,6 +12,8 @@ import struct
 from journal.fleet import DEFERRAL_S_MAX
 
 DEFERRABLE = "synod-deferrable"
+DEFERRED_S_MAX = 8 * DEFERRAL_S_MAX
+"""Of a client's delays in a row. It is well over the term of the largest fleet, so a fleet stays paced."""
 
 _ALERT = bytes.fromhex("15 0303 0002 02 50")  # fatal: internal_error
 _DELAY_MS = struct.Struct(">I")
@@ -32,3 +34,24 @@ def unpack_deferral(response: bytes) -> float | None:
         return None
     delay_ms: int = _DELAY_MS.unpack_from(response, len(_ALERT))[0]
     return min(delay_ms / 1000, DEFERRAL_S_MAX)
+
+
+class Deferrals:
+    """A client's deferrals by one node since its last handshake there.
+
+    Anybody can fill the node's window with hellos that stall. So a client that has been put off for too long
+    makes one attempt as an ordinary client.
+    """
+
+    def __init__(self) -> None:
+        self._total_s = 0.0
+
+    def note(self, delay_s: float) -> None:
+        self._total_s += delay_s
+
+    def begin_attempt(self) -> bool:
+        """Return whether this attempt is to be deferrable."""
+        if self._total_s < DEFERRED_S_MAX:
+            return True
+        self._total_s = 0.0
+        return False

@@ -53,10 +53,12 @@ class Socket:
         lost: Callable[[Socket], None],
         tunnel: Tunnel | None = None,
         reached: trio.Event | None = None,
+        advanced: Callable[[], None] = lambda: None,
     ) -> Socket:
         """Connect, and wait until the other side has shown that it speaks HTTP/2; through ``tunnel`` by TLS.
 
-        ``reached`` is set when TCP has connected. Raises ``OSError``, and what ``tunnel`` raises.
+        ``reached`` is set when TCP has connected. ``advanced`` is called whenever bytes of the handshake
+        arrive. Raises ``OSError``, and what ``tunnel`` raises.
         """
         stream = await trio.open_tcp_stream(host, port)
         if reached is not None:
@@ -71,7 +73,7 @@ class Socket:
             opened.caller.begin()
         else:
             opened._write(tunnel.unsent)
-        trio.lowlevel.spawn_system_task(opened._run, name="synod direct port")
+        trio.lowlevel.spawn_system_task(opened._run, advanced, name="synod direct port")
         try:
             await opened._settled.wait()
         except BaseException:
@@ -108,7 +110,7 @@ class Socket:
         self._why = self._why or why
         self.close()
 
-    async def _run(self) -> None:
+    async def _run(self, advanced: Callable[[], None]) -> None:
         """Read until the connection ends. Raises nothing: it is a system task."""
         tunnel = self._tunnel
         try:
@@ -120,6 +122,8 @@ class Socket:
                     continue
                 if not data:
                     break
+                if not self.caller.has_settled:
+                    advanced()
                 if tunnel is not None:
                     data = self._unsealed(tunnel, data)
                 self.caller.data_received(data)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -44,6 +44,8 @@ less often. They cost the node as much as others do."""
 SILENCE_S_MAX = 3.0
 """So long a tail is silent at most, where its reader does not wish for more, however many there are: a reader
 that hears nothing takes the node for dead some time (``ClientConfig.tail_silence_max_s``)."""
+QUEUED_SILENCE_S = 1.0
+"""How soon a queued tail sends its first empty message. Even a quiet client expects one within seconds."""
 BEHIND_MIN, BEHIND_READ_BYTES = 100, 32 * 1024
 """A quiet tail that is this many revisions behind skips to its own changes, and reads this much of each."""
 _ENCODED_CHUNKS_MAX = 64
@@ -112,10 +114,10 @@ class Tails:
         edge, node = self._edge, self._edge.node
         edge.check_history(request.history)
         after = Revision(request.after)
+        progress_s = max(PROGRESS_MS_MIN, request.progress_ms or edge.limits.progress_ms) / 1000
         if request.snapshot == pb.SNAPSHOT_MODE_FIRST:
             await edge.barrier(request.consistency, request.at_least)
-            after = await self._snapshot(wanted, writer)
-        progress_s = max(PROGRESS_MS_MIN, request.progress_ms or edge.limits.progress_ms) / 1000
+            after = await self._snapshot(wanted, progress_s, writer)
         bell = _Bell(edge.loop, after)
         watch = node.tails.watch(wanted, bell.ring, after)
         self._round.join(bell, is_quiet=request.quiet)
@@ -135,13 +137,14 @@ class Tails:
                 share = edge.shares.for_reader(hub, watch.first)
                 reading = share.submit(watch.first, partial(self._read, request, watch, share))
                 if not reading.done():
-                    await self._await_share(reading, bell, progress_s, writer)
+                    empty = partial(self._covers, bell.told, bell.told)
+                    await self._await_share(reading, empty, progress_s, writer)
                 try:
                     read_to, pieces, _size = reading.result()
                 except RevisionCompacted:
                     if request.snapshot != pb.SNAPSHOT_MODE_IF_COMPACTED:
                         raise
-                    bell.told = await self._snapshot(watch.interest, writer)
+                    bell.told = await self._snapshot(watch.interest, progress_s, writer)
                     hub.advance(watch, bell.told)
                     watch.delivered()
                     continue
@@ -185,14 +188,16 @@ class Tails:
         return encoded
 
     async def _await_share(
-        self, reading: asyncio.Future[Any], bell: _Bell, progress_s: float, writer: Writer
+        self, reading: asyncio.Future[Any], empty: Callable[[], bytes], progress_s: float, writer: Writer
     ) -> None:
         """Wait for a queued read. Empty messages go on meanwhile, since a client leaves a silent node."""
+        timeout_s = min(progress_s, QUEUED_SILENCE_S)
         try:
             while not reading.done():
-                await asyncio.wait([reading], timeout=self._round.patience_s(progress_s))
+                await asyncio.wait([reading], timeout=timeout_s)
                 if not reading.done():
-                    await writer.write(self._covers(bell.told, bell.told))
+                    await writer.write(empty())
+                    timeout_s = self._round.patience_s(progress_s)
         finally:
             reading.cancel()
 
@@ -213,20 +218,27 @@ class Tails:
             self._encoded_bytes -= self._encoded.popitem(last=False)[1].size
         return encoded
 
-    async def _snapshot(self, wanted: Interest, writer: Writer) -> Revision:
+    async def _snapshot(self, wanted: Interest, progress_s: float, writer: Writer) -> Revision:
         """Send the space as it is now, page by page from one pinned revision; return that."""
         revision = self._edge.node.tails.revision
         begin = True
+
+        def message_of(page: pb.SnapshotPage) -> bytes:
+            nonlocal begin
+            page.begin, begin = begin, False
+            return self._covers(revision, revision) + pb.TailMessage(snapshot=page).SerializeToString()
+
         ranges = wanted.ranges()
         for number, (start, end) in enumerate(ranges):
             position: bytes | None = start
             while position is not None:
                 scan = partial(self._scan, position, end, revision)
-                page, position = await self._edge.shares.catch_up.submit(revision, scan)
-                page.begin, page.end = begin, position is None and number == len(ranges) - 1
-                message = pb.TailMessage(snapshot=page).SerializeToString()
-                await writer.write(self._covers(revision, revision) + message)
-                begin = False
+                reading = self._edge.shares.catch_up.submit(revision, scan)
+                # An empty page: a progress message would say that the reader has all up to the revision.
+                await self._await_share(reading, lambda: message_of(pb.SnapshotPage()), progress_s, writer)
+                page, position = reading.result()
+                page.end = position is None and number == len(ranges) - 1
+                await writer.write(message_of(page))
         return revision
 
     def _scan(self, start: bytes, end: bytes, revision: Revision) -> tuple[pb.SnapshotPage, bytes | None]:

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from journal.client import ClientConfig, connect
-from journal.client.quiet import leave_the_leader
+from journal.client.quiet import leave_the_leader, renew_at_home
 from journal.client.router import NoAnswer, Router
 from journal.connection import Deferred, NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
@@ -88,12 +88,13 @@ async def test_a_leader_that_defers_is_called_again_at_its_time(autojump_clock):
     assert trio.current_time() == 4 and call.call_args_list[0] == call.call_args_list[1]
 
 
-@pytest.mark.parametrize(("age_s", "stays"), [(0, True), (2, True), (6, False), (inf, False)])
+@pytest.mark.parametrize(("age_s", "stays"), [(0, True), (1, True), (2.6, False), (inf, False)])
 async def test_a_timeout_during_a_handshake_moves_no_client(autojump_clock, age_s, stays):
     router = quiet_router()
-    router._connector.connect = AsyncMock(return_value=Mock(handshake_age_s=lambda: age_s))
-    await router.connection(home := router.home)
-    router.leave(home, NoAnswer("timed out"))
+    connection = Mock(handshake_age_s=lambda: age_s, lease_renew=lambda _: trio.Event().wait())
+    router._connector.connect, home = AsyncMock(return_value=connection), router.home
+    with pytest.raises(NoAnswer):
+        await renew_at_home(router, 1, 2.67)
     assert (router.home == home) == stays
 
 

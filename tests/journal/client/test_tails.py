@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import pytest
 import trio
@@ -413,3 +413,17 @@ async def test_those_who_wait_for_a_replica_learn_that_it_ended(autojump_clock: 
             nursery.start_soon(wait)
             await trio.sleep(1)
         await manager.__aexit__(None, None, None)
+
+
+async def test_a_tail_that_is_queued_at_its_node_keeps_its_place(autojump_clock, monkeypatch) -> None:
+    async def messages():
+        for _ in range(30):
+            yield TailMessage(1, 0, [], 1)
+            await trio.sleep(1)
+        yield TailMessage(1, 1, [], 1)
+
+    monkeypatch.setattr(FakeConnection, "tail", lambda *_, **__: aclosing(messages()))
+    async with client(FakeCluster()) as journal:
+        await write(journal, 1, 1)
+        with trio.fail_after(31):
+            assert await collect(journal, 0, 1, [b"other"]) == []

@@ -3,6 +3,7 @@
 import heapq
 import os
 from contextlib import closing
+from math import inf
 from unittest.mock import Mock
 
 import pytest
@@ -12,8 +13,9 @@ from journal.client import ClientConfig, connect
 from journal.connection import Deferred
 from journal.fleet import DEFERRAL_S_MAX
 from journal.rpc import bridge
+from journal.rpc.client.dial import Dial
 from journal.rpc.client.secure import SecureLink
-from journal.rpc.http2.deferral import pack_deferral, unpack_deferral
+from journal.rpc.http2.deferral import Deferrals, pack_deferral, unpack_deferral
 from journal.rpc.http2.on_asyncio import Dialed
 from journal.rpc.http2.tunnel import Tunnel
 from journal.rpc.server import door, pacing
@@ -31,6 +33,7 @@ from tests.support.waiting import eventually
 def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, round_trip_s):
     size, pace, busy_until, tries = 2_000, Pacing(HANDSHAKES_MAX), 0.0, 0
     events = [(client / size * 5, "hello", client) for client in range(size)]
+    deferrals = [Deferrals() for _ in range(size)]
     while events:
         now, kind, client = heapq.heappop(events)
         tries += kind == "hello"
@@ -40,6 +43,8 @@ def test_a_fleet_is_admitted_nearly_as_fast_as_the_node_can_serve_it(cost_s, rou
         elif kind == "finished":
             pace.finished(client, now, is_authenticated=True)
         elif delay_s := pace.admit(client, now):
+            deferrals[client].note(delay_s)
+            assert deferrals[client].begin_attempt(), "no client of a real fleet skips the queue"
             heapq.heappush(events, (now + delay_s, "hello", client))
         else:
             busy_until = max(busy_until, now) + cost_s
@@ -104,6 +109,7 @@ def test_a_full_window_defers_quiet_clients_only_and_without_cryptography(identi
 
 def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
     node, agent = identities
+    monkeypatch.setattr(Dial, "is_starved", False)
     steps, paced_turn = [], door.Door.paced_turn
     monkeypatch.setattr(door.Door, "paced_turn", lambda *arguments: steps.append(arguments))
     monkeypatch.setattr(door, "Seal", seal := Mock(wraps=door.Seal))
@@ -122,7 +128,7 @@ def test_a_handshake_outlasts_the_call_that_began_it(identities, monkeypatch):
                     nursery.cancel_scope.cancel()
                 await bridge.host().run(next_step)
                 await eventually(lambda: steps)
-                assert link.handshake_age_s() == 0
+                assert 0 < link.handshake_age_s() < inf, "it ages while the node is silent"
                 monkeypatch.setattr(door.Door, "paced_turn", paced_turn)
                 await bridge.host().run(next_step)
                 await link.status()
@@ -150,3 +156,20 @@ def test_a_hello_is_sent_again_only_after_a_deferral_and_by_the_same_identity(id
     run()
     first, renewed, admitted, later = hellos.call_args_list
     assert first != renewed == admitted != later
+
+
+def test_a_client_that_is_always_deferred_gets_in_as_an_ordinary_one(identities, monkeypatch):
+    node, agent = identities
+    monkeypatch.setattr(Pacing, "admit", Mock(return_value=DEFERRAL_S_MAX))
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            link = SecureLink(here.endpoint, Pin(None), Access(agent, Tls.REQUIRE), is_deferrable=True)
+            for _ in range(2):
+                for _ in range(8):
+                    with pytest.raises(Deferred):
+                        await link.open()
+                (await link._opened()).close()
+
+    run()

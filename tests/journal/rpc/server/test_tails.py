@@ -555,12 +555,13 @@ async def test_tails_read_no_more_than_a_slice_in_one_iteration_of_the_loop(
 
 @guest
 async def test_a_tail_that_waits_to_catch_up_is_not_silent_and_delays_no_current_one(monkeypatch) -> None:
+    monkeypatch.setattr(tails, "QUEUED_SILENCE_S", 0.01)
     catch_up = HeldCatchUp(monkeypatch)
     async with served() as here:
         await here.put(b"a")
         await here.put(b"b")
         async with (
-            here.connection.tail(0, [], progress_interval_s=0.1) as behind,
+            here.connection.tail(0, [], progress_interval_s=600, is_quiet=True) as behind,
             here.connection.tail(2, []) as current,
         ):
             await here.put(b"c")
@@ -575,8 +576,11 @@ async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) 
     catch_up = HeldCatchUp(monkeypatch)
     async with served() as here, plain_tail(here, pb.TailRequest(snapshot=pb.SNAPSHOT_MODE_FIRST)) as read:
         await eventually(lambda: catch_up.waiting)
+        assert (await read()).snapshot == pb.SnapshotPage(begin=True), "it is not silent meanwhile"
         catch_up.release()
-        assert (await read()).snapshot.end
+        while not (message := await read()).snapshot.end:
+            assert message.HasField("snapshot")
+        assert not message.snapshot.begin
 
 
 @guest
