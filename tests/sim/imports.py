@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 IMPORTER = -2000
 """Its place in the network."""
-VALUE_BYTES = 250_000
+VALUE_BYTES = (100_000, 1_300_000)
 OVERHEAD_MAX = 1.6
 """How many times the imported bytes a link may carry when nothing fails."""
 
@@ -25,7 +25,8 @@ async def run_import(world: World) -> None:
     """Offer ``import_bytes`` at once, with a client's default settings."""
     options, rng = world.options, world.rng("import")
     await trio.sleep(2 + rng.random() * options.storm_s / 2)
-    offers = [Offer((Put(b"import", b"v" * VALUE_BYTES),))] * (options.import_bytes // VALUE_BYTES)
+    size = rng.choice(VALUE_BYTES)
+    offers = [Offer((Put(b"import", b"v" * size),))] * (options.import_bytes // size)
     endpoints = [host.endpoint for host in world.hosts.values()]
     async with connect(endpoints, connector=SimConnector(world, IMPORTER), rng=rng) as journal:
         world.log(0, f"IMPORT of {options.import_bytes} bytes")

@@ -53,6 +53,11 @@ def repeats_what_is_still_on_its_way(patch):
     patch.setattr(send_queue, "_repeat_key", lambda message: None)
 
 
-@mutant(10, shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=4_000_000))
+@mutant(
+    10,
+    shape=_shaped(
+        slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=4_000_000, shared_uplink=True, nodes=5
+    ),
+)
 def heartbeats_wait_behind_entries(patch):
     patch.setattr(send_queue.SendQueue, "_lane_of", lambda self, message, key: self._entries)

@@ -238,7 +238,7 @@ class Worker:
         recorder, name = self.world.recorder, f"{self.client.name}-direct"
         number = recorder.number()
         recorder.invoke(name, number, "get", keys=[text(key)], consistency="linearizable")
-        with trio.move_on_after(3 * self.world.options.election_timeout_s):
+        with trio.move_on_after(3 * min(self.world.options.election_timeout_s, self.world.options.timeout_s)):
             try:
                 connection = SimConnection(self.world, self.place, host)
                 reply = await connection.get([key], at=None, consistency=LINEARIZABLE)
