@@ -99,7 +99,7 @@ class SendQueue:
         self._drop_superseded(message)
         lane, size = self._lane_of(message, key), message_bytes(message)
         # Entries leave room for control messages, and an empty lane takes a message of any size.
-        reserve = 0 if lane is self._control else self._bytes_max // 16
+        reserve = 0 if lane is self._control else self._bytes_max // 32
         if lane and self.bytes + size + reserve > self._bytes_max:
             return False
         self._count += 1

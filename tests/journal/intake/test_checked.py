@@ -117,7 +117,7 @@ async def test_a_bad_entry_of_a_leader_is_not_chosen(autojump_clock: MockClock) 
         await submit(await cluster.leader(), put("a"))
         leader = await cluster.leader()
         slot = await _propose_what_no_node_folds(cluster)
-        await trio.sleep(10)
+        await trio.sleep(3)  # any longer, and the stalled leader is replaced
         assert not cluster.failures
         assert all(node.parts.core.chosen < slot for node in cluster.nodes.values())
         # Whoever leads without it finds the slot open, and goes on.
