@@ -92,7 +92,7 @@ def results(
         pending = []
         for job in work():
             pending.append(pool.apply_async(_run, (job,)))
-            while len(pending) >= 2 * jobs:
+            while len(pending) >= 8 * jobs:  # so that one long run leaves no core idle
                 yield pending.pop(0).get()
         for waiting in pending:
             yield waiting.get()

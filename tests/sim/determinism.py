@@ -43,6 +43,41 @@ def _clock() -> trio.testing.MockClock:
     return clock
 
 
+class Timeline:
+    """Lets one task move the clock from event to event, past trio's scheduler while no other task is due.
+
+    That task runs only when all others are blocked. ``next_due`` returns the time of its next event.
+    """
+
+    def __init__(self, next_due: Callable[[], float]) -> None:
+        self._next_due = next_due
+        self._runner: Any = trio_run.GLOBAL_RUN_CONTEXT.runner
+        self._clock = self._runner.clock
+        self._jump_to_deadline, self._clock._autojump = self._clock._autojump, self._on_idle
+        self._parked = trio.lowlevel.ParkingLot()
+        self._is_alone = False
+
+    def skip_ahead(self) -> bool:
+        """Move the clock to the next event, unless another task comes first."""
+        due = self._next_due()
+        if not self._is_alone or self._runner.runq or due >= self._runner.deadlines.next_deadline():
+            return False
+        if due > self._clock._virtual_base:
+            self._clock._virtual_base = due
+        return True
+
+    async def wait(self) -> None:
+        """Let the other tasks run until the next event."""
+        self._is_alone = True
+        await self._parked.park()
+
+    def _on_idle(self) -> None:
+        if self._parked and self.skip_ahead():
+            self._parked.unpark()
+        else:
+            self._jump_to_deadline()
+
+
 class _InOrder(dict[Any, None]):
     """The part of ``set`` that trio's scopes use, in the order in which members came."""
 

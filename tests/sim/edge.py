@@ -33,6 +33,7 @@ T = TypeVar("T")
 
 LATE_S = 4.0
 BALANCER, BALANCED_S = "balancer:7401", 2.0
+HEALTH_CHECK_S = 0.5
 LOST = "the connection to the node was lost"
 
 
@@ -325,7 +326,9 @@ class SimConnection:
 
 
 class Balanced:
-    """A connection through a load balancer, which leads to another node every few seconds."""
+    """A connection through a load balancer, which leads to another node every few seconds.
+
+    Its health check notices dead nodes at once, and resting ones after a while."""
 
     endpoint = BALANCER
 
@@ -333,10 +336,16 @@ class Balanced:
         self.forwards = False
         self._world, self._place = world, place
         self._connections: dict[int, SimConnection] = {}
+        self._checked_at = 0.0
+        self._resting: list[Host] = []
 
     def __getattr__(self, name: str) -> Any:
         world = self._world
-        hosts = [host for host in world.hosts.values() if host.is_up] or list(world.hosts.values())
+        hosts = list(world.hosts.values())
+        if world.now >= self._checked_at + HEALTH_CHECK_S:
+            self._checked_at = world.now
+            self._resting = [host for host in hosts if host.node and host.node.parts.core.rests]
+        hosts = [host for host in hosts if host.is_up and host not in self._resting] or hosts
         host = hosts[(self._place + int(world.now / BALANCED_S)) % len(hosts)]
         if host.number not in self._connections:
             self._connections[host.number] = SimConnection(world, self._place, host)

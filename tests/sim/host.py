@@ -36,6 +36,7 @@ from journal.storage.records import (
 from journal.types import NodeId
 from tests.sim.clock import SimClock
 from tests.sim.disk import SimDisk
+from tests.sim.driver import SimDriver
 from tests.sim.links import SimTransport
 from tests.sim.options import Options
 from tests.sim.world import SimLog, World
@@ -205,6 +206,7 @@ class Host:
             log=cast("FilteringBoundLogger", SimLog(world, self.number)),
             membership=identity.first,
             incarnation=identity.incarnation,
+            driver=SimDriver(life),
         )
         life.is_ready = True
         applied, promised = life.node.space.applied, life.node.parts.core.ballot

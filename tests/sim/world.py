@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
+from tests.sim.determinism import Timeline
 from tests.sim.options import LULL_PERIOD_S, Options
 
 if TYPE_CHECKING:
@@ -69,7 +70,8 @@ class World:
         self._digest = sha256() if digest else None
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._order = 0
-        self._waiting: trio.CancelScope | None = None
+        self._soon: list[Callable[[], None]] = []
+        self._soon_rng = self.rng("soon")
         self._last_ns = 0
         self.edge_rng = self.rng("edge")
 
@@ -103,8 +105,10 @@ class World:
         due = math.ceil(due / GRID_S) * GRID_S
         self._order += 1
         heapq.heappush(self._heap, (due, self._order, act))
-        if self._waiting is not None and due < self._waiting.deadline:
-            self._waiting.deadline = due
+
+    def soon(self, act: Callable[[], None]) -> None:
+        """Call ``act`` before any time passes."""
+        self._soon.append(act)
 
     async def sleep(self, delay_s: float) -> None:
         """Sleep on the grid: much cheaper than ``trio.sleep``, which has a cancel scope each time."""
@@ -123,14 +127,23 @@ class World:
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     async def run_agenda(self) -> None:
-        heap = self._heap
+        heap, timeline = self._heap, Timeline(self._next_due)
         while True:
-            with trio.CancelScope(deadline=heap[0][0] if heap else math.inf) as self._waiting:
-                await trio.sleep_forever()
-            self._waiting = None
+            if not timeline.skip_ahead():
+                await timeline.wait()
             now = trio.current_time()
             while heap and heap[0][0] <= now:
                 heapq.heappop(heap)[2]()
+            acts, self._soon = self._soon, []
+            if len(acts) > 1:
+                self._soon_rng.shuffle(acts)
+            for act in acts:
+                act()
+
+    def _next_due(self) -> float:
+        if self._soon:
+            return -math.inf
+        return self._heap[0][0] if self._heap else math.inf
 
     # -- what is seen -------------------------------------------------------------------
 

@@ -1,0 +1,80 @@
+"""A node's driver on the world's agenda: turns and alarms need no trio task, so runs are cheaper."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from journal.node.on_trio import TrioDriver
+
+if TYPE_CHECKING:
+    from tests.sim.host import Life
+
+
+class SimDriver(TrioDriver):
+    """Implements ``journal.ports.Driver``. Batches still go to the disk in a task."""
+
+    def __init__(self, life: Life) -> None:
+        super().__init__(life.host.clock)
+        self._life, self._host, self._world = life, life.host, life.host.world
+        self._turn: Callable[[], None] | None = None
+        self._is_due = False
+        self._error: Exception
+        self._failed = trio.Event()
+
+    def wake(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._world.soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._is_due = False
+        if self._turn is None or not self._life.is_alive:
+            return
+        try:
+            self._turn()
+        except Exception as error:
+            self._turn, self._error = None, error
+            self._failed.set()
+
+    def wake_in(self, delay_s: float) -> None:
+        if not self._is_timed:
+            self._is_timed = True
+            self._world.after(delay_s, self._end_delay)
+
+    def _end_delay(self) -> None:
+        self._is_timed = False
+        self.wake()
+
+    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+        self._alarm = alarm = delay_s, ring
+        self._world.after(delay_s / self._host.clock.rate, partial(self._ring_if_set, alarm))
+
+    def _ring_if_set(self, alarm: tuple[float, Callable[[], None]]) -> None:
+        if alarm is not self._alarm:
+            return
+        if self._host.is_paused:
+            self._host.hold(partial(self._ring_if_set, alarm))
+        else:
+            alarm[1]()
+
+    async def run(self, turn: Callable[[], None]) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._store)
+            self._turn = turn
+            self.wake()
+            try:
+                await self._failed.wait()
+            finally:
+                self._turn = None
+            raise self._error
+
+    async def _carry(self) -> None:
+        try:
+            await super()._carry()
+        except BaseException:
+            self._turn = None
+            raise
