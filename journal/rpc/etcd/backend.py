@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from google.protobuf.message import Message
@@ -108,10 +109,13 @@ class Backend:
         offer = Offer((), reads=(keys.COMPACTED,), label=LABEL)
         self.node.submit(pack_nameless([offer], 0), reply, None, forward=True)
 
-    async def run(self, steps: Steps[T], response: Message | None = None) -> T:
+    async def run(self, steps: Steps[T], response: Message | None = None, *, is_scan: bool = False) -> T:
         """Take all steps, and let the node work in between. ``response``: what they fill in."""
         results: list[T] = []
-        _take_some(steps, results)
+        if is_scan:  # later steps are limited by ``LONG_READS_MAX``
+            await self.edge.read_in_share(0, partial(_take_some, steps, results))
+        else:
+            _take_some(steps, results)
         if not results:
             try:
                 with self._counted_as_long():

@@ -100,7 +100,8 @@ class Kv:
 
     async def _response(self, request: Operation, action: Action, before: View, revision: int) -> Any:
         response: Any = _RESPONSES[type(request)]()
-        await self._backend.run(Results(before).write(action, response), response)
+        is_scan = any(read.range_end for read in _reads(request) or ())
+        await self._backend.run(Results(before).write(action, response), response, is_scan=is_scan)
         self._backend.sign(response.header, revision)
         return response
 

@@ -240,6 +240,15 @@ class Edge:
             raise result
         return result
 
+    def read_in_share(self, steps_taken: int, step: Callable[[], T]) -> asyncio.Future[T]:
+        """Run the next step of a read of many keys, within the time that all such reads share."""
+
+        def checked() -> T:
+            self.node.check_readable()  # it may have begun to install a snapshot
+            return step()
+
+        return self.shares.scans.submit(-steps_taken, checked)
+
     async def barrier(self, consistency: pb.Consistency, at_least: int) -> None:
         """Wait until ``node.space`` is as fresh as asked. Raises ``Unavailable``, ``Overloaded``."""
         self.counters.reads[_CONSISTENCIES.get(consistency, "unknown")] += 1

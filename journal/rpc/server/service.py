@@ -8,7 +8,9 @@ import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import fields
-from itertools import accumulate
+from functools import partial
+from itertools import accumulate, count
+from typing import NamedTuple
 
 from journal.errors import (
     InvalidRequest,
@@ -45,6 +47,8 @@ from journal.snapshots.serve import SnapshotPart
 from journal.status import PeerStatus
 from journal.types import NodeId, Revision, Slot
 
+_FEW_KEYS = 16
+"""A Get of no more keys does not queue behind scans."""
 _SCAN_STEP_KEYS = 1_000
 """A large page is read in steps, between which the node's loop may turn."""
 _TURNS_BETWEEN_PARTS = 5
@@ -53,6 +57,13 @@ that comes during a scan waits for one part, not for all of them."""
 
 _OF_PEERS = [field.name for field in fields(PeerStatus)]
 _RANDOM = random.SystemRandom()
+
+
+class _ScanPart(NamedTuple):
+    revision: Revision
+    page: Page
+    next: bytes | None
+    is_last: bool
 
 
 class Service:
@@ -71,6 +82,11 @@ class Service:
         check_keys("keys", request.keys, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._fresh(at, request.consistency, request.at_least)
+        if len(request.keys) <= _FEW_KEYS:
+            return self._get(request, at)
+        return await self._edge.read_in_share(0, partial(self._get, request, at))
+
+    def _get(self, request: pb.GetRequest, at: Revision | None) -> pb.GetReply:
         revision = self._readable(at)
         records = []
         room = self._edge.limits.get_bytes_max
@@ -86,20 +102,30 @@ class Service:
         return pb.GetReply(revision=revision, records=records, history=self._node.history)
 
     async def scan(self, request: pb.ScanRequest, _caller: Caller) -> pb.ScanReply:
-        revision = await self._scannable(request)
-        page, following = Page(), None
-        for more, position in self._scan(request, revision):
-            page.extend(more)
-            following = position
+        parts, page = await self._begin_scan(request), Page()
+
+        def read() -> pb.ScanReply | None:
+            part = next(parts)
+            page.extend(part.page)
+            return self._scan_reply(request, part.revision, page, part.next) if part.is_last else None
+
+        steps = count()
+        while (reply := await self._edge.read_in_share(next(steps), read)) is None:
             await asyncio.sleep(0)
-        return self._scan_reply(request, revision, page, following)
+        return reply
 
     async def scan_in_parts(self, request: pb.ScanRequest, writer: Writer) -> None:
-        revision = await self._scannable(request)
+        parts = await self._begin_scan(request)
+
+        def read() -> tuple[pb.ScanReply, bool]:
+            part = next(parts)
+            return self._scan_reply(request, part.revision, part.page, part.next), part.is_last
+
         sending: asyncio.Future[None] | None = None
+        steps, is_last = count(), False
         try:
-            for page, position in self._scan(request, revision):
-                reply = self._scan_reply(request, revision, page, position)
+            while not is_last:
+                reply, is_last = await self._edge.read_in_share(next(steps), read)
                 if sending is not None:
                     await sending
                 sending = asyncio.ensure_future(writer.write(reply))
@@ -111,29 +137,27 @@ class Service:
         assert sending is not None
         await sending
 
-    async def _scannable(self, request: pb.ScanRequest) -> Revision:
-        """Return the revision to scan at, once it can be read."""
+    async def _begin_scan(self, request: pb.ScanRequest) -> Iterator[_ScanPart]:
         check_range("range", request.range.start, request.range.end, KEY_BYTES_MAX)
         at = Revision(request.at) if request.HasField("at") else None
         await self._fresh(at, request.consistency, request.at_least)
-        return self._readable(at)
+        return self._scan(request, at)
 
-    def _scan(self, request: pb.ScanRequest, revision: Revision) -> Iterator[tuple[Page, bytes | None]]:
-        """Read a page in steps, one at least: yield (what was found, where the rest starts)."""
+    def _scan(self, request: pb.ScanRequest, at: Revision | None) -> Iterator[_ScanPart]:
+        """Read a page in parts. The first fixes the revision, so a wait for it risks no compaction."""
         limits, space = self._node.config.limits, self._node.space
-        end = request.range.end
+        revision, end = self._readable(at), request.range.end
         keys = min(request.limit_keys or limits.scan_keys_max, limits.scan_keys_max)
         room = min(request.limit_bytes or limits.scan_bytes_max, limits.scan_bytes_max)
         position: bytes | None = request.range.start
-        while position is not None and keys > 0 and room > 0:
+        while position is not None:
             step = min(keys, _SCAN_STEP_KEYS)
             page, position = space.page(position, end, revision, step, room)
-            count = len(page)
-            keys -= count
-            room -= page.size()
-            yield page, position
-            if 0 < count < step:  # the bytes ended it, or the range
-                break
+            size = page.size()
+            keys, room = keys - len(page), room - size
+            self._edge.shares.scans.charge_sending(size)
+            is_last = position is None or keys <= 0 or room <= 0 or 0 < len(page) < step
+            yield _ScanPart(revision, page, position, is_last)
 
     def _scan_reply(
         self, request: pb.ScanRequest, revision: Revision, page: Page, position: bytes | None

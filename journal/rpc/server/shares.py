@@ -1,4 +1,4 @@
-"""Time slices of a node's event loop, for the work of tails and watches.
+"""Time slices of a node's event loop, for the work of tails, watches and scans.
 
 Yielding between two reads is not enough: the loop runs every ready task before it polls the network again, so
 500 readers with 10 ms each delay a heartbeat by 5 s. A ``Share`` bounds all of its readers together.
@@ -20,6 +20,7 @@ T = TypeVar("T")
 
 CURRENT_SLICE_S: Final = 0.025
 CATCH_UP_SLICE_S: Final = 0.01
+SCAN_SLICE_S: Final = 0.025
 CURRENT_BYTES_MAX: Final = 1024 * 1024
 """A reader with a larger backlog is catching up."""
 STEP_COST_S_MAX: Final = 0.25
@@ -115,11 +116,13 @@ class Share:
 
 
 class ReaderShares:
-    """A node's two shares. Readers that are up to date never queue behind those that catch up."""
+    """A node's shares. Readers that are up to date never queue behind those that catch up."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.current = Share(loop, CURRENT_SLICE_S, pauses=False)
         self.catch_up = Share(loop, CATCH_UP_SLICE_S, pauses=True)
+        self.scans = Share(loop, SCAN_SLICE_S, pauses=False)
+        """For reads of many keys. A position is minus the steps taken, so short reads pass long ones."""
 
     def for_reader(self, hub: TailHub, first: int) -> Share:
         """Return the share of a reader that needs revision ``first`` next."""
