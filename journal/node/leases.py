@@ -51,7 +51,7 @@ class LeaseKeeper:
     def lead(self, now: float) -> None:
         """This node leads from now on: every lease gets a full term."""
         self._is_taking_over, self._inherited_slot = True, None
-        self._take_over(now)
+        self.take_over(now)
 
     def follow(self) -> None:
         self._is_taking_over = False
@@ -59,7 +59,7 @@ class LeaseKeeper:
 
     def tick(self, now: float) -> None:
         """End what has run out, a portion at a time."""
-        self._take_over(now)
+        self.take_over(now)
         self._leases.tick(self._space.leases, now)
         self._end_some()
 
@@ -67,7 +67,8 @@ class LeaseKeeper:
         """Note that this node has told a client to connect later."""
         self._leases.note_held_up(self._clock.now())
 
-    def _take_over(self, now: float) -> None:
+    def take_over(self, now: float) -> None:
+        """Start the clock once all inherited entries are folded: later grants are this leader's own."""
         if self._is_taking_over and self._has_folded_inherited():
             self._is_taking_over = False
             self._leases.lead(now, self._space.leases)

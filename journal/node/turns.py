@@ -330,6 +330,7 @@ class Turns:
             return
         if self._folding.fold(now):
             self._floor.tend()
+        self._leases.take_over(now)
         if self._core.newest_membership != self._membership:
             self._follow_membership()
         assert self._membership is not None

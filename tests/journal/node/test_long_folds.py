@@ -38,7 +38,6 @@ async def keep_alive(node, lease):
 async def begin_long_fold(cluster, *mutations):
     """Grant the leases 1 and 2, and return the leader once it is halfway through the fold."""
     leader = await cluster.leader()
-    await trio.sleep(0.5)  # leases from before its clock starts count as inherited
     await submit(leader, Offer(mutations=(LeaseGrant(1, TTL_S * 1000), LeaseGrant(2, TTL_S * 1000))))
     cluster.nursery.start_soon(_offer, leader, Offer(mutations=(LONG, *mutations)))
     await cluster.until(lambda: leader.parts.folding.is_halfway)
