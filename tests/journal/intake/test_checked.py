@@ -117,11 +117,10 @@ async def test_a_bad_entry_of_a_leader_is_not_chosen(autojump_clock: MockClock) 
         await submit(await cluster.leader(), put("a"))
         leader = await cluster.leader()
         slot = await _propose_what_no_node_folds(cluster)
-        await trio.sleep(3)  # any longer, and the stalled leader is replaced
+        successor = await cluster.leader(other_than=int(leader.config.node))
+        await cluster.until(lambda: successor.parts.writer.flushed >= slot)
+        assert successor.parts.log_store.read(slot, slot, 1)[0].value == NOOP
         assert not cluster.failures
-        assert all(node.parts.core.chosen < slot for node in cluster.nodes.values())
-        # Whoever leads without it finds the slot open, and goes on.
-        await cluster.kill(int(leader.config.node))
         await submit(await cluster.leader(), put("b"))
 
 

@@ -106,3 +106,33 @@ def test_voters_that_are_far_behind_depose_no_stalled_leader():
     cluster.hosts[1].propose(b"waits")
     cluster.run(10)
     assert cluster[1].stalled_s and cluster[1].ballot == ballot
+
+
+def test_entries_that_were_lost_together_cost_one_timeout():
+    cluster = Cluster(2)
+    cluster.elect(1)
+    slots = [cluster.hosts[1].propose(b"x" * 1_000_000) for _ in range(6)]
+    cluster.lose()
+    assert cluster.run(2.5, until=lambda: cluster[1].chosen == slots[-1])
+
+
+def test_a_follower_asks_a_new_leader_at_once_for_what_the_old_one_never_sent():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.run(1)
+    ahead = cluster[3].chosen + 5
+    cluster.deliver(Envelope(1, 3, Heartbeat(cluster[1].ballot, ahead, 1)))
+    cluster.sent.clear()
+    cluster.deliver(Envelope(2, 3, Heartbeat(cluster[1].ballot.next_for(2), ahead, 1)))
+    assert [sent.to for sent in cluster.sent if isinstance(sent.message, Learn)] == [2]
+
+
+@pytest.mark.parametrize(("size", "leaders"), [(1, []), (1_000_000, [1])])
+def test_a_leader_allows_for_its_entries_in_the_buffers_of_the_network(size, leaders):
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster[2].abstains = cluster[3].abstains = True
+    cluster.isolate(1)
+    cluster.hosts[1].propose(b"x" * size)
+    cluster.run(cluster[1].config.election_timeout_s + 0.5)
+    assert cluster.leaders() == leaders

@@ -6,7 +6,16 @@ from dataclasses import replace
 import pytest
 
 from journal.node.leader_calls import Kind
-from journal.paxos.messages import Accept, AcceptedValue, Forward, Heartbeat, Learn, Learned, Promise
+from journal.paxos.messages import (
+    Accept,
+    AcceptedValue,
+    Forward,
+    Forwarded,
+    Heartbeat,
+    Learn,
+    Learned,
+    Promise,
+)
 from journal.rpc.peers.send_queue import PARCEL_BYTES_MAX, SendQueue
 from journal.types import Ballot
 
@@ -96,3 +105,8 @@ def test_the_queue_empties_after_any_mix_of_calls(seed):
             assert queue.bytes <= 1000
     delivered(queue)
     assert queue.bytes == 0 and not queue._keys
+
+
+def test_a_large_forwarded_result_does_not_block_control_messages():
+    result = Forwarded(OLD, 1, 1, 0, LARGE, None)
+    assert delivered(queue_of(result, HEARTBEAT)) == [replace(HEARTBEAT, overtook=True), result]
