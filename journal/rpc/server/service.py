@@ -109,8 +109,9 @@ class Service:
             page.extend(part.page)
             return self._scan_reply(request, part.revision, page, part.next) if part.is_last else None
 
-        steps = count()
-        while (reply := await self._edge.read_in_share(next(steps), read)) is None:
+        steps, reply = count(), None
+        while reply is None:
+            reply = await self._edge.read_in_share(next(steps), read)
             await asyncio.sleep(0)
         return reply
 
