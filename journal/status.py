@@ -216,6 +216,7 @@ ALARMS = (
     "identity_ends",
 )
 """Every alarm there is, the gravest first."""
+_CANNOT_COMMIT, _HUNG = "cannot commit", "the disk counts as hung"
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,6 +297,7 @@ def alarms_of(
     unbounded: str = "",
     refused: str = "",
     stalled_s: float = 0.0,
+    disk_hangs: bool = False,
 ) -> tuple[Alarm, ...]:
     """Return what is wrong, the gravest first. A node that is out of the cluster (``stopping``, ``disowned``
     and why, ``removed``) has no other alarms but its disk's. ``leaderless``: why there is no leader,
@@ -320,7 +322,7 @@ def alarms_of(
         found.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
     elif stalled_s:
         found.append(
-            Alarm("cannot_commit", f"cannot commit: no majority has stored an entry for {stalled_s:.0f} s")
+            Alarm("cannot_commit", f"{_CANNOT_COMMIT}: no majority has stored an entry for {stalled_s:.0f} s")
         )
     elif lag > lag_max or snapshot:
         found.append(Alarm("catching_up", f"catching up: {snapshot or f'{lag} slots behind'}"))
@@ -334,7 +336,8 @@ def alarms_of(
     if unbounded:
         found.append(Alarm("history_unbounded", unbounded))
     if write_s > WRITE_SLOW_S:
-        found.append(Alarm("disk_slow", f"slow disk: a write has been under way for {write_s:.0f} s"))
+        text = f"slow disk: a write has been under way for {write_s:.0f} s"
+        found.append(Alarm("disk_slow", f"{text}, so {_HUNG}" if disk_hangs else text))
     if identity:
         found.append(Alarm("identity_ends", identity))
     return tuple(found)
@@ -343,6 +346,11 @@ def alarms_of(
 def health_of(alarms: tuple[Alarm, ...]) -> str:
     """Return ``ok``, or the alarms in words."""
     return "; ".join(alarm.text for alarm in alarms) or "ok"
+
+
+def is_stalled(health: str) -> bool:
+    """Say whether a node with this health cannot store or commit: then no other should be restarted."""
+    return _CANNOT_COMMIT in health or _HUNG in health
 
 
 _UNFIT = ("stopping", "disowned", "removed", "no_leader", "refused")

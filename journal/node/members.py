@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from journal.entries import pack_membership
+from journal.entries import NOOP, pack_membership
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, NotLeader, Unavailable, Unfinished
 from journal.node.commands import CommandReply
 from journal.node.config import Environment
@@ -17,10 +17,13 @@ from journal.node.pending_change import PendingChange, is_settled
 from journal.node.standing import Standing
 from journal.paxos.changes import MemberChange, Move, Remove, changed
 from journal.paxos.core import Paxos
+from journal.paxos.timeouts import STALL_TIMEOUTS
 from journal.types import NodeId, Revision
 
 LEAVE_RETRY_TIMEOUTS = 3
 """Between two tries of a leader with a bad disk to hand over. Nothing is proposed during one."""
+STORING_TIMEOUTS = 1.5
+"""What a test entry may take beyond the time of a transfer. With more, a client would give up its attempt."""
 
 Command = Callable[[bytes, CommandReply], None]
 """Proposes an entry that is not made of offers, and says what became of it."""
@@ -40,6 +43,7 @@ class Members:
         self._logger = env.log
         self._changing_members = False
         self._leaves_at = -inf
+        self._next_test_at = -inf
         self._change: PendingChange | None = None
         self._settling: tuple[CommandReply, Revision] | None = None
         """Who asked for a change that is made, until those who left with it are needed no more."""
@@ -69,7 +73,10 @@ class Members:
             self._core.transfer(target, now)
         except ValueError as error:
             raise Unavailable(f"cannot transfer leadership to node {target}: {error}") from None
-        deadline = now + 2 * self._core.transfer_timeout_s
+        # Proposals resume sooner, but the target's election goes on, on a disk of unknown speed.
+        deadline = (
+            now + 2 * self._core.transfer_timeout_s + STALL_TIMEOUTS * self._config.paxos.election_timeout_s
+        )
         self._transfer_reply = (deadline, target, reply)
 
     def _check_transfer(self, now: float) -> None:
@@ -134,7 +141,9 @@ class Members:
                 self._settling = done, result
 
         patience = self._config.paxos.election_timeout_s
-        self._change = PendingChange(change, after, now, now + patience, made)
+        first_slot = self._core.chosen + self._core.slots_in_flight + 1
+        storing_deadline = now + STORING_TIMEOUTS * patience + self._core.transfer_timeout_s
+        self._change = PendingChange(change, after, now, now + patience, made, first_slot, storing_deadline)
         self._weigh_change(now)
 
     @property
@@ -159,7 +168,12 @@ class Members:
             self._core.peers_progress,
             self._config.limits.window_slots_max,
         )
-        if objection and now < pending.deadline:
+        deadline = pending.deadline
+        if not objection and pending.after.voter_ids != self._core.newest_membership[1].voter_ids:
+            deadline = pending.storing_deadline
+            if objection := pending.objection_to_disks(self._core.stored_since(pending.first_slot)):
+                self._test_disks(now)
+        if objection and now < deadline:
             return
         self._change = None
         if objection:
@@ -174,6 +188,16 @@ class Members:
                 pending.reply(NotLeader(target, self._standing.endpoint_of(target)))
         else:
             self._command(pack_membership(pending.after.pack()), pending.reply)
+
+    def _test_disks(self, now: float) -> None:
+        """Propose a no-op, and later another: a chosen one is not repeated for a node that has missed it."""
+
+        def chosen(_result: Revision | JournalError) -> None:
+            self._next_test_at = self._clock.now() + self._config.paxos.retry_interval_s
+
+        if now >= self._next_test_at:
+            self._next_test_at = inf
+            self._command(NOOP, chosen)
 
     def _must_hand_over(self, change: MemberChange, now: float) -> bool:
         """Whether ``change`` is for another leader to make. One that moves would send clients to where it is

@@ -88,7 +88,7 @@ class Node(Turns):
         ``incarnation``: which data folder this is (``storage.identity``), for a transport that asks.
         ``links``, ``disk_free`` and ``certificate`` say how the streams to the peers are, how many bytes are
         left on the disk, and how long it can prove who it is, where somebody knows: for those who watch the
-        node, nothing is decided by them.
+        node. Timeouts also follow the links' round-trip times.
         ``driver``: who gives it its turns; None: a task of trio.
         ``disk``: ``storage`` again, if its space can be measured and reclaimed.
         """
@@ -106,8 +106,7 @@ class Node(Turns):
         )
         self._has_stopped = trio.Event()
         arrivals = Arrivals(config.limits, self._admit)
-        super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set)
-        self.links = links
+        super().__init__(parts, transport, arrivals, self._serve_call, self._has_stopped.set, links)
         self._report = Report(parts, links, certificate)
 
     # -- running --------------------------------------------------------------------

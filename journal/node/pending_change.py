@@ -2,7 +2,8 @@
 
 A peer may have died a moment ago, and to a new leader all of them count as alive for a while.
 A change that leaves a majority of the dead cannot be taken back, so it is weighed only by what
-was heard since it was asked for.
+was heard since it was asked for. Heartbeats need no disk, and an idle node cannot know that its disk hangs:
+so a majority of the new voters must also have stored an entry since then.
 """
 
 from __future__ import annotations
@@ -29,6 +30,9 @@ class PendingChange:
     deadline: float
     """When what was not heard by then counts as dead."""
     reply: Callable[[Revision | JournalError], None]
+    first_slot: int
+    """The first slot that is proposed after it was asked for."""
+    storing_deadline: float
 
     def objection(
         self, leader: NodeId, chosen: int, progress: Mapping[NodeId, PeerProgress], window_slots_max: int
@@ -54,6 +58,13 @@ class PendingChange:
             fault = "is full" if progress[unable[0]].rests else "hangs"
             return f"the majority would be lost: the disk of node {unable[0]} {fault}"
         return ""
+
+    def objection_to_disks(self, stored: set[NodeId]) -> str:
+        """As ``objection``, where ``stored`` have stored an entry since ``first_slot``."""
+        if is_quorum(stored, self.after.voter_ids):
+            return ""
+        nodes = ", ".join(map(str, sorted(self.after.voter_ids - stored)))
+        return f"the majority would be lost: node {nodes} did not store a test entry in time"
 
 
 def is_settled(

@@ -21,7 +21,7 @@ ahead of what it folds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 
 from journal.entries import NOOP, pack_compaction
@@ -36,6 +36,7 @@ from journal.paxos.effects import SendEntries
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Envelope, Learned, Message, Reached, Trimmed
 from journal.ports import Transport
+from journal.status import LinkStatus
 from journal.types import NodeId, Revision, Slot
 
 IDLE_TICK_S = 0.25
@@ -58,6 +59,7 @@ class Turns:
         arrivals: Arrivals,
         serve: Serve,
         stopped: Callable[[], None],
+        links: Callable[[], Mapping[NodeId, LinkStatus]],
     ) -> None:
         """``serve``: what only a leader can. ``stopped`` is called when all is done that a stop waits for."""
         self.config = parts.env.config
@@ -66,6 +68,8 @@ class Turns:
         self.parts = parts
         """What it is made of, for whoever wants to see: tests and the simulator."""
         self.tails = parts.tails
+        self.links = links
+        self._links_due_at = -inf
         self._clock = parts.env.clock
         self._logger = parts.env.log
         self._transport = transport
@@ -111,6 +115,7 @@ class Turns:
         self._stop_deadline: float | None = None
         self._stopped = stopped
         self._was_leading: tuple[bool, object] = (False, None)
+        self._stalls: dict[str, bool] = {}
         self._leader_known: NodeId | None = None
         self._membership: tuple[Slot, Membership] | None = None
 
@@ -239,6 +244,13 @@ class Turns:
             if not self._folding.is_halfway:
                 self._floor.tend()
         self._writer.tick(now)
+        self._log_stalls()
+        if now >= self._links_due_at:
+            self._links_due_at = now + self.config.paxos.election_timeout_s
+            links = self.links().items()
+            self._core.note_round_trips(
+                {node: link.round_trip_s for node, link in links if link.connected and link.round_trip_s}
+            )
         if self._room.plan(now).hands_over:
             self._members.leave_disk(now, "leader.disk_full")
         elif self._is_behind_its_disk and self._core.disk_hangs:
@@ -254,6 +266,15 @@ class Turns:
             return
         self._upkeep.propose_compaction(now, self._compact_as_due, may_propose=not self._stopping)
         self._upkeep.let_go(now)
+
+    def _log_stalls(self) -> None:
+        stalls = {"cannot_commit": self._core.stalled_s > 0, "disk_hangs": self._core.disk_hangs}
+        if stalls != self._stalls:
+            if any(stalls.values()):
+                self._logger.error("node.stalled", slot=self._core.chosen, **stalls)
+            elif self._stalls:
+                self._logger.info("node.stall_ended", slot=self._core.chosen)
+            self._stalls = stalls
 
     def _propose(self, now: float) -> None:
         core = self._core

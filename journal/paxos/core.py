@@ -32,6 +32,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any
 
+from journal.entries import NOOP
 from journal.errors import ProtocolViolation
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.config import PaxosConfig, PeerProgress, Recovered, Role
@@ -64,7 +65,7 @@ from journal.paxos.messages import (
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import is_quorum
 from journal.paxos.reads import FollowerReads
-from journal.paxos.timeouts import DiskTimes, Timeouts
+from journal.paxos.timeouts import BULK_BYTES, DiskTimes, Timeouts
 from journal.types import Ballot, NodeId, Slot
 
 
@@ -230,6 +231,10 @@ class Paxos:
         """How long proposals pause for a transfer that starts now."""
         return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
 
+    def stored_since(self, slot: int) -> set[NodeId]:
+        """Return the members, this one included, that have stored ``slot`` or a later one for this leader."""
+        return set() if self._lead is None else self._lead.stored_since(slot)
+
     def held(self, slot: Slot) -> AcceptedValue | None:
         """What this node holds for a slot above the chosen prefix."""
         return self._acceptor.log.get(slot)
@@ -330,6 +335,12 @@ class Paxos:
     def note_disk(self, disk: DiskTimes) -> None:
         """Take the times of this node's disk, before a ``tick``."""
         self._timeouts.disk = disk
+
+    def note_round_trips(self, round_trips_s: Mapping[NodeId, float]) -> None:
+        """Take the round-trip times to the peers that are connected."""
+        voters = self.membership.voter_ids
+        times = sorted(time_s for node, time_s in round_trips_s.items() if node in voters)
+        self._timeouts.round_trip_s = max(times[: len(voters) // 2], default=0.0)
 
     def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
         """As leader, say in the heartbeats from now on that ``nodes`` need not store entries."""
@@ -455,6 +466,7 @@ class Paxos:
         assert self._lead is None
         if self.leader != leader:
             self.leader = leader
+            self._learner.prefer(leader)
             self._silence.draw()
             self._reads.leader_changed(self._now)
         if self._silence.challenge_at == inf:
@@ -486,11 +498,11 @@ class Paxos:
 
     def _end_silence(self) -> None:
         """No leader was heard for longer than this node bears, or its own candidacy failed."""
-        was_candidate = self._phase1 is not None
+        if self._phase1 is not None and self._silence.candidate == self._node:
+            self._silence.sit_out(self._now)
+            return
         self._step_down("")
-        if was_candidate:
-            self._silence.sit_out()
-        elif self._can_stand:
+        if self._can_stand:
             self._start_pre_vote()
 
     def _challenge(self) -> None:
@@ -654,15 +666,28 @@ class Paxos:
         if ballot > acceptor.promised:
             self._promise(ballot)
         self._follow(sender)
+        if len(message.value) >= BULK_BYTES:
+            self._silence.bulk_at = self._now
         if slot <= learner.chosen:
             # Known chosen, at a ballot of at most this one (``Learner``'s invariant, and what it learns
             # it promises), so with this very value. The quorum that chose it already protects it.
             self._outbox.ack(ballot, slot)
-        elif slot <= learner.chosen + self.config.accept_ahead_slots_max and not self.rests:
+        elif self._has_room_for(record):
             if held is None or held.ballot < ballot:
                 acceptor.accept(record)
             self._outbox.ack(ballot, slot)
         self._on_announced(sender, message.chosen)
+
+    def _has_room_for(self, record: AcceptedValue) -> bool:
+        """Accepted values stay in memory until they are learned, so their number is bounded. A node that lags
+        further still takes as many no-ops: reads and renewals may be waiting for its part in a fence."""
+        if self.rests:
+            return False
+        log, slots_max = self._acceptor.log, self.config.accept_ahead_slots_max
+        reach = self._learner.chosen + slots_max
+        if record.slot <= reach:
+            return True
+        return record.value == NOOP and (record.slot in log or sum(slot > reach for slot in log) < slots_max)
 
     def on_accepted(self, sender: NodeId, message: Accepted) -> None:
         if self._lead is not None and message.ballot == self._lead.ballot:
@@ -675,6 +700,8 @@ class Paxos:
             return
         if ballot > self._acceptor.promised:
             self._promise(ballot)
+        if message.overtook:
+            self._silence.bulk_at = self._now
         if not message.stalled:
             self._silence.challenge_at = inf
         elif self._silence.challenge_at == inf:
@@ -725,7 +752,9 @@ class Paxos:
         promised = self._acceptor.promised
         if ballot >= promised:
             return False
-        self._outbox.send(sender, Nack(ballot, promised))
+        # Until its Prepares have left, a candidate lets the leader stay: or others would time out, and stand.
+        if self._phase1 is None or self._node in self._phase1.complete:
+            self._outbox.send(sender, Nack(ballot, promised))
         return True
 
     # -- learning -----------------------------------------------------------------------

@@ -16,8 +16,11 @@ from journal.errors import ProtocolViolation
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue, Prepare, Promise, message_bytes
 from journal.paxos.quorum import is_blocking, is_quorum
-from journal.paxos.timeouts import Timeouts
+from journal.paxos.timeouts import BULK_BYTES, Timeouts
 from journal.types import Ballot, NodeId, Slot
+
+BULK_PAUSE_TIMEOUTS = 10
+"""Bulk data comes in bursts, with up to so many election timeouts between them."""
 
 
 class Silence:
@@ -32,6 +35,8 @@ class Silence:
         self.candidate: NodeId | None = None
         """Whose phase 1 is being waited for; it may be this node's."""
         self._page_bytes = 0
+        self.bulk_at = -inf
+        """When the leader was last seen to send bulk data, behind which TCP may hold up its heartbeats."""
         self.challenge_at = inf
         """When to ask for pre-votes against a leader that is heard, but says that it is stalled."""
         self.draw()
@@ -55,17 +60,21 @@ class Silence:
         shortest_s = self._timeouts.step_s(self._timeout_s, self._page_bytes)
         return self.candidate is not None and now < self.since + shortest_s
 
-    def sit_out(self) -> None:
-        """This node's candidacy has failed: wait as long again, so that its voters time out first. Otherwise
-        a node that gets pre-votes, but never promises, would keep them waiting for ever."""
-        self.patience_s = self._timeouts.step_s(self.patience_s, self._page_bytes)
+    def sit_out(self, now: float) -> None:
+        """This node's phase 1 is overdue. It stays open for as long again, since its voters may have slower
+        disks; but others may stand now, and go first. Otherwise a node that gets pre-votes, but never
+        promises, would keep them waiting for ever."""
+        self.draw()
+        self.restart(now)
+        # The first page of a promise may be large, whatever this node's own was.
+        self.patience_s = self._timeouts.step_s(self.patience_s, max(self._page_bytes, BULK_BYTES))
 
     def plan_challenge(self, now: float) -> None:
         self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
 
     def hung_up(self, now: float, grace_s: float) -> None:
         """The leader's connection has ended: bear one to two ``grace_s`` more, unless it is heard again."""
-        self.candidate = None
+        self.candidate, self.bulk_at = None, -inf
         self.since = min(self.since, now - self._timeout_s)
         grace_ends = now + grace_s * (1.0 + self._rng.random())
         self.patience_s = min(self.patience_s, grace_ends - self.since)
@@ -74,7 +83,8 @@ class Silence:
     def ends_at(self) -> float:
         if self.candidate is not None:
             return self.since + self._timeouts.step_s(self.patience_s, self._page_bytes)
-        return self.since + self.patience_s
+        is_bulk = self.since < self.bulk_at + BULK_PAUSE_TIMEOUTS * self._timeout_s
+        return self.since + self.patience_s + (self._timeouts.tcp_stall_s if is_bulk else 0.0)
 
 
 class PreVoteRound:

@@ -31,7 +31,7 @@ rule there. The fence ends at that slot. Raft needs one no-op only because it tr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -89,6 +89,7 @@ class _Peer:
     rests: bool = False
     for_room: int = 0
     disk_hangs: bool = False
+    accepted: Slot = NOTHING
 
 
 @dataclass(slots=True)
@@ -145,6 +146,8 @@ class Leadership:
         self._peer_membership: Membership | None = None
         self._progress_at = now
         """When a slot was last chosen, or work began after idleness."""
+        self._commit_s = 0.0
+        """How long the last slot took. Unlike this node's syncs, that reflects the followers' disks."""
         self.gives_way = False
         """As said in the last heartbeat."""
         self.is_full = False
@@ -237,12 +240,12 @@ class Leadership:
             self._peer_nodes = tuple(node for node in membership.nodes if node != self._config.node)
         return self._peer_nodes
 
-    def on_accepted(self, sender: NodeId, slots: Iterable[Slot], now: float) -> None:
+    def on_accepted(self, sender: NodeId, slots: Sequence[Slot], now: float) -> None:
         """``sender`` holds ``slots`` durably at this ballot."""
         self._now = now
         peer = self._peers.get(sender)
         if peer is not None:
-            peer.last_heard = now
+            peer.last_heard, peer.accepted = now, max((peer.accepted, *slots))
         in_flight = self._in_flight
         for slot in slots:
             proposal = in_flight.get(slot)
@@ -262,6 +265,7 @@ class Leadership:
                 break
             del in_flight[proposal.record.slot]
             self._in_flight_bytes -= len(proposal.record.value)
+            self._commit_s = now - proposal.sent_at
             learner.choose(proposal.record)
         if learner.chosen != self._last_chosen:
             self._last_chosen = learner.chosen
@@ -375,7 +379,9 @@ class Leadership:
         """
         if not self.must_learn:
             return False
-        size_bytes = max(self._phase1.page_bytes, self._learner.response_bytes)
+        size_bytes = max(
+            self._phase1.page_bytes, self._learner.response_bytes, self._config.message_bytes_max
+        )
         return now >= self._progress_at + self._timeouts.step_s(self._config.election_timeout_s, size_bytes)
 
     def stalled_s(self, now: float) -> float:
@@ -397,9 +403,13 @@ class Leadership:
         if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now):
             return True
         since = now - self.quorum_timeout_s
-        with_room = {node for node, peer in self._peers.items() if peer.last_heard > since and not peer.full}
+        storing = {
+            node
+            for node, peer in self._peers.items()
+            if peer.last_heard > since and not (peer.full or peer.disk_hangs)
+        }
         voters = self._memberships.at(self._learner.chosen + 1).voter_ids
-        return not is_quorum(with_room | {self._config.node}, voters)
+        return not is_quorum(storing | {self._config.node}, voters)
 
     def explain(self, reason: str, now: float) -> str:
         """Return why this leadership ends: ``reason``, and what led to it."""
@@ -422,6 +432,9 @@ class Leadership:
         """Whether this node has no vote in the slots to come and nothing left in flight."""
         chosen = self._learner.chosen
         return not self._in_flight and self._config.node not in self._memberships.at(chosen + 1).voter_ids
+
+    def stored_since(self, slot: int) -> set[NodeId]:
+        return {node for node, peer in self._peers.items() if peer.accepted >= slot}
 
     def progress(self) -> dict[NodeId, PeerProgress]:
         me = self._config.node
@@ -522,7 +535,9 @@ class Leadership:
 
     @property
     def transfer_timeout_s(self) -> float:
-        return self._timeouts.step_s(self._config.election_timeout_s, self._in_flight_bytes)
+        timeout_s = self._config.election_timeout_s
+        draining_s = min(2 * self._commit_s, STALL_TIMEOUTS * timeout_s)
+        return draining_s + self._timeouts.step_s(timeout_s, self._in_flight_bytes)
 
     def start_transfer(self, to: NodeId, now: float) -> None:
         """Raises ``ValueError`` with the reason where ``to`` cannot take over."""

@@ -127,7 +127,11 @@ class Learner:
         self.announced = Slot(0)
         if self._unanswered and not self._blind:  # the peer that was asked may be the leader that has died
             self.retry_at = float("-inf")
-        self._source, self._attempt, self._unanswered = None, 0, 0
+        self._unanswered = 0
+
+    def prefer(self, leader: NodeId) -> None:
+        """Ask a new leader next."""
+        self._source, self._attempt = leader, 0
 
     # -- to ask ----------------------------------------------------------------
 

@@ -14,6 +14,9 @@ from journal.paxos.config import PaxosConfig
 
 THIN_LINK_BYTES_PER_S: Final = 1_000_000
 """What a link of 10 Mbit/s carries."""
+BULK_BYTES: Final = 64 * 1024
+TCP_ROUND_TRIPS: Final = 10
+"""What TCP needs for bulk data on a long link: to get up to speed, or to recover from a burst of losses."""
 DOUBLINGS_MAX: Final = 3
 STALL_TIMEOUTS: Final = 3
 """Election timeouts after which a write counts as hung, and a slot as stalled."""
@@ -40,6 +43,8 @@ class Timeouts:
 
     def __init__(self, config: PaxosConfig) -> None:
         self.disk = DiskTimes()
+        self.round_trip_s = 0.0
+        """To the slowest peer of the nearest majority."""
         self.ballots_without_progress = 0
         """Ballots promised since a slot was last chosen. All voters count them, so they back off together."""
         self._election_s = config.election_timeout_s
@@ -48,6 +53,10 @@ class Timeouts:
     @property
     def sync_s(self) -> float:
         return min(self.disk.last_sync_s, SYNC_TIMEOUTS_MAX * self._election_s)
+
+    @property
+    def tcp_stall_s(self) -> float:
+        return min(TCP_ROUND_TRIPS * self.round_trip_s, STALL_TIMEOUTS * self._election_s)
 
     @property
     def disk_hangs(self) -> bool:
@@ -63,12 +72,13 @@ class Timeouts:
         factor = backoff(repeats)
         # Small messages are cheap, and must be repeated a few times before the leader counts as stalled.
         loss_s = min(self._retry_s * factor, self._election_s)
-        return (
-            loss_s + syncs * min(self.sync_s, self._election_s) + factor * size_bytes / THIN_LINK_BYTES_PER_S
-        )
+        return loss_s + syncs * min(self.sync_s, self._election_s) + factor * self._sending_s(size_bytes)
+
+    def _sending_s(self, size_bytes: int) -> float:
+        return size_bytes / THIN_LINK_BYTES_PER_S + (self.tcp_stall_s if size_bytes >= BULK_BYTES else 0.0)
 
     def transfer_s(self, size_bytes: int) -> float:
-        return size_bytes / THIN_LINK_BYTES_PER_S * backoff(self.ballots_without_progress - 1)
+        return self._sending_s(size_bytes) * backoff(self.ballots_without_progress - 1)
 
     def step_s(self, base_s: float, size_bytes: int) -> float:
         """Return how long a step of an election or a commit may take, if ``base_s`` suits fast hardware.

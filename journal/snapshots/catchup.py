@@ -38,6 +38,8 @@ NOTHING = Slot(0)
 
 STALL_RETRIES = 10
 """So many unanswered questions, and another peer that has a snapshot is taken instead."""
+TRIAL_RETRIES, TRIAL_BYTES = 5, 1_000_000
+"""Likewise if a transfer starts more slowly, but once for each peer: this node's link may be the cause."""
 
 UNWRITTEN_MAX = 2
 """Chunks in memory: one is written while the next one is fetched."""
@@ -112,6 +114,8 @@ class CatchUp:
         self._steps: Iterator[list[Write]] = iter(())
         self._clearing = False
         self._avoided: tuple[NodeId, float] | None = None
+        self._slow_sources: set[NodeId] = set()
+        self._trial_ends_at = float("inf")
         self._now = 0.0
         self.fetched = 0
         """Snapshots that were installed since the start."""
@@ -187,10 +191,17 @@ class CatchUp:
         if self._avoided is not None and self._avoided[0] == sender and now < self._avoided[1]:
             return
         if self.is_idle:
+            self._slow_sources.clear()
             self._begin(sender)
-        elif self._is_stalled and self._fetch is not None and sender != self._fetch.source:
+        elif self._fetch is not None and self._should_switch(self._fetch, sender):
+            self._slow_sources.add(self._fetch.source)
             self._log.warning("snapshot.stalled", source=self._fetch.source, next=sender)
             self._throw_away(lambda: self._begin(sender))
+
+    def _should_switch(self, fetch: Fetch, other: NodeId) -> bool:
+        trial_bytes = min(TRIAL_BYTES, 2 * self._limits.snapshot_chunk_bytes_max)
+        is_slow = self.is_fetching and self._now > self._trial_ends_at and fetch.bytes < trial_bytes
+        return other != fetch.source and (self._is_stalled or (is_slow and other not in self._slow_sources))
 
     @property
     def _is_stalled(self) -> bool:
@@ -202,6 +213,7 @@ class CatchUp:
         view = self._rng.getrandbits(62) + 1
         transfer = Transfer(Phase.FETCHING, source, view)
         self._log.info("snapshot.fetching", source=source, chosen=self._host.chosen)
+        self._trial_ends_at = self._now + TRIAL_RETRIES * self._retry_s
         self._fetch = Fetch(source, view, b"", self._now, float("inf"))
         self._host.write([transfer.write()], sync=False, written=self._ask_next)
 

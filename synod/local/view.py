@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from journal.status import NodeStatus, is_stalled
 from synod.local.processes import ProcessRef
 from synod.local.state import NodePlan
-
-if TYPE_CHECKING:
-    from journal.status import NodeStatus
-
 
 READY_LAG_SLOTS_MAX = 100
 """Under load every follower is a little behind, and is ready all the same."""
@@ -118,6 +115,8 @@ def what_is_missing(views: Sequence[NodeView]) -> str:
     for view in running:
         if view.said and view.said.lag > READY_LAG_SLOTS_MAX:
             return f"node {view.node} is {view.said.lag} slots behind"
+        if view.said and is_stalled(view.said.health):
+            return f"node {view.node} reports: {view.said.health}"
         for peer in view.said.peers if view.said else ():
             if peer.node in leaders and not peer.connected:
                 return f"node {view.node} has no stream to the leader: {peer.why}"

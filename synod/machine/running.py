@@ -11,7 +11,7 @@ from journal.offers import Delete, Offer, Put
 from journal.once import statuses
 from journal.security.access import find_access
 from journal.security.credentials import TRUSTED, Credentials
-from journal.status import READY_LAG_SLOTS_MAX, NodeMember
+from journal.status import READY_LAG_SLOTS_MAX, NodeMember, is_stalled
 from synod.local.api import health
 from synod.local.processes import poll
 from synod.machine import enrol, host, roster, turns
@@ -159,7 +159,10 @@ def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:
     return [
         f"node {others[endpoint]}: {status if isinstance(status, str) else status.health}"
         for endpoint, status in answers.items()
-        if isinstance(status, str) or not status.leader or status.lag > READY_LAG_SLOTS_MAX
+        if isinstance(status, str)
+        or not status.leader
+        or status.lag > READY_LAG_SLOTS_MAX
+        or is_stalled(status.health)
     ]
 
 

@@ -18,6 +18,7 @@ from journal.paxos.config import PaxosConfig
 from journal.paxos.membership import Member, Membership
 from journal.paxos.messages import Envelope
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
+from journal.status import LinkStatus
 from journal.storage.course import entries
 from journal.storage.identity import Identity, identity_write, read_identity
 from journal.storage.memory import MemoryStorage
@@ -207,12 +208,17 @@ class Host:
             membership=identity.first,
             incarnation=identity.incarnation,
             driver=SimDriver(life),
+            links=self._links,
         )
         life.is_ready = True
         applied, promised = life.node.space.applied, life.node.parts.core.ballot
         world.log(self.number, f"START applied={applied} promised={promised}")
         world.watch.started(life)
         world.finality.started(life)
+
+    def _links(self) -> dict[NodeId, LinkStatus]:
+        link = LinkStatus(connected=True, heard_ago_s=0.0, round_trip_s=2 * self.world.options.latency_s)
+        return {NodeId(number): link for number in self.world.hosts if number != self.number}
 
     @staticmethod
     def _unready(life: Life) -> None:

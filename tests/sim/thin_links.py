@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 SOCKET_BYTES = UNSENT_BYTES + UNWRITTEN_BYTES + 64 * 1024
 """What the sender's buffers and a router's take from the queue before the link has carried it."""
+BURST_BYTES, RECOVERY_ROUND_TRIPS = 2_000_000, 8
+"""With such a backlog TCP overshoots once, and delivers nothing until it has made up for the losses."""
 
 
 class ThinLink:
@@ -28,7 +30,7 @@ class ThinLink:
         if self._world.options.shared_uplink:
             self._bytes_per_s /= self._world.options.nodes - 1
         self._free_at = 0.0
-        self._is_blocked = False
+        self._is_blocked = self._has_overshot = False
         self.carried_bytes = 0
 
     def put(self, envelope: Envelope) -> None:
@@ -48,6 +50,13 @@ class ThinLink:
             size = sum(map(message_bytes, messages)) // parts
             self.carried_bytes += size
             self._free_at = max(self._free_at, world.now) + size / self._bytes_per_s
+            if (
+                self._queue.bytes > BURST_BYTES
+                and self.carried_bytes > BURST_BYTES / 4
+                and not self._has_overshot
+            ):
+                self._has_overshot = True
+                self._free_at += RECOVERY_ROUND_TRIPS * 2 * world.options.latency_s
             if part == parts - 1:
                 for message in messages:
                     envelope = Envelope(self._life.host.number, self._to, message)

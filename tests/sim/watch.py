@@ -16,7 +16,7 @@ import msgpack
 
 from journal.client.leases import Lease, sure_s
 from journal.commits import Commit, commits
-from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, kind_of, unpack_compaction
+from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, NOOP, kind_of, unpack_compaction
 from journal.errors import JournalError
 from journal.node.inbox import INBOX_MESSAGES_MAX
 from journal.offers import Verdict
@@ -356,6 +356,8 @@ class Watch:
                 )
             limits, core = node.config.limits, node.parts.core
             ahead = node.config.paxos.accept_ahead_slots_max
+            log, reach = core._acceptor.log, core.chosen + ahead
+            far_no_ops = sum(slot > reach and record.value == NOOP for slot, record in log.items())
             recent = node.tails._recent
             trimmable = sum(1 for item in recent if item.slot <= node.tails._flushed)
             for name, size, limit in (
@@ -366,9 +368,10 @@ class Watch:
                 # What a restart found above the applied slot is in memory until it is learned again.
                 (
                     "accepted slots ahead",
-                    len(core._acceptor.log),
+                    len(log) - far_no_ops,
                     ahead + limits.window_slots_max + self._recovered.get(host.number, 0),
                 ),
+                ("no-ops far ahead", far_no_ops, ahead + self._recovered.get(host.number, 0)),
                 (
                     "tail buffer",
                     node.tails._recent_bytes if trimmable else 0,

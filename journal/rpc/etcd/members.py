@@ -10,6 +10,7 @@ from journal.rpc.etcd.backend import Backend
 from journal.rpc.http2.call import CallFailed
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.security.policy import Caller
+from journal.status import is_stalled
 
 VERSION: Final = "3.5.13"
 """Clients choose features by it: kube-apiserver asks for a watch's progress only from this version on."""
@@ -45,7 +46,7 @@ class Members:
             raftIndex=status.chosen,
             raftTerm=self._node.ballot.round,
             raftAppliedIndex=status.applied,
-            errors=filter(None, [self._node.not_ready()]),
+            errors=filter(None, [status.health if is_stalled(status.health) else self._node.not_ready()]),
             isLearner=any(member.node == status.node and not member.voter for member in status.members),
         )
         self._backend.sign(response.header, status.revision)

@@ -181,7 +181,7 @@ async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: 
         plain.check_allowed(access, endpoint)
         return None
     except TimeoutError:
-        raise Unavailable(f"{endpoint} did not authenticate in time") from None
+        raise Unavailable(f"{endpoint} was not reached within {DIAL_S:g} s") from None
     shown = caller_by(dialed.certificate, endpoint)
     if not is_node(shown.identity, peer):
         dialed.close()

@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 
+from journal.entries import NOOP
 from journal.errors import JournalError, NotLeader
 from journal.limits import Limits
 from journal.node import Node, NodeConfig, TrioClock
@@ -275,3 +276,11 @@ async def running(count: int, limits: Limits | None = None, **settings: Any) -> 
             await cluster.start()
             yield cluster
             nursery.cancel_scope.cancel()
+
+
+async def until_members_are_proposed(leader: Node) -> None:
+    """Return before any peer has received that entry."""
+    in_flight = leader.parts.commands._inflight
+    with trio.fail_after(5):
+        while all(command.value == NOOP for command in in_flight.values()):  # noqa: ASYNC110  # virtual time
+            await trio.sleep(0.0004)

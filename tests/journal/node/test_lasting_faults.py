@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager, suppress
 from math import inf
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -10,9 +11,10 @@ from journal.errors import ChangeRefused, JournalError, Unavailable
 from journal.node.leader_calls import Kind
 from journal.offers import LeaseGrant, Offer, pack_batch, pack_offer
 from journal.paxos.changes import Remove
-from journal.paxos.messages import Forward
+from journal.paxos.messages import Forward, Learned
 from journal.storage.memory import MemoryStorage
-from tests.journal.node.cluster import Cluster, barrier, put, submit
+from synod.local.view import NodeView, what_is_missing
+from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
 from tests.journal.node.test_node import call
 
 
@@ -78,8 +80,7 @@ async def test_a_deposed_leaders_expiry_does_not_end_a_renewed_lease(autojump_cl
 async def test_a_deposed_leaders_removal_is_not_made_at_a_later_election(autojump_clock):
     async with led_by_1() as (cluster, old):
         old.change_members(Remove(3), lambda _result: None)
-        while not old.slots_in_flight:  # noqa: ASYNC110  # virtual time
-            await trio.sleep(0.0004)
+        await until_members_are_proposed(old)
         cluster.isolate(old)
         await barrier(await cluster.leader(other_than=1))
         cluster.network.cut.clear()
@@ -138,12 +139,74 @@ async def test_slow_disks_elect_at_the_first_ballot(autojump_clock, sync_s):
         assert new.ballot.round == old.ballot.round + 1
 
 
-async def test_a_transfer_allows_for_slow_disks(autojump_clock):
+async def test_a_candidate_with_a_fast_disk_waits_for_a_slow_voter(autojump_clock):
     async with led_by_1() as (cluster, old):
-        set_syncs(cluster, 1)
+        cluster.storages[3].sync_s = 2
+        cluster.nodes[3].parts.core._start_pre_vote = lambda: None
+        await submit(old, put("k"))
+        await trio.sleep(5)
+        await cluster.kill(1)
+        assert (await cluster.leader()).ballot.round == old.ballot.round + 1
+
+
+async def test_a_slow_leader_gives_way_if_it_depends_on_a_disk_that_keeps_hanging(autojump_clock):
+    async with led_by_1(5) as (cluster, old):
+        cluster.network.cut |= {(1, 4), (4, 1), (1, 5), (5, 1)}
+        cluster.storages[1].sync_s, cluster.storages[2].sync_s = 2.8, 9
+        offer_and_leave(old)
+        await submit(await cluster.leader(other_than=1), put("k"))
+
+
+async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock):
+    async with led_by_1() as (cluster, old):
+        await cluster.kill(3)
+        for _ in range(old.config.paxos.accept_ahead_slots_max):
+            await submit(old, put("k"))
+        post = cluster.network.post
+        cluster.network.post = lambda sent: post([one for one in sent if type(one.message) is not Learned])
+        await cluster.start(3)
+        await trio.sleep(1)
+        await cluster.kill(1)
+        assert await barrier(await cluster.leader()) == old.space.revision
+
+
+@pytest.mark.parametrize("syncs_s", [(1, 1, 1), (0, 2, 2), (0, 1.5, 0)])
+async def test_a_transfer_allows_for_slow_disks(autojump_clock, syncs_s):
+    async with led_by_1() as (cluster, old):
+        for disk, sync_s in zip(cluster.storages.values(), syncs_s, strict=True):
+            disk.sync_s = sync_s
         await submit(old, put("k"))
         offer_and_leave(old)
         await lead(cluster, 2)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+async def test_nobody_else_stands_while_the_successor_syncs_its_promise(autojump_clock, count):
+    async with led_by_1(count) as (cluster, old):
+        set_syncs(cluster, 2)
+        await submit(old, put("k"))
+        await trio.sleep(5)
+        await lead(cluster, 2)
+
+
+@pytest.mark.parametrize("hung", [(3,), (2, 3)])
+async def test_a_stall_is_logged_and_holds_up_restarts(autojump_clock, hung):
+    def missing(number):
+        status = cluster.nodes[number].status()
+        return what_is_missing([NodeView(number, "", None, status.role, status, "")])
+
+    async with led_by_1() as (cluster, leader):
+        watched = 3 if hung == (3,) else 1
+        log = cluster.nodes[watched]._logger = Mock()
+        for number in hung:
+            cluster.storages[number].sync_s = inf
+        offer_and_leave(leader)
+        await trio.sleep(5)
+        assert ("counts as hung" if watched == 3 else "cannot commit") in missing(watched)
+        set_syncs(cluster, 0)
+        await trio.sleep(1)
+        assert not missing(1)
+        assert [call.args[0] for call in log.method_calls] == ["node.stalled", "node.stall_ended"]
 
 
 async def test_nobody_counts_on_a_follower_whose_disk_hangs(autojump_clock):
@@ -156,6 +219,15 @@ async def test_nobody_counts_on_a_follower_whose_disk_hangs(autojump_clock):
         with pytest.raises(Unavailable, match="disk of node 2 hangs"):
             await call(leader.transfer_leadership, 2)
         assert await call(leader.transfer_leadership, None) == 3
+
+
+@pytest.mark.parametrize(("hung", "removed"), [(2, 3), (2, 1), (1, 3)])
+async def test_a_removal_does_not_count_on_a_disk_that_hangs_unnoticed(autojump_clock, hung, removed):
+    async with led_by_1() as (cluster, leader):
+        cluster.storages[hung].sync_s = inf
+        await trio.sleep(10)
+        with pytest.raises(ChangeRefused, match=f"node {hung} did not store"):
+            await call(leader.change_members, Remove(removed))
 
 
 @pytest.mark.parametrize("unreachable", [1, 2], ids=["from a follower", "from a hung disk"])

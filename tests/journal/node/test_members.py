@@ -11,6 +11,7 @@ from journal.paxos.changes import AddLearner, MemberChange, Promote, Remove, cha
 from journal.paxos.membership import Member, Membership
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId
+from tests.journal.node.cluster import until_members_are_proposed
 
 from .cluster import Cluster, endpoint_of, put, running, submit, submit_somewhere
 from .test_node import SlowDisk, call
@@ -143,9 +144,7 @@ async def test_a_change_that_the_leader_before_proposed_is_not_undone(autojump_c
         removed, other = [node for node in (3, 4, 5) if node != number][:2]
         await trio.sleep(1)
         old.change_members(Remove(NodeId(removed)), lambda _result: None)
-        with trio.fail_after(5):
-            while not old.parts.core.slots_in_flight:  # noqa: ASYNC110  # virtual time
-                await trio.sleep(0.0004)
+        await until_members_are_proposed(old)
         await cluster.kill(number)
         with trio.fail_after(30):
             while (new := cluster.leader_now()) is None:  # noqa: ASYNC110

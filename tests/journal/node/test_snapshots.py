@@ -710,3 +710,27 @@ async def test_a_restart_while_it_waits_for_a_space_waits_on(autojump_clock: Moc
         await cluster.until(lambda: not cluster.nodes[3].parts.catch_up.is_installing)
         await cluster.converge()
         same(cluster, 1, 3)
+
+
+@pytest.mark.parametrize("slow_count", [1, 2])
+async def test_a_slow_source_is_left_but_not_for_one_that_was_slow_too(autojump_clock, slow_count):
+    async def post_late(envelope):
+        await trio.sleep(8)
+        post([envelope])
+
+    def delay_chunks(envelopes):
+        for envelope in envelopes:
+            is_chunk = isinstance(envelope.message, SnapshotChunk)
+            if is_chunk and sources[-1:] != [envelope.sender]:
+                sources.append(envelope.sender)
+            if is_chunk and envelope.sender in sources[:slow_count]:
+                cluster.nursery.start_soon(post_late, envelope)
+            else:
+                post([envelope])
+
+    async with one_behind() as (cluster, _revisions):
+        sources, post, cluster.network.post = [], cluster.network.post, delay_chunks
+        await cluster.start(3)
+        await trio.sleep(20)
+        assert sorted(sources) == [1, 2]
+        assert cluster.nodes[3].parts.catch_up.fetched == (slow_count == 1)

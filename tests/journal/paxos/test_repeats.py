@@ -2,6 +2,7 @@
 
 import pytest
 
+from journal.entries import NOOP
 from journal.paxos.leader import IN_FLIGHT_BYTES_MAX
 from journal.paxos.messages import Accept, Accepted, Envelope, Heartbeat, Learn, Learned, Prepare, Promise
 from tests.journal.paxos.harness import Cluster
@@ -136,3 +137,29 @@ def test_a_leader_allows_for_its_entries_in_the_buffers_of_the_network(size, lea
     cluster.hosts[1].propose(b"x" * size)
     cluster.run(cluster[1].config.election_timeout_s + 0.5)
     assert cluster.leaders() == leaders
+
+
+@pytest.mark.parametrize(("value", "windows"), [(NOOP, 4), (b"entry", 0)])
+def test_far_ahead_a_follower_accepts_only_no_ops_and_not_all(value, windows):
+    cluster = Cluster(3, window_slots_max=2)
+    cluster.elect(1)
+    for slot in range(100, 200):
+        cluster.deliver(Envelope(1, 2, Accept(cluster[1].ballot, slot, value, 0)))
+    assert sum(cluster[2].held(slot) is not None for slot in range(100, 200)) == 2 * windows
+
+
+def test_a_new_leader_allows_for_a_large_response_to_its_first_learn():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.run(0.5)
+    cluster.isolate(3)
+    cluster.propose(b"missed")
+    cluster.run(0.5)
+    cluster.hosts[1].crash()
+    cluster.heal()
+    lose_always(cluster, Learned, to=3)
+    cluster[2].abstains = True
+    assert cluster.run(5, until=lambda: cluster.leaders() == [3])
+    ballot = cluster[3].ballot
+    cluster.run(cluster[3].config.election_timeout_s + 0.8)
+    assert (cluster.leaders(), cluster[3].ballot) == ([3], ballot)
