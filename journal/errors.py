@@ -102,8 +102,8 @@ class Unavailable(JournalError):
 class ChangeRefused(Unavailable):
     """A change of the members would do harm as things are; the text says why. Nothing was changed."""
 
-    def __init__(self, *arguments: object, slot: int = 0) -> None:
-        super().__init__(*arguments)
+    def __init__(self, why: str = "", *more: object, slot: int = 0) -> None:
+        super().__init__(why, *more)
         self.slot = slot
         """All slots up to this one are chosen, and left the members without the change."""
 

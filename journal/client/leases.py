@@ -186,7 +186,7 @@ class Lease:
         """Have the leader keep it alive for a term from now. Raises ``JournalError``."""
 
         async def keep_alive(connection: Connection) -> int:
-            return await connection.lease_keep_alive(self.id)
+            return await router.spare.keep_alive(connection, self.id, interval)
 
         asked, router, ttl_ms = trio.current_time(), self._router, None
         if router.config.is_quiet:

@@ -57,6 +57,7 @@ class Message:
         "overloads",
         "renewals",
         "sent",
+        "taken_bytes",
         "timeouts",
         "tries",
     )
@@ -68,6 +69,7 @@ class Message:
         self.disbelieved: Revision | None = None  # the base under which it was answered ``Expired``
         self.in_flight = False  # a try is under way
         self.maybe = False  # some try may have been taken in, without an answer
+        self.taken_bytes = 0  # from the queue: they count against the send window
         self.tries = 0
         self.timeouts = 0
         self.overloads = 0

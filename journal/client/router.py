@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from journal.client.config import ClientConfig
+from journal.client.spare import Spare
 from journal.connection import (
     OUT_OF_REACH_S,
     CanForward,
@@ -61,6 +62,7 @@ from journal.errors import (
 )
 from journal.fleet import TERM_S_DEFAULT, Fleet
 from journal.limits import LEASE_ID_BITS
+from journal.paxos import timeouts
 from journal.types import Revision, Slot
 
 if TYPE_CHECKING:
@@ -161,6 +163,7 @@ class Router:
         """The last thing that went wrong, for the text of a timeout. None while all is well."""
 
         self._connector = connector
+        self.spare = Spare(connector)
         self._connections: dict[str, Connection] = {}
         self._connected_at: dict[str, float] = {}
         self._retired: deque[tuple[float, Connection]] = deque()  # each with the time to close it
@@ -273,7 +276,9 @@ class Router:
         ):
             return
         if now >= self._connected_at[endpoint] + REDIAL_S:
-            self._retired.append((now + 4 * self.config.attempt_timeout_s, self._connections.pop(endpoint)))
+            for connection in (self._connections.pop(endpoint), self.spare.release(endpoint)):
+                if connection is not None:
+                    self._retired.append((now + 4 * self.config.attempt_timeout_s, connection))
             if endpoint == self._leader:
                 self._forwarder = None
 
@@ -283,6 +288,7 @@ class Router:
         self._connections, self._retired = {}, deque()
         for connection in connections:
             await connection.aclose()
+        await self.spare.aclose()
         await self._connector.aclose()
 
     def heard(self, endpoint: str) -> None:
@@ -676,19 +682,21 @@ class Router:
         """
         error: JournalError | None = None
         backoff = self.backoff()
-        tries, leader_first = 0, leader_first and not self.config.is_quiet
+        tries, unanswered, leader_first = 0, 0, leader_first and not self.config.is_quiet
         with trio.move_on_after(math.inf if timeout_s is None else timeout_s):
             while True:
                 if self.closed:
                     raise NotSent("this client is closed")
                 endpoint = self._leader if leader_first and tries == 0 and self._confirmed else self.home
                 delay, attempt_s = 0.0, self.fleet.patience_s(self.config.attempt_timeout_s)
+                attempt_s *= timeouts.backoff(unanswered - 1)  # a large response may need that long
                 try:
                     with trio.move_on_after(attempt_s):
                         result = await call(await self.connection(endpoint))
                         self.heard(endpoint)
                         return result
                     error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)
+                    unanswered += 1
                 except Overloaded as overloaded:
                     error = overloaded
                     self.counters.overloads += 1

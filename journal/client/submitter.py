@@ -45,6 +45,7 @@ import trio
 from journal.client.errors import OfferId, OffersUnresolved, OfferUnknown
 from journal.client.pending import Message, Pending, Waiter
 from journal.client.router import NoAnswer, Router
+from journal.client.send_window import SendWindow
 from journal.connection import LINEARIZABLE, LOCAL, Connection, NotSent, at_least
 from journal.errors import (
     JournalError,
@@ -116,6 +117,7 @@ class Submitter:
         self._queue: deque[Pending] = deque()
         self._queue_dead = 0  # abandoned offers that are still in the queue
         self._window: deque[Pending] = deque()  # in sequence order; its head is never done
+        self._send_window = SendWindow()
         self._idle = trio.lowlevel.ParkingLot()
         self._waking = False
         self._based = False
@@ -364,12 +366,14 @@ class Submitter:
             await self._carry()
 
     def _has_next(self) -> bool:
-        """Whether there is anything to take: queued, wanted, and within the session's window."""
+        """Whether there is anything to take: queued, wanted, and within the windows of ids and bytes."""
         queue = self._queue
         while queue and queue[0].done:
             queue.popleft()
             self._queue_dead -= 1
-        return bool(queue) and queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
+        if not queue or not self._send_window.room_bytes:
+            return False
+        return queue[0].sequence < self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
 
     def _take(self, message: Message) -> None:
         """Fill ``message`` with what is queued, in order, as far as the limits allow."""
@@ -377,20 +381,23 @@ class Submitter:
         offers = message.offers
         size = 0
         sequence_end = self.acked + FOLD_SESSION_WINDOW_OFFERS_MAX
-        offers_max, bytes_max = config.message_offers_max, config.message_bytes_max
+        offers_max = config.message_offers_max
+        bytes_max = min(config.message_bytes_max, self._send_window.room_bytes)
         if self._router.leader is None:  # it may travel from node to node: keep it small
             offers_max, bytes_max = min(offers_max, PROBE_OFFERS_MAX), min(bytes_max, PROBE_BYTES_MAX)
-        while queue and len(offers) < offers_max:
+        while queue and bytes_max and len(offers) < offers_max:
             pending = queue[0]
             if pending.done:
                 queue.popleft()
                 self._queue_dead -= 1
                 continue
-            size += len(pending.packed)
-            if pending.sequence >= sequence_end or (offers and size > bytes_max):
+            grown = size + len(pending.packed)
+            if pending.sequence >= sequence_end or (offers and grown > bytes_max):
                 break
-            pending.message = message
+            pending.message, size = message, grown
             offers.append(queue.popleft())
+        message.taken_bytes += size
+        self._send_window.unanswered_bytes += size
         if queue:
             self._wake_worker()
 
@@ -400,7 +407,8 @@ class Submitter:
         It is taken when it is this worker's turn to send, in the same step: so messages leave in
         the order of the queue, and while no leader is known everything gathers in the queue.
         """
-        todo = [Message([])]
+        whole = Message([])
+        todo = [whole]
         while todo:
             message = todo.pop()
             if message.tries and all(pending.done for pending in message.offers):
@@ -408,9 +416,8 @@ class Submitter:
             if message.tries:
                 self._counters.resubmissions += 1
             message.tries += 1
-            timeout_s = self._router.fleet.patience_s(self._config.attempt_timeout_s) * 2 ** min(
-                message.timeouts, 2
-            )
+            usual_s = self._router.fleet.patience_s(self._config.attempt_timeout_s)
+            timeout_s = max(self._send_window.timeout_s(usual_s), usual_s * 2 ** min(message.timeouts, 2))
             if message.tries > TRIES_UNPACED_MAX:
                 # The router paces the search for a leader; this paces a leader that fails quickly.
                 await trio.sleep(self._config.backoff_max_s * self._router.rng.uniform(0.5, 1.0))
@@ -442,8 +449,11 @@ class Submitter:
                 self._counters.overloads += 1
                 todo.extend(await self._overloaded(message, error))
             except Unavailable as error:
-                message.error = error
-                message.timeouts += isinstance(error, NoAnswer)
+                if isinstance(error, NoAnswer):
+                    message.timeouts += 1
+                    self._send_window.note_timeout()
+                if not (isinstance(error, NotLeader) and error.leader and message.timeouts):
+                    message.error = error  # a mere redirect would hide the timeout
                 todo.append(message)
             except JournalError as error:  # no correct node answers this to a submit
                 log.warning("submit failed: %s", error)
@@ -452,6 +462,7 @@ class Submitter:
                     await trio.sleep(self._config.backoff_max_s)
             else:
                 todo.extend(self._answered(message, verdicts))
+        self._send_window.unanswered_bytes -= whole.taken_bytes
 
     def _sending(self, message: Message) -> Callable[[Connection], Any]:
         """Return the call that sends ``message`` once, packed as things stand at that moment."""
@@ -472,12 +483,15 @@ class Submitter:
             self._counters.messages += 1
             self._counters.offers += len(packed)
             message.in_flight = True
+            sent_at, load_bytes = trio.current_time(), self._send_window.unanswered_bytes
             try:
                 verdicts = await connection.submit(data)
                 if len(verdicts) != len(packed):
                     raise Unavailable(
                         f"{connection.endpoint} answered {len(packed)} offers with {len(verdicts)} verdicts"
                     )
+                if not message.maybe:  # else the response may be an earlier attempt's work
+                    self._send_window.note_response(trio.current_time() - sent_at, load_bytes, len(packed[0]))
                 return verdicts
             except (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster):
                 raise  # by the port's contract nothing of this try was taken in

@@ -42,6 +42,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
+from journal.paxos import timeouts
 from journal.types import Revision
 
 if TYPE_CHECKING:
@@ -106,6 +107,7 @@ class Tail(Generic[E]):
         self._advanced_at = -math.inf
         self._target = Revision(0)
         self._target_at = 0.0
+        self._silences = 0  # since the tail was last up to date
         self._backoff = router.backoff()
 
     def __aiter__(self) -> Tail[E]:
@@ -208,9 +210,10 @@ class Tail(Generic[E]):
             if at_home.cancelled_caught:
                 return
             error: JournalError = NoAnswer(
-                f"{endpoint} sent nothing for {self._config.tail_silence_max_s:g} s",
-                self._router.fleet.term_s(self._config.tail_silence_max_s),
+                f"{endpoint} sent nothing for {self._silence_s:g} s",
+                self._router.fleet.term_s(self._silence_s),
             )
+            self._silences += 1
         except RevisionCompacted:
             if not self._snapshot:
                 raise
@@ -239,6 +242,11 @@ class Tail(Generic[E]):
             self._backoff.reset()
         await self._router.pause(max(delay, self._backoff.next_s()))
 
+    @property
+    def _silence_s(self) -> float:
+        """If several nodes seem silent, their messages may only be slow to arrive."""
+        return self._config.tail_silence_max_s * timeouts.backoff(self._silences - 1)
+
     async def _stream(self, endpoint: str) -> None:
         """Hand on what ``endpoint`` sends. Returns when it has been silent for too long."""
         config = self._config
@@ -246,7 +254,7 @@ class Tail(Generic[E]):
         self._advanced_at, self._target = now, Revision(0)
         # One scope for the whole stream, whose deadline is put off with each message: the
         # stream is left as it was entered.
-        with trio.CancelScope(deadline=now + self._router.fleet.term_s(config.tail_silence_max_s)) as silence:
+        with trio.CancelScope(deadline=now + self._router.fleet.term_s(self._silence_s)) as silence:
             connection = await self._router.connection(endpoint)
             wanted = self.interest
             is_quiet = (
@@ -254,11 +262,11 @@ class Tail(Generic[E]):
                 and isinstance(connection, CanRenew)
                 and not self._router.may_be_proxy(endpoint)
             )
-            progress_s, silence_s = config.tail_progress_interval_s, config.tail_silence_max_s
+            progress_s = config.tail_progress_interval_s
             # A connector may be older, too, and lack these arguments.
             more: dict[str, Any] = {"keys": sorted(wanted.keys)} if wanted.keys else {}
             if is_quiet:
-                progress_s, silence_s, more["is_quiet"] = PROGRESS_S, 2 * PROGRESS_S, True
+                progress_s, more["is_quiet"] = PROGRESS_S, True
             async with connection.tail(
                 self._position, wanted.asked(), progress_interval_s=progress_s, **more
             ) as messages:
@@ -275,7 +283,9 @@ class Tail(Generic[E]):
                         self._position = message.last
                     elif not is_quiet and message.current <= message.last:  # else it is queued at the node
                         await self._check_idle(endpoint)
-                    silence.deadline = trio.current_time() + silence_s
+                    if message.current <= message.last:
+                        self._silences = 0
+                    silence.deadline = trio.current_time() + (2 * PROGRESS_S if is_quiet else self._silence_s)
             raise Unavailable(f"{endpoint} ended the stream")
 
     def _prove(self, message: TailMessage, endpoint: str) -> None:

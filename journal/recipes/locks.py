@@ -43,9 +43,9 @@ async def lock(
     same; other clients find the holder with ``leader``.)
 
     The block is cancelled, and ``LeaseLost`` raised, before anybody else can have the lock: when its lease
-    was not renewed for ``ttl_s``. If somebody revokes the lease or deletes ``held.key``, that happens as soon
-    as the news arrives. With ``journal.sync`` nothing can cancel the block: its calls of that client raise
-    ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
+    was not renewed for 90 % of ``ttl_s``. If somebody revokes the lease or deletes ``held.key``, that happens
+    as soon as the news arrives. With ``journal.sync`` nothing can cancel the block: its calls of that client
+    raise ``LeaseLost`` instead, and other work should check ``held.lease.sure``.
 
     A holder may still act too late, so offer what the lock protects as ``held.fenced(...)``. ``value`` is
     for others to read. ``timeout_s`` limits the wait, and 0 only tries; raises ``NotInTime``.

@@ -39,6 +39,9 @@ def channel_options() -> Options:
         ("grpc.max_reconnect_backoff_ms", 500),
         # Another channel's backoff must not become this one's.
         ("grpc.use_local_subchannel_pool", 1),
+        # A fixed window. The pings that would size it time out behind large responses on a thin link.
+        ("grpc.http2.bdp_probe", 0),
+        ("grpc.http2.lookahead_bytes", 4 * 1024 * 1024),
         ("grpc.max_receive_message_length", -1),  # what a node sends is bounded by the node
         ("grpc.max_send_message_length", -1),
         ("grpc.enable_retries", 0),  # what to do about a failed call is the caller's to say

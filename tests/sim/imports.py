@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from journal.client import connect
+from journal.client.send_window import SendWindow
 from journal.offers import Offer, Put
 from synod.history.client import RecordingClient
 from tests.sim.edge import SimConnector
@@ -14,23 +15,45 @@ from tests.sim.edge import SimConnector
 if TYPE_CHECKING:
     from tests.sim.world import World
 
-IMPORTER = -2000
-"""Its place in the network."""
+IMPORTER, BYSTANDER = -2000, -2001
+"""Places in the network."""
 VALUE_BYTES = (100_000, 1_300_000)
 OVERHEAD_MAX = 1.6
 """How many times the imported bytes a link may carry when nothing fails."""
 
 
+class _NoWindow(SendWindow):
+    room_bytes = 1 << 30
+
+
 async def run_import(world: World) -> None:
-    """Offer ``import_bytes`` at once, with a client's default settings."""
+    """Offer ``import_bytes`` at once: with a client's default settings, or unpaced as by other clients."""
     options, rng = world.options, world.rng("import")
     await trio.sleep(2 + rng.random() * options.storm_s / 2)
-    size = rng.choice(VALUE_BYTES)
+    size, is_paced = rng.choice(VALUE_BYTES), rng.random() < 0.4
     offers = [Offer((Put(b"import", b"v" * size),))] * (options.import_bytes // size)
-    endpoints = [host.endpoint for host in world.hosts.values()]
-    async with connect(endpoints, connector=SimConnector(world, IMPORTER), rng=rng) as journal:
+    async with _connect(world, IMPORTER) as journal, trio.open_nursery() as nursery:
+        if not is_paced:
+            journal._submitter._send_window = _NoWindow()
+        elif options.is_faultless and size == min(VALUE_BYTES):
+            nursery.start_soon(_write_meanwhile, world)
         world.log(0, f"IMPORT of {options.import_bytes} bytes")
         await RecordingClient(journal, world.recorder, "importer").offer_many(offers)
+
+
+def _connect(world: World, place: int) -> connect:
+    endpoints = [host.endpoint for host in world.hosts.values()]
+    return connect(endpoints, connector=SimConnector(world, place), rng=world.rng(f"import/{place}"))
+
+
+async def _write_meanwhile(world: World) -> None:
+    async with _connect(world, BYSTANDER) as journal:
+        client = RecordingClient(journal, world.recorder, "bystander")
+        for _ in range(3):
+            await trio.sleep(2)
+            outcome = await client.offer(Offer((Put(b"bystander", b""),)))
+            if not isinstance(outcome, int):
+                world.violate("an import makes no other offer fail", repr(outcome))
 
 
 def check_cost(world: World) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from journal.client.send_window import SendWindow
 from journal.paxos.election import Silence
 from journal.paxos.leader import Leadership
 from journal.paxos.timeouts import Timeouts
@@ -61,3 +62,15 @@ def repeats_what_is_still_on_its_way(patch):
 )
 def heartbeats_wait_behind_entries(patch):
     patch.setattr(send_queue.SendQueue, "_lane_of", lambda self, message, key: self._entries)
+
+
+@mutant(
+    30, shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=10_000_000, shared_uplink=True)
+)
+def a_client_sends_its_whole_import_at_once(patch):
+    patch.setattr(SendWindow, "room_bytes", 1 << 30)
+
+
+@mutant(20, shape=_shaped(slow_hardware, crash_s=0.0, latency_s=0.15))
+def allows_no_time_for_tcp_to_recover(patch):
+    patch.setattr(Timeouts, "tcp_stall_s", 0.0)

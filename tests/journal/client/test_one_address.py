@@ -162,7 +162,7 @@ async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to
         for _ in range(60):
             await journal.put(b"a", b"1", lease=lease.id)
             await trio.sleep(1)
-        assert (routes.made, len(routes.opened)) == (2, 1)
+        assert routes.made in (2, 3) and len(routes.opened) == 1  # a late renewal opens a spare
 
 
 async def test_it_leaves_a_node_that_is_cut_off_before_its_first_call(autojump_clock):

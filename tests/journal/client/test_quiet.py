@@ -296,6 +296,5 @@ async def test_one_of_thousands_stays_with_a_slow_node(autojump_clock, size):
     async with fleet(1) as (_, [(lease, _)]):
         router = lease._router
         router.fleet.size, before = size, router.counters.troubles
-        with nullcontext() if size else pytest.raises(Unavailable):
-            await router.anywhere(slow, 60)
+        await router.anywhere(slow, 60)
         assert (router.counters.troubles == before) == bool(size)

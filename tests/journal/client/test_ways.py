@@ -380,7 +380,11 @@ def test_every_error_can_be_pickled():
     assert {OfferRejected, OffersUnresolved, NotInTime, RevisionInFuture} < set(kinds)
     for kind in kinds:
         names = inspect.signature(kind.__init__).parameters if inspect.isfunction(kind.__init__) else None
-        error = kind(**{name: values.get(name, 7) for name in list(names)[1:]}) if names else kind("text")
+        error = (
+            kind(**{name: values.get(name, 7) for name in list(names)[1:] if name != "more"})
+            if names
+            else kind("text")
+        )
         error.add_note("a note")
         copy = pickle.loads(pickle.dumps(error))
         assert (type(copy), str(copy), repr(vars(copy))) == (kind, str(error), repr(vars(error)))

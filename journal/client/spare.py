@@ -1,0 +1,63 @@
+"""A second connection, for renewals whose responses wait behind a client's own large reads.
+
+On a thin link that wait can outlast a lease. The spare is opened only when a renewal is late, and then kept.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from journal.connection import CanForward, Connection, Connector
+from journal.errors import JournalError
+
+LATE_S: Final = 1.0
+
+
+class Spare:
+    """The spare connections of one client, by endpoint."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+        self._connections: dict[str, Connection] = {}
+        self._connecting = trio.Lock()
+
+    async def keep_alive(self, usual: Connection, lease: int, timeout_s: float) -> int:
+        """As ``usual.lease_keep_alive``. If that is late, a success on the spare counts as well."""
+        results: list[int | JournalError] = []
+
+        async def try_spare() -> None:
+            await trio.sleep(max(LATE_S, timeout_s / 3))
+            with suppress(JournalError):
+                results.append(await (await self._beside(usual)).lease_keep_alive(lease))
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(try_spare)
+            try:
+                results.append(await usual.lease_keep_alive(lease))
+            except JournalError as error:
+                results.append(error)
+            nursery.cancel_scope.cancel()
+        if isinstance(results[0], JournalError):
+            raise results[0]
+        return results[0]
+
+    async def _beside(self, usual: Connection) -> Connection:
+        async with self._connecting:
+            if usual.endpoint not in self._connections:
+                self._connections[usual.endpoint] = await self._connector.connect(usual.endpoint)
+        spare = self._connections[usual.endpoint]
+        if isinstance(spare, CanForward):  # a balancer may lead it to another node
+            spare.forwards = True
+        return spare
+
+    def release(self, endpoint: str) -> Connection | None:
+        """Return the spare for ``endpoint``, which the caller must close."""
+        return self._connections.pop(endpoint, None)
+
+    async def aclose(self) -> None:
+        while self._connections:
+            await self._connections.popitem()[1].aclose()
