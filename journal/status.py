@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -216,7 +217,8 @@ ALARMS = (
     "identity_ends",
 )
 """Every alarm there is, the gravest first."""
-_CANNOT_COMMIT, _HUNG = "cannot commit", "the disk counts as hung"
+_CANNOT_COMMIT = "cannot commit"
+_HUNG_S = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,7 +299,6 @@ def alarms_of(
     unbounded: str = "",
     refused: str = "",
     stalled_s: float = 0.0,
-    disk_hangs: bool = False,
 ) -> tuple[Alarm, ...]:
     """Return what is wrong, the gravest first. A node that is out of the cluster (``stopping``, ``disowned``
     and why, ``removed``) has no other alarms but its disk's. ``leaderless``: why there is no leader,
@@ -336,8 +337,7 @@ def alarms_of(
     if unbounded:
         found.append(Alarm("history_unbounded", unbounded))
     if write_s > WRITE_SLOW_S:
-        text = f"slow disk: a write has been under way for {write_s:.0f} s"
-        found.append(Alarm("disk_slow", f"{text}, so {_HUNG}" if disk_hangs else text))
+        found.append(Alarm("disk_slow", f"slow disk: a write has been under way for {write_s:.0f} s"))
     if identity:
         found.append(Alarm("identity_ends", identity))
     return tuple(found)
@@ -350,7 +350,8 @@ def health_of(alarms: tuple[Alarm, ...]) -> str:
 
 def is_stalled(health: str) -> bool:
     """Say whether a node with this health cannot store or commit: then no other should be restarted."""
-    return _CANNOT_COMMIT in health or _HUNG in health
+    write = re.search(r"a write has been under way for (\d+) s", health)  # 1.0.0 says that too
+    return _CANNOT_COMMIT in health or (write is not None and int(write[1]) >= _HUNG_S)
 
 
 _UNFIT = ("stopping", "disowned", "removed", "no_leader", "refused")

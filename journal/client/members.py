@@ -157,7 +157,8 @@ async def change_members(
     with trio.move_on_after(limit):
         while True:
             try:
-                return await router.at_leader(call, router.config.attempt_timeout_s)
+                # The leader first tests the disks, and a refusal is final only if it arrives.
+                return await router.at_leader(call, 2 * router.config.attempt_timeout_s)
             except ChangeRefused as refusal:
                 if refusal.slot >= last_slot:
                     raise

@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from journal.paxos.timeouts import THIN_LINK_BYTES_PER_S
-
 WINDOW_BYTES_MIN: Final = 256 * 1024
+WINDOW_BYTES_AT_FIRST: Final = 1024 * 1024
+LIGHT_BYTES: Final = 64 * 1024
+"""No link delays such a load much."""
 GROWTH_MAX: Final = 4
+RISKED_S: Final = 5.0
+"""Only more load tells a slow disk from a thin link. If it is the link, the latency may rise to this."""
 QUEUEING_S: Final = 1.0
 BASE_S_MAX: Final = 1.5
 """More than this is probably other clients' queueing."""
@@ -24,8 +27,8 @@ class SendWindow:
 
     def __init__(self) -> None:
         self.unanswered_bytes = 0
-        self._window_bytes = WINDOW_BYTES_MIN
-        self._base_s = 0.0
+        self._window_bytes = WINDOW_BYTES_AT_FIRST
+        self._base_s = BASE_S_MAX
         """The part of the latency that does not depend on this client's bytes."""
         self._latency_s = 0.0
 
@@ -35,17 +38,18 @@ class SendWindow:
 
     def timeout_s(self, usual_s: float) -> float:
         """Return the time for one attempt: up to twice the usual while responses are slow."""
-        return min(max(usual_s, 3 * self._latency_s), 2 * usual_s)
+        return min(max(usual_s, (GROWTH_MAX + 1) * self._latency_s), 2 * usual_s)
 
     def note_response(self, latency_s: float, load_bytes: int, offer_bytes: int) -> None:
         """``load_bytes`` were unanswered when the message left; ``offer_bytes`` were its first offer."""
         self._latency_s = latency_s
-        if load_bytes <= WINDOW_BYTES_MIN + offer_bytes:  # no window would have allowed less
-            self._base_s = min(max(latency_s - load_bytes / THIN_LINK_BYTES_PER_S, 0.0), BASE_S_MAX)
-        target_s = QUEUEING_S + 2 * self._base_s  # a message may have to wait for the sync before its own
-        fitting_bytes = int(load_bytes * target_s / max(latency_s, target_s / GROWTH_MAX))
-        least_bytes = WINDOW_BYTES_MIN if latency_s > target_s else self._window_bytes
-        self._window_bytes = max(fitting_bytes, least_bytes)
+        # A late response to the least load that any window allows shows that the base has risen.
+        has_risen = load_bytes <= WINDOW_BYTES_MIN + offer_bytes and latency_s > QUEUEING_S + 2 * self._base_s
+        self._base_s = min(latency_s, BASE_S_MAX if has_risen or load_bytes <= LIGHT_BYTES else self._base_s)
+        allowed_s = QUEUEING_S + self._base_s  # a message may have to wait for the sync before its own
+        factor = 1 / max((latency_s - self._base_s) / allowed_s, latency_s / RISKED_S, 1 / GROWTH_MAX)
+        least_bytes = WINDOW_BYTES_MIN if factor < 1 else self._window_bytes
+        self._window_bytes = max(int(load_bytes * factor), least_bytes)
 
     def note_timeout(self) -> None:
         self._window_bytes = WINDOW_BYTES_MIN

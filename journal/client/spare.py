@@ -13,7 +13,7 @@ import trio
 from journal.connection import CanForward, Connection, Connector
 from journal.errors import JournalError
 
-LATE_S: Final = 1.0
+LATE_S_MIN: Final = 0.25
 
 
 class Spare:
@@ -29,7 +29,7 @@ class Spare:
         results: list[int | JournalError] = []
 
         async def try_spare() -> None:
-            await trio.sleep(max(LATE_S, timeout_s / 3))
+            await trio.sleep(max(LATE_S_MIN, timeout_s / 3))
             with suppress(JournalError):
                 results.append(await (await self._beside(usual)).lease_keep_alive(lease))
                 nursery.cancel_scope.cancel()

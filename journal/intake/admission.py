@@ -63,6 +63,9 @@ Reply = Callable[[list[Verdict] | JournalError], None]
 RETRY_AFTER_MS = 50
 """What an ``Overloaded`` client is told: about ten times what a full queue takes to move."""
 
+LARGE_BATCH_BYTES = 64 * 1024
+"""If a client times out and repeats such a batch, sending it to all nodes again would add to the delay."""
+
 MEASURED_WORK = 256
 """A batch that costs this much more than plain offers would may replace many large values: it is measured."""
 
@@ -205,6 +208,11 @@ class Admission:
         queue = self._queue
         while queue and seen < limits.entry_work_max:
             part = queue[0]
+            if len(part.submission.raw.data) >= LARGE_BATCH_BYTES:
+                if _repeats(part, proposal):
+                    break
+                if self._park_repeat(part):
+                    continue
             replaces = self._replaces(part, replaced_max)
             if part.work > limits.entry_work_max and not self._divide(proposal):
                 break
@@ -251,6 +259,15 @@ class Admission:
         proposal.offers = offers
         proposal.work = work
         return proposal
+
+    def _park_repeat(self, part: _Part) -> bool:
+        """Park the first part if a copy of it is in flight: the early check can answer it afterwards."""
+        for slot, proposal in self._inflight.items():
+            if _repeats(part, proposal):
+                self._narrow(part, part.indexes or range(len(part.submission.raw.offers)))
+                self._parked.setdefault(slot, []).append(self._queue.popleft())
+                return True
+        return False
 
     def _replaces(self, part: _Part, bytes_max: int) -> int:
         """Return the bytes that ``part`` replaces. With more than ``bytes_max`` it is to be divided."""
@@ -472,6 +489,13 @@ class Admission:
             self.revoking[lease] -= 1
             if not self.revoking[lease]:
                 del self.revoking[lease]
+
+
+def _repeats(part: _Part, proposal: Proposal) -> bool:
+    """Say whether ``proposal`` has a batch that begins with the same offer id as ``part``."""
+    raw = part.submission.raw
+    first = raw.client, raw.offers[part.indexes[0] if part.indexes else 0][0]
+    return bool(raw.client) and any((batch[0], batch[3][0][0]) == first for batch in proposal.batches)
 
 
 def _revoked_by(raw: RawBatch) -> Sequence[int]:

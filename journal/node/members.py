@@ -22,7 +22,7 @@ from journal.types import NodeId, Revision
 
 LEAVE_RETRY_TIMEOUTS = 3
 """Between two tries of a leader with a bad disk to hand over. Nothing is proposed during one."""
-STORING_TIMEOUTS = 1.5
+STORING_TIMEOUTS = 4
 """What a test entry may take beyond the time of a transfer. With more, a client would give up its attempt."""
 
 Command = Callable[[bytes, CommandReply], None]
@@ -169,7 +169,8 @@ class Members:
             self._config.limits.window_slots_max,
         )
         deadline = pending.deadline
-        if not objection and pending.after.voter_ids != self._core.newest_membership[1].voter_ids:
+        changes_voters = pending.after.voter_ids != self._core.newest_membership[1].voter_ids
+        if changes_voters and not objection and not self._must_hand_over(pending.change, now):
             deadline = pending.storing_deadline
             if objection := pending.objection_to_disks(self._core.stored_since(pending.first_slot)):
                 self._test_disks(now)

@@ -64,7 +64,7 @@ class PendingChange:
         if is_quorum(stored, self.after.voter_ids):
             return ""
         nodes = ", ".join(map(str, sorted(self.after.voter_ids - stored)))
-        return f"the majority would be lost: node {nodes} did not store a test entry in time"
+        return f"the majority would be lost: node {nodes} lags, or did not store a test entry in time"
 
 
 def is_settled(

@@ -66,7 +66,6 @@ class Report:
             identity=self._identity_text(),
             refused=refused,
             stalled_s=core.stalled_s,
-            disk_hangs=core.disk_hangs,
             unbounded=self._parts.room.unbounded_text(),
         )
 

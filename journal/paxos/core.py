@@ -232,7 +232,7 @@ class Paxos:
         return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        """Return the members, this one included, that have stored ``slot`` or a later one for this leader."""
+        """Return the members that keep up, and have stored ``slot`` or a later one for this leader."""
         return set() if self._lead is None else self._lead.stored_since(slot)
 
     def held(self, slot: Slot) -> AcceptedValue | None:
@@ -340,7 +340,8 @@ class Paxos:
         """Take the round-trip times to the peers that are connected."""
         voters = self.membership.voter_ids
         times = sorted(time_s for node, time_s in round_trips_s.items() if node in voters)
-        self._timeouts.round_trip_s = max(times[: len(voters) // 2], default=0.0)
+        to_leader_s = round_trips_s.get(self.leader, 0.0) if self.leader else 0.0
+        self._timeouts.round_trip_s = max([to_leader_s, *times[: len(voters) // 2]])
 
     def excuse(self, nodes: tuple[NodeId, ...], snapshot_bytes: int) -> None:
         """As leader, say in the heartbeats from now on that ``nodes`` need not store entries."""

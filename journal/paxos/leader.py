@@ -434,7 +434,12 @@ class Leadership:
         return not self._in_flight and self._config.node not in self._memberships.at(chosen + 1).voter_ids
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        return {node for node, peer in self._peers.items() if peer.accepted >= slot}
+        oldest = self._learner.chosen - self._config.accept_ahead_slots_max  # a laggard takes only no-ops
+        return {
+            node
+            for node, peer in self._peers.items()
+            if peer.accepted >= slot and (peer.chosen >= oldest or node == self._config.node)
+        }
 
     def progress(self) -> dict[NodeId, PeerProgress]:
         me = self._config.node

@@ -44,7 +44,7 @@ class Timeouts:
     def __init__(self, config: PaxosConfig) -> None:
         self.disk = DiskTimes()
         self.round_trip_s = 0.0
-        """To the slowest peer of the nearest majority."""
+        """To the slowest peer of the nearest majority, or to the leader if that is longer."""
         self.ballots_without_progress = 0
         """Ballots promised since a slot was last chosen. All voters count them, so they back off together."""
         self._election_s = config.election_timeout_s

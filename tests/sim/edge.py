@@ -328,7 +328,7 @@ class SimConnection:
 class Balanced:
     """A connection through a load balancer, which leads to another node every few seconds.
 
-    Its health check notices dead nodes at once, and resting ones after a while."""
+    It avoids dead nodes. Where full disks must stop no offer, it has a health check, as the manual asks."""
 
     endpoint = BALANCER
 
@@ -342,7 +342,7 @@ class Balanced:
     def __getattr__(self, name: str) -> Any:
         world = self._world
         hosts = list(world.hosts.values())
-        if world.now >= self._checked_at + HEALTH_CHECK_S:
+        if world.options.fill_disks_s and world.now >= self._checked_at + HEALTH_CHECK_S:
             self._checked_at = world.now
             self._resting = [host for host in hosts if host.node and host.node.parts.core.rests]
         hosts = [host for host in hosts if host.is_up and host not in self._resting] or hosts

@@ -110,7 +110,8 @@ class Watch:
                 )
                 break
         self._watch_folds(life)
-        give_small_shares(life.node)
+        if not self._world.options.link_mbit:  # those runs have the default settings
+            give_small_shares(life.node)
         if "long_folds" in scenarios_of(self._world.options):
             LongFolds(self._world, life)
         Turns(self._world, life)

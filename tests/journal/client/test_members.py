@@ -178,7 +178,7 @@ def test_what_is_made() -> None:
 
 @pytest.mark.parametrize("failure", [NotSent, Unavailable])
 async def test_a_closed_client_says_not_sent_only_if_nothing_was(failure: type[Unavailable]) -> None:
-    router = Mock(closed=True, at_leader=AsyncMock(side_effect=failure("closed")))
+    router = Mock(config=ClientConfig(), closed=True, at_leader=AsyncMock(side_effect=failure("closed")))
     with pytest.raises(Unavailable) as raised:
         await change_members(router, Remove(NodeId(1)), None)
     assert raised.type is failure

@@ -2,7 +2,12 @@
 
 import pytest
 
+from journal.client import connect
 from journal.client.send_window import WINDOW_BYTES_MIN, SendWindow
+from journal.connection_local import LocalConnector
+from journal.offers import Offer, Put
+from tests.journal.node.cluster import endpoint_of
+from tests.journal.node.test_lasting_faults import led_by_1, set_syncs
 
 
 def latencies(window, bytes_per_s, base_s, rounds):
@@ -10,12 +15,12 @@ def latencies(window, bytes_per_s, base_s, rounds):
     seen = []
     for _ in range(rounds):
         seen.append(base_s + window.room_bytes / bytes_per_s)
-        assert seen[-1] < window.timeout_s(3.0)
+        assert len(seen) == 1 or seen[-1] < window.timeout_s(3.0)
         window.note_response(seen[-1], window.room_bytes, 100)
     return seen
 
 
-@pytest.mark.parametrize(("base_s", "rounds"), [(0.002, 4), (1.0, 6)], ids=["fast disks", "slow disks"])
+@pytest.mark.parametrize(("base_s", "rounds"), [(0.002, 2), (1.0, 2)], ids=["fast disks", "slow disks"])
 def test_on_a_fast_link_the_window_soon_holds_nothing_back(base_s, rounds):
     window = SendWindow()
     latencies(window, 100e6, base_s, rounds)
@@ -26,11 +31,12 @@ def test_on_a_fast_link_the_window_soon_holds_nothing_back(base_s, rounds):
 @pytest.mark.parametrize("base_s", [0.002, 0.3, 1.3])
 def test_a_thin_link_is_kept_busy_and_its_queue_short(bytes_per_s, base_s):
     seen = latencies(SendWindow(), bytes_per_s, base_s, 20)
-    assert max(seen) <= 4.001 and seen[-1] >= 2 * base_s
+    assert max(seen) <= 5.001 and 2 * base_s <= seen[-1] <= 4.001
 
 
 def test_only_a_slow_response_or_a_timeout_shrinks_the_window():
     window = SendWindow()
+    window.note_response(0.0, 100, 100)
     window.note_response(0.5, 4_000_000, 100)
     window.note_response(0.0, 100, 100)
     assert window.room_bytes == 8_000_000
@@ -38,3 +44,12 @@ def test_only_a_slow_response_or_a_timeout_shrinks_the_window():
     assert window.room_bytes == 4_000_000
     window.note_timeout()
     assert window.room_bytes == WINDOW_BYTES_MIN
+
+
+@pytest.mark.parametrize("size", [100_000, 1_000_000])
+async def test_slow_disks_take_an_import_within_the_default_timeout(autojump_clock, size):
+    async with led_by_1() as (cluster, leader):
+        set_syncs(cluster, 1)
+        async with connect([endpoint_of(1)], connector=LocalConnector({endpoint_of(1): leader})) as journal:
+            offers = [Offer((Put(b"%d" % number, bytes(size)),)) for number in range(16_000_000 // size)]
+            assert max(await journal.offer_many(offers)) == len(offers)

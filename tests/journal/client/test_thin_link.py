@@ -11,7 +11,7 @@ TRANSFER_S = 9
 
 async def test_a_lease_stays_sure_while_its_connection_is_clogged(autojump_clock):
     cluster = FakeCluster()
-    async with client(cluster) as journal, journal.lease(10) as lease:
+    async with client(cluster) as journal, journal.lease(3) as lease:
         await lease.hold_surely()
         clogged = await journal._router.connection(journal._router.leader)
         clogged.lease_keep_alive = lambda _lease: trio.Event().wait()

@@ -7,11 +7,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from journal.errors import ChangeRefused, JournalError, Unavailable
+from journal.errors import ChangeRefused, JournalError, NotLeader, Unavailable
 from journal.node.leader_calls import Kind
 from journal.offers import LeaseGrant, Offer, pack_batch, pack_offer
 from journal.paxos.changes import Remove
 from journal.paxos.messages import Forward, Learned
+from journal.rpc.etcd.members import Members
 from journal.storage.memory import MemoryStorage
 from synod.local.view import NodeView, what_is_missing
 from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
@@ -157,15 +158,34 @@ async def test_a_slow_leader_gives_way_if_it_depends_on_a_disk_that_keeps_hangin
         await submit(await cluster.leader(other_than=1), put("k"))
 
 
+async def leave_3_far_behind(cluster):
+    await cluster.kill(3)
+    for _ in range(cluster.nodes[1].config.paxos.accept_ahead_slots_max + 1):
+        await submit(cluster.nodes[1], put("k"))
+    post = cluster.network.post
+    cluster.network.post = lambda sent: post([one for one in sent if type(one.message) is not Learned])
+    await cluster.start(3)
+    await trio.sleep(1)
+
+
+async def test_a_removal_does_not_count_on_a_node_that_takes_only_no_ops(autojump_clock):
+    async with led_by_1() as (cluster, leader):
+        await leave_3_far_behind(cluster)
+        with pytest.raises(ChangeRefused, match="node 3 lags"):
+            await call(leader.change_members, Remove(2))
+
+
+async def test_a_removal_waits_for_a_disk_that_is_only_slow(autojump_clock):
+    async with led_by_1() as (cluster, leader):
+        cluster.storages[2].sync_s = 2
+        await submit(leader, put("k"))
+        await call(leader.change_members, Remove(3))
+        assert len(leader.newest_members) == 2
+
+
 async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock):
     async with led_by_1() as (cluster, old):
-        await cluster.kill(3)
-        for _ in range(old.config.paxos.accept_ahead_slots_max):
-            await submit(old, put("k"))
-        post = cluster.network.post
-        cluster.network.post = lambda sent: post([one for one in sent if type(one.message) is not Learned])
-        await cluster.start(3)
-        await trio.sleep(1)
+        await leave_3_far_behind(cluster)
         await cluster.kill(1)
         assert await barrier(await cluster.leader()) == old.space.revision
 
@@ -202,7 +222,9 @@ async def test_a_stall_is_logged_and_holds_up_restarts(autojump_clock, hung):
             cluster.storages[number].sync_s = inf
         offer_and_leave(leader)
         await trio.sleep(5)
-        assert ("counts as hung" if watched == 3 else "cannot commit") in missing(watched)
+        assert ("slow disk" if watched == 3 else "cannot commit") in missing(watched)
+        etcd = Members(Mock(node=cluster.nodes[watched]))
+        assert (await etcd.status(None, None)).errors == [cluster.nodes[watched].status().health]
         set_syncs(cluster, 0)
         await trio.sleep(1)
         assert not missing(1)
@@ -221,13 +243,14 @@ async def test_nobody_counts_on_a_follower_whose_disk_hangs(autojump_clock):
         assert await call(leader.transfer_leadership, None) == 3
 
 
-@pytest.mark.parametrize(("hung", "removed"), [(2, 3), (2, 1), (1, 3)])
-async def test_a_removal_does_not_count_on_a_disk_that_hangs_unnoticed(autojump_clock, hung, removed):
+@pytest.mark.parametrize(("hung", "error"), [(2, ChangeRefused), (1, NotLeader)])
+async def test_a_removal_does_not_count_on_a_disk_that_hangs_unnoticed(autojump_clock, hung, error):
     async with led_by_1() as (cluster, leader):
         cluster.storages[hung].sync_s = inf
         await trio.sleep(10)
-        with pytest.raises(ChangeRefused, match=f"node {hung} did not store"):
-            await call(leader.change_members, Remove(removed))
+        with pytest.raises(error):
+            await call(leader.change_members, Remove(3))
+        assert len(leader.newest_members) == 3
 
 
 @pytest.mark.parametrize("unreachable", [1, 2], ids=["from a follower", "from a hung disk"])
@@ -257,3 +280,16 @@ async def test_a_forwarded_offer_is_served_after_a_renewal_has_overtaken_it(auto
         await call(cluster.nodes[2].renew, 7)
         post(delayed)
         assert await cluster.until(lambda: results) == [[2]]
+
+
+@pytest.mark.parametrize("pause_s", [0, 0.3])
+async def test_a_large_offer_that_is_repeated_in_flight_is_stored_once(autojump_clock, pause_s):
+    async with led_by_1() as (cluster, leader):
+        set_syncs(cluster, 1)
+        batch, results = pack_batch(b"client", 0, 0, [pack_offer(1, put("k", "v" * 300_000))]), []
+        for _ in range(3):
+            leader.submit(batch, results.append)
+            if pause_s:
+                await trio.sleep(pause_s)
+        await cluster.until(lambda: results == [[1]] * 3)
+        assert (leader.counters.offers_proposed, leader.parts.admission.waiting_bytes) == (1, 0)

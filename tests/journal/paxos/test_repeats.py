@@ -163,3 +163,14 @@ def test_a_new_leader_allows_for_a_large_response_to_its_first_learn():
     ballot = cluster[3].ballot
     cluster.run(cluster[3].config.election_timeout_s + 0.8)
     assert (cluster.leaders(), cluster[3].ballot) == ([3], ballot)
+
+
+@pytest.mark.parametrize(("size", "leader"), [(1, None), (100_000, 1)])
+def test_after_bulk_data_a_follower_waits_longer_for_a_distant_leader(size, leader):
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.propose(b"x" * size)
+    cluster[2].note_round_trips({1: 0.3, 3: 0.001})
+    cluster.isolate(2)
+    cluster.run(3 * cluster[2].config.election_timeout_s)
+    assert cluster[2].leader == leader
