@@ -143,15 +143,15 @@ class Inbox:
                         return
                     taken += message_bytes(message)
                     step(envelope, now)
-                    if checked.work >= work_max:
-                        self._leave(inbox, index + 1)
-                        return
                 elif isinstance(message, ASIDE_MESSAGES):
                     self._step_aside(envelope, now)
                     if self._identities.disowned:
                         return
                 else:
                     step(envelope, now)
+                if checked.work >= work_max:
+                    self._leave(inbox, index + 1)
+                    return
             except ProtocolViolation as violation:
                 self._logger.warning("peer.violation", peer=envelope.sender, reason=str(violation))
 

@@ -610,6 +610,8 @@ class Paxos:
     def on_promise(self, sender: NodeId, message: Promise) -> None:
         if message.ballot != self._acceptor.promised:
             return
+        if message.accepted:  # a leader may have stalled on a value that all refuse: do not take that over
+            self._acceptor.check_value(message.accepted[0].value)
         if self._lead is not None:
             self._learner.heard(sender, message.chosen)
             self._lead.on_promise(sender, message, self._now)
@@ -706,6 +708,7 @@ class Paxos:
         if not message.stalled:
             self._silence.challenge_at = inf
         elif self._silence.challenge_at == inf:
+            self._timeouts.note_stalled_leader(self._now)
             self._silence.plan_challenge(self._now)
         self._follow(sender)
         self._on_announced(sender, message.chosen, is_on_its_way=message.overtook)

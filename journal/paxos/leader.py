@@ -71,6 +71,8 @@ class _Proposal:
     record: AcceptedValue
     membership: Membership
     sent_at: float
+    late_at: float
+    """If it is not chosen by then, this leader's links are slower than any that the timeouts allow for."""
     repeats: int = 0
     acks: set[NodeId] = field(default_factory=set)
     """Voters of ``membership`` that accepted it at this ballot."""
@@ -148,6 +150,7 @@ class Leadership:
         """When a slot was last chosen, or work began after idleness."""
         self._commit_s = 0.0
         """How long the last slot took. Unlike this node's syncs, that reflects the followers' disks."""
+        self._slow_until = -inf
         self.gives_way = False
         """As said in the last heartbeat."""
         self.is_full = False
@@ -225,7 +228,8 @@ class Leadership:
         if not self._in_flight:
             self._progress_at = self._now
         self._in_flight_bytes += len(value)
-        self._in_flight[slot] = _Proposal(record, membership, self._now)
+        late_at = self._now + self._timeouts.late_s(self._in_flight_bytes * len(self._peers_of(membership)))
+        self._in_flight[slot] = _Proposal(record, membership, self._now, late_at)
         # The leader is one of its own acceptors: its acceptance counts when it is on its disk.
         self._acceptor.accept(record)
         self._outbox.ack(self.ballot, slot)
@@ -400,7 +404,7 @@ class Leadership:
         It tells them so, and does not step down: there may be no such majority, as when all disks are slow or
         full. Then it can still confirm reads and renewals, which a successor could not before its fence.
         """
-        if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now):
+        if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now) or self._is_slow(now):
             return True
         since = now - self.quorum_timeout_s
         storing = {
@@ -410,6 +414,13 @@ class Leadership:
         }
         voters = self._memberships.at(self._learner.chosen + 1).voter_ids
         return not is_quorum(storing | {self._config.node}, voters)
+
+    def _is_slow(self, now: float) -> bool:
+        """Whether slots have lately been chosen too late for clients, and another leader is worth a try."""
+        oldest = self._in_flight.get(Slot(self._learner.chosen + 1))
+        if oldest is not None and now >= max(oldest.late_at, self._timeouts.tolerates_slowness_until):
+            self._slow_until = now + STALL_TIMEOUTS * self._config.election_timeout_s  # time for a challenge
+        return now < self._slow_until
 
     def explain(self, reason: str, now: float) -> str:
         """Return why this leadership ends: ``reason``, and what led to it."""
@@ -421,7 +432,7 @@ class Leadership:
             return f"{reason}, after this process was busy or paused for {now - self._heartbeat_at:.1f} s"
         if stalled_s := self.stalled_s(now):
             return f"{reason}, after {stalled_s:.1f} s without a commit"
-        return reason
+        return f"{reason}, after slow commits" if now < self._slow_until else reason
 
     @property
     def must_learn(self) -> bool:

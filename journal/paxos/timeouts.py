@@ -20,6 +20,7 @@ TCP_ROUND_TRIPS: Final = 10
 DOUBLINGS_MAX: Final = 3
 STALL_TIMEOUTS: Final = 3
 """Election timeouts after which a write counts as hung, and a slot as stalled."""
+TOLERANCE_TIMEOUTS: Final = 600
 SYNC_TIMEOUTS_MAX: Final = 10
 """Election timeouts: a longer sync was an outage of the disk, and no measure of its speed."""
 
@@ -47,6 +48,8 @@ class Timeouts:
         """To the slowest peer of the nearest majority, or to the leader if that is longer."""
         self.ballots_without_progress = 0
         """Ballots promised since a slot was last chosen. All voters count them, so they back off together."""
+        self.tolerates_slowness_until = -inf
+        """If the successor of a stalled leader is slow too, probably all are, and elections only do harm."""
         self._election_s = config.election_timeout_s
         self._retry_s = config.retry_interval_s
 
@@ -73,6 +76,13 @@ class Timeouts:
         # Small messages are cheap, and must be repeated a few times before the leader counts as stalled.
         loss_s = min(self._retry_s * factor, self._election_s)
         return loss_s + syncs * min(self.sync_s, self._election_s) + factor * self._sending_s(size_bytes)
+
+    def note_stalled_leader(self, now: float) -> None:
+        self.tolerates_slowness_until = now + TOLERANCE_TIMEOUTS * self._election_s
+
+    def late_s(self, size_bytes: int) -> float:
+        """Return the most that a slot takes on a thin link, with two syncs that do not count as hung."""
+        return 2 * STALL_TIMEOUTS * self._election_s + size_bytes / THIN_LINK_BYTES_PER_S
 
     def _sending_s(self, size_bytes: int) -> float:
         return size_bytes / THIN_LINK_BYTES_PER_S + (self.tcp_stall_s if size_bytes >= BULK_BYTES else 0.0)

@@ -19,6 +19,7 @@ from journal.node.folding import UNREADABLE
 from journal.offers import Adjust, DeleteRange, LeaseGrant, Offer, Put, pack_batch, pack_offer
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.membership import membership_of
+from journal.paxos.messages import Promise
 from journal.space import Space
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
@@ -117,7 +118,21 @@ async def test_a_bad_entry_of_a_leader_is_not_chosen(autojump_clock: MockClock) 
         await submit(await cluster.leader(), put("a"))
         leader = await cluster.leader()
         slot = await _propose_what_no_node_folds(cluster)
-        successor = await cluster.leader(other_than=int(leader.config.node))
+        number, post = int(leader.config.node), cluster.network.post
+
+        async def post_late(envelope):
+            await trio.sleep(0.05)
+            post([envelope])
+
+        def let_its_promise_come_first(envelopes):
+            for envelope in envelopes:
+                if isinstance(envelope.message, Promise) and envelope.sender != number:
+                    cluster.nursery.start_soon(post_late, envelope)
+                else:
+                    post([envelope])
+
+        cluster.network.post = let_its_promise_come_first
+        successor = await cluster.leader(other_than=number)
         await cluster.until(lambda: successor.parts.writer.flushed >= slot)
         assert successor.parts.log_store.read(slot, slot, 1)[0].value == NOOP
         assert not cluster.failures

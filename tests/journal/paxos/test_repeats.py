@@ -174,3 +174,24 @@ def test_after_bulk_data_a_follower_waits_longer_for_a_distant_leader(size, lead
     cluster.isolate(2)
     cluster.run(3 * cluster[2].config.election_timeout_s)
     assert cluster[2].leader == leader
+
+
+def test_a_leader_whose_entries_only_trickle_is_replaced_but_not_its_equally_slow_successor():
+    def trickle():
+        """Let a slot be chosen now and then, so that there is no stall. Return the leader's ballot."""
+        number = cluster.elect()
+        ballot = cluster[number].ballot
+        for slot in [cluster.hosts[number].propose(b"slow") for _ in range(6)]:
+            held_from[ballot] = slot
+            cluster.run(1.5 * cluster[number].config.election_timeout_s)
+        return ballot
+
+    def is_held(message):
+        return isinstance(message, Accept) and message.slot >= held_from.get(message.ballot, 10**9)
+
+    cluster, held_from = Cluster(3), {}
+    deliver = cluster.deliver
+    cluster.deliver = lambda sent: is_held(sent.message) or deliver(sent)
+    first, second = trickle(), trickle()
+    assert first < second == cluster[second.node].ballot
+    assert "slow commits" in cluster[first.node].step_down_reason
