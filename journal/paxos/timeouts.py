@@ -63,7 +63,10 @@ class Timeouts:
 
     @property
     def disk_hangs(self) -> bool:
-        return self.disk.under_way_s >= STALL_TIMEOUTS * self._election_s
+        """When LevelDB begins a new file, one write waits for several syncs: a slow disk gets more time."""
+        limit_s = STALL_TIMEOUTS * self._election_s
+        more_s = 3 * min(self.sync_s, self._election_s) if self.sync_s < limit_s else 0.0
+        return self.disk.under_way_s >= limit_s + more_s
 
     def is_disk_healthy(self, now: float) -> bool:
         """A disk on which every sync counts as hung is not healthy between two of them either."""

@@ -60,8 +60,8 @@ POLL_S = 0.25
     is_flag=False,
     flag_value=WAIT_S,
     metavar="[SECONDS]",
-    help="Wait until all queried nodes (of a local cluster: all running ones) follow the same leader "
-    f"and have caught up; exit code 3 on timeout.  [without SECONDS: {WAIT_S:g}]",
+    help="Wait until all queried nodes (of a local cluster: all running ones) follow the same leader, "
+    f"have nearly caught up, and are not stalled; exit code 3 on timeout.  [without SECONDS: {WAIT_S:g}]",
 )
 @json_option
 def status(

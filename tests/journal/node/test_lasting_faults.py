@@ -119,6 +119,17 @@ async def test_a_leader_stays_and_confirms_reads_if_no_disk_is_better(autojump_c
         assert leader.ballot == ballot
 
 
+async def test_a_write_of_several_slow_syncs_costs_no_leadership(autojump_clock):
+    async with led_by_1() as (cluster, leader):
+        set_syncs(cluster, 1)
+        await submit(leader, put("k"))
+        await trio.sleep(3)
+        cluster.storages[1].sync_s, ballot = 5, leader.ballot
+        await submit(leader, put("k"))
+        await trio.sleep(8)
+        assert leader.ballot == ballot
+
+
 async def test_a_full_leader_that_reaches_one_follower_gives_way(autojump_clock):
     async with led_by_1() as (cluster, old):
         cluster.network.cut |= {(1, 3), (3, 1)}
