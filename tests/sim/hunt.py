@@ -67,6 +67,11 @@ def mutant(
     return add
 
 
+def only(settings: str) -> Callable[[Options], Options]:
+    """Return a shape with these settings and nothing drawn, for a bug that other faults mostly hide."""
+    return lambda options: Options(seed=options.seed).with_settings(settings.split())
+
+
 def core_mutant(name: str, seeds: int, *settings: str, pressure: bool | None = None) -> None:
     """Plant one of ``tests/journal/paxos/planted.py``."""
     MUTANTS[name] = Mutant(name, BUGS[name], seeds, settings, pressure)

@@ -29,8 +29,9 @@ from journal.space.work import Steps
 from journal.storage import Write
 from journal.storage.records import CURRENT, STATE, family_end
 from journal.types import Ballot, Slot
+from tests.journal.paxos.planted import BUGS
 from tests.sim.disk import SimDisk
-from tests.sim.hunt import core_mutant, mutant
+from tests.sim.hunt import core_mutant, mutant, only
 from tests.sim.options import only_stalls
 
 # -- the core (see tests/journal/paxos/planted.py for what each does) ----------------------------------------
@@ -44,7 +45,6 @@ for _name, _seeds, _settings in (
     ("counts_its_own_acceptance_before_it_is_durable", 20, ()),
     ("promise_leaves_out_what_it_accepted", 100, ()),
     ("leads_without_a_quorum_of_promises", 100, ()),
-    ("ignores_that_a_promiser_knows_more_slots_chosen", 100, ()),
     ("proposes_new_values_in_open_slots", 100, ()),
     ("chooses_below_a_quorum", 20, ()),
     ("follower_chooses_without_a_ballot_match", 200, ()),
@@ -53,6 +53,14 @@ for _name, _seeds, _settings in (
     ("sends_accepts_only_once", 100, ()),
 ):
     core_mutant(_name, _seeds, *_settings, pressure=_seeds > 20 or None)
+
+mutant(
+    100,
+    shape=only(
+        "clients=2 pause_s=0.02 tails=0 weights=1,0,1,0,0,0,0,0,0,0,0 learn_slots=1 window_slots=32"
+        " loss=0.2 coup_s=0.5 picky_s=0.3 latency_s=0.005 election_timeout_s=0.15 storm_s=5"
+    ),
+)(BUGS["ignores_that_a_promiser_knows_more_slots_chosen"])
 
 
 @mutant(200, pressure=True)
@@ -220,7 +228,12 @@ def a_client_that_comes_back_is_believed_its_past(patch: pytest.MonkeyPatch) -> 
     patch.setattr(Session, "__init__", init)
 
 
-@mutant(300, "sessions=3", "clients=4")
+@mutant(
+    60,
+    shape=only(
+        "sessions=1 clients=4 workers=1 storm_s=2 pause_s=0.01 disk_s=0.02 weights=0,1,1,0,1,0,0,0,0,0,0"
+    ),
+)
 def new_clients_wait_for_the_commits_of_others(patch: pytest.MonkeyPatch) -> None:
     """What seeds 767 and 875 found, planted again: no leader moves a journal whose floor is ahead of it."""
     patch.setattr(FloorKeeper, "tend", lambda self: None)

@@ -27,7 +27,7 @@ from journal.storage.log import LogStore
 from journal.storage.records import CURRENT, SESSION, SPACE_FAMILIES, family_end
 from journal.types import NodeId, Revision, Slot
 from tests.sim.disk import SimDisk
-from tests.sim.hunt import core_mutant, mutant
+from tests.sim.hunt import core_mutant, mutant, only
 from tests.sim.options import only_slow_disks
 from tests.sim.watch import Watch
 
@@ -210,7 +210,13 @@ def a_space_folded_anew_begins_half_way(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("journal.repair.rebuild.SPACE_FAMILIES", SPACE_FAMILIES[:1])
 
 
-@mutant(60, "sync_error_s=0.5", "power_s=0.8", "power_at_the_end=yes")
+@mutant(
+    60,
+    shape=only(
+        "sync_error_s=0.1 flush_interval_s=0.02 clients=1 pause_s=0.3 late_bytes=1"
+        " log_reach_bytes=1 power_s=1.5 power_at_the_end=yes storm_s=5"
+    ),
+)
 def a_failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
     """And works: but what was written before the first try is gone."""
 
@@ -247,7 +253,13 @@ def keep_alives_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Node, "keep_alive", keep_alive)
 
 
-@mutant(100, shape=only_slow_disks)
+@mutant(
+    30,
+    shape=only(
+        "keeps_leases=yes sync_s=1.2 workers=1 timeout_s=6 election_timeout_s=0.6 storm_s=14"
+        " weights=2,0,0,0,0,2,0,0,0,0,0"
+    ),
+)
 def keep_alives_wait_behind_offers(patch: pytest.MonkeyPatch) -> None:
     """What was fixed, planted again: an offer that waits for a disk is taken for a search for the leader."""
 

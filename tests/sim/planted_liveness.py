@@ -36,6 +36,7 @@ def a_leader_whose_disk_hangs_stays(patch):
 @mutant(200, "nodes=3", shape=only_lasting_faults)
 def a_leader_that_cannot_commit_stays(patch):
     patch.setattr(Leadership, "stalled_s", lambda self, now: 0.0)
+    patch.setattr(Leadership, "_is_slow", lambda self, now: False)
 
 
 @mutant(200, "nodes=3", shape=only_lasting_faults)
@@ -46,6 +47,7 @@ def nobody_challenges_a_stalled_leader(patch):
 @mutant(10, shape=_shaped(slow_hardware, sync_s=1.0, import_bytes=0))
 def elections_allow_no_time_for_syncs(patch):
     patch.setattr(Timeouts, "step_s", lambda self, base_s, size_bytes: base_s)
+    patch.setattr(Silence, "sit_out", lambda self, now: self.restart(now - self.patience_s))
 
 
 @mutant(10, shape=_shaped(slow_hardware, crash_s=0.0))
