@@ -147,6 +147,8 @@ def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks
     disk.fail("write", 0, files="*.ldb", slow_s=3.0)
     disk.fail("sync", files=LOG_FILES, times=1)
     with closing(LevelDBStorage(folder)) as storage:
+        # LevelDB begins no merge after an error.
+        until(lambda: len(list(folder.glob("*.ldb"))) > 4, "the merge has begun its table")
         for _ in range(2):
             with pytest.raises(StorageFailed):
                 storage.write_now([(b"refused", b"")], sync=True)
