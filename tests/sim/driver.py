@@ -43,7 +43,8 @@ class SimDriver(TrioDriver):
     def wake_in(self, delay_s: float) -> None:
         if not self._is_timed:
             self._is_timed = True
-            self._world.after(delay_s, self._end_delay)
+            # Rounding can leave a delay that is too small to move the virtual clock.
+            self._world.after(max(delay_s, 1e-9), self._end_delay)
 
     def _end_delay(self) -> None:
         self._is_timed = False
