@@ -7,6 +7,8 @@ The way of an offer through here::
                           |                 +-> parked behind a slot, then back into the queue
                           +-> answered at once: seen before, or doomed
 
+When the links are congested, clients' batches wait in a ``FairQueue`` before they enter the queue.
+
 **The early check never decides anything that the fold would not.** It answers only
 what stays true for ever: a verdict that the space remembers for this offer id, or a
 condition that no later slot can make hold again (``Space.early_verdicts``). Both are facts
@@ -38,6 +40,7 @@ from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
+from journal.intake.fair_queue import FairQueue, backlog_share
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.limits import Limits
 from journal.offers import (
@@ -139,6 +142,7 @@ class Admission:
         self._label_of = label_of
         self._limits = limits
         self._queue: deque[_Part] = deque()
+        self._backlog = FairQueue[_Part]()
         self._inflight: dict[Slot, Proposal] = {}
         self._writers: dict[bytes, Slot] = {}  # key -> the last slot in flight that writes it
         self._parked: dict[Slot, list[_Part]] = {}
@@ -175,24 +179,39 @@ class Admission:
     def idle(self) -> bool:
         return self.offers == 0
 
-    def submit(self, raw: RawBatch, reply: Reply) -> None:
-        """Take in a batch. Raises ``Overloaded``; otherwise ``reply`` is called exactly once."""
-        limits = self._limits
-        if self.offers + len(raw.offers) > limits.offers_inflight_max:
-            raise Overloaded("offers_inflight_max", limits.offers_inflight_max, RETRY_AFTER_MS)
-        if self.bytes + len(raw.data) > limits.inflight_bytes_max:
-            raise Overloaded("inflight_bytes_max", limits.inflight_bytes_max, RETRY_AFTER_MS)
+    def submit(self, raw: RawBatch, reply: Reply, *, is_from_client: bool = False) -> None:
+        """Take in a batch. Raises ``Overloaded``; otherwise ``reply`` is called exactly once.
+
+        The leader's own batches skip the backlog: no later grant may overtake the expiry of a lease.
+        """
+        limits, size = self._limits, len(raw.data)
+        must_wait = is_from_client and self._backlog.must_wait(raw.client, size)
+        offers_max, bytes_max = limits.offers_inflight_max, limits.inflight_bytes_max
+        if self.offers + len(raw.offers) > (backlog_share(offers_max) if must_wait else offers_max):
+            raise Overloaded("offers_inflight_max", offers_max, RETRY_AFTER_MS)
+        if self.bytes + size > (backlog_share(bytes_max) if must_wait else bytes_max):
+            raise Overloaded("inflight_bytes_max", bytes_max, RETRY_AFTER_MS)
         if not raw.offers:
             reply([])
             return
         self.offers += len(raw.offers)
-        self.bytes += len(raw.data)
-        self.waiting_bytes += len(raw.data)
+        self.bytes += size
         work = raw.work if raw.work - len(raw.offers) < MEASURED_WORK else UNKNOWN
         submission = Submission(raw, reply)
         for lease in submission.revoked:
             self.revoking[lease] += 1
-        self._queue.append(_Part(submission, None, work))
+        part = _Part(submission, None, work)
+        if must_wait:
+            self._backlog.add(raw.client, size, part)
+        else:
+            self._backlog.let_pass(size)
+            self.waiting_bytes += size
+            self._queue.append(part)
+
+    def _take_from_backlog(self) -> None:
+        for part in self._backlog.take():
+            self.waiting_bytes += len(part.submission.raw.data)
+            self._queue.append(part)
 
     def next_entry(self, time_ms: int) -> Proposal | None:
         """Run the early check over the head of the queue and return an entry of what passed.
@@ -253,6 +272,7 @@ class Admission:
                 replaced_bytes += replaces
                 if raw.work >= UNKNOWN:
                     proposal.is_searching = True
+        self._take_from_backlog()
         if not blobs:
             return None
         proposal.value = pack_offers(time_ms, blobs)
@@ -406,11 +426,12 @@ class Admission:
             return None
         return proposal.batches, proposal.is_searching
 
-    def folded(self, folded: Folded, value: bytes) -> None:
+    def folded(self, folded: Folded, value: bytes, now: float = 0.0) -> None:
         """Answer what ``folded.slot`` decided, and wake what was parked behind it."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
+            self._backlog.note_commit(len(value), now)
             self._is_held = False
             writers = self._writers
             for key in proposal.keys:
@@ -427,11 +448,13 @@ class Admission:
                         self._settle(part.submission, index, verdict)
         for part in self._parked.pop(slot, ()):
             self._queue.append(part)
+        self._take_from_backlog()
 
     def fail(self, queued: JournalError, inflight: JournalError) -> None:
         """Forget everything, to be answered by ``answer_failed`` with an error: ``queued`` for what was never
         proposed, ``inflight`` for what may yet be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
+        self._queue.extend(self._backlog.take(everything=True))
         for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:
             submission = part.submission
             untouched = submission.missing == len(submission.verdicts)
@@ -453,6 +476,7 @@ class Admission:
             submission, error = self.failed.popleft()
             self._release(submission)
             submission.reply(error)
+        self._take_from_backlog()
 
     # -- answers ----------------------------------------------------------------
 
@@ -485,6 +509,7 @@ class Admission:
     def _release(self, submission: Submission) -> None:
         self.offers -= len(submission.raw.offers)
         self.bytes -= len(submission.raw.data)
+        self._backlog.unanswered_bytes -= len(submission.raw.data)
         for lease in submission.revoked:
             self.revoking[lease] -= 1
             if not self.revoking[lease]:

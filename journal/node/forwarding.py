@@ -12,6 +12,7 @@ A result is held back until this node has folded as far as the leader had, so it
 here, as it would there. A node that lags for longer than a read may take answers all the same.
 
 Calls travel in the peers' own messages, not by gRPC, so they are simulated and share the peers' connection.
+When that is congested, offers wait in a ``FairQueue``.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from journal.errors import (
     Unavailable,
 )
 from journal.intake.admission import RETRY_AFTER_MS
+from journal.intake.fair_queue import FairQueue, backlog_share
 from journal.node import leader_calls
 from journal.node.config import Environment
 from journal.node.leader_calls import ABOUT_LEASES, SUBMITS, Call, Kind
@@ -40,6 +42,7 @@ from journal.node.standing import Standing
 from journal.offers import EXPIRED, has_client
 from journal.paxos.core import Paxos
 from journal.paxos.messages import Envelope, Forward, Forwarded, Heartbeat
+from journal.paxos.timeouts import THIN_LINK_BYTES_PER_S
 from journal.security.policy import Caller
 from journal.security.records import is_revoked
 from journal.space import Space
@@ -70,12 +73,20 @@ class _Pending:
     deadline: float
     is_repeatable: bool
     sent_at: float = inf
+    load_bytes: int = 0
+    """What was unanswered then."""
     number: int = 0
     earlier: list[int] = field(default_factory=list)
     """The numbers of its messages that went unanswered."""
     refused_by: Ballot | None = None
     is_in_doubt: bool = False
     """Whether an earlier message of it may have been served."""
+
+    @property
+    def resend_at(self) -> float:
+        """Offers cross two links: to the leader, and from there to the followers."""
+        sending_s = 2 * self.load_bytes / THIN_LINK_BYTES_PER_S if self.call.kind in SUBMITS else 0.0
+        return self.sent_at + RESEND_S * (1 << len(self.earlier)) + min(sending_s, ANSWER_S / 2)
 
 
 class Forwarder:
@@ -95,6 +106,7 @@ class Forwarder:
         """Where the calls in ``_sent`` went."""
         self._number = self._bytes = self._count = 0
         self._unsent: deque[_Pending] = deque()
+        self._backlog = FairQueue[_Pending]()
         self._sent: dict[int, _Pending] = {}
         self._earlier: dict[int, _Pending] = {}
         """A late result counts as well, or a slow leader could never answer in time."""
@@ -114,16 +126,23 @@ class Forwarder:
             raise OfferInvalid(
                 "batch", f"{len(argument)} bytes is over batch_bytes_max={self._batch_bytes_max}"
             )
-        is_limited = call.kind is not Kind.KEEP_ALIVES  # ``renewals`` bounds those
-        if is_limited and self._count >= CALLS_MAX:
-            raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
-        if is_limited and self._count and self._bytes + len(argument) > BYTES_MAX:
-            raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
+        size = len(argument)
+        client = _client_of(argument) if call.kind in SUBMITS else b""
+        must_wait = call.kind in SUBMITS and self._backlog.must_wait(client, size)
+        if call.kind is not Kind.KEEP_ALIVES:  # ``renewals`` bounds those
+            if self._count >= (backlog_share(CALLS_MAX) if must_wait else CALLS_MAX):
+                raise Overloaded("forwarded_calls_max", CALLS_MAX, RETRY_AFTER_MS)
+            if self._count and self._bytes + size > (backlog_share(BYTES_MAX) if must_wait else BYTES_MAX):
+                raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
         now = self._clock.now()
         deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)
-        is_repeatable = call.kind in ABOUT_LEASES or (call.kind in SUBMITS and has_client(argument))
-        self._unsent.append(_Pending(call, argument, now, deadline, is_repeatable))
-        self._count, self._bytes = self._count + 1, self._bytes + len(argument)
+        pending = _Pending(call, argument, now, deadline, call.kind in ABOUT_LEASES or bool(client))
+        self._count, self._bytes = self._count + 1, self._bytes + size
+        if must_wait:
+            self._backlog.add(client, size, pending)
+        else:
+            self._backlog.let_pass(size)
+            self._unsent.append(pending)
 
     def awaits_renewals(self, number: int) -> bool:
         return number in self._sent and self._sent[number].call.kind is Kind.KEEP_ALIVES
@@ -147,6 +166,8 @@ class Forwarder:
         if leader != self._target:
             self._leave_target(now)
             self._target = leader
+        self._answer_folded(now)
+        self._take_from_backlog(now)
         if self._standing.leads:
             while self._unsent:
                 self._serve_here(self._unsent.popleft(), serve)
@@ -157,6 +178,17 @@ class Forwarder:
                     self._unsent.append(pending)
                 else:
                     self._send(pending, leader, now)
+
+    def _take_from_backlog(self, now: float) -> None:
+        while taken := self._backlog.take(everything=self._standing.leads):
+            for pending in taken:
+                if now >= pending.deadline:
+                    self._finish(pending, Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS))
+                else:
+                    pending.deadline = now + ANSWER_S
+                    self._unsent.append(pending)
+
+    def _answer_folded(self, now: float) -> None:
         answered = self._answered
         while answered and (answered[0][0] <= self._space.applied or answered[0][1] <= now):
             slot, _deadline, pending, result = answered.popleft()
@@ -184,6 +216,7 @@ class Forwarder:
     def _send(self, pending: _Pending, leader: Ballot, now: float) -> None:
         self._number += 1
         self._sent[self._number], pending.number, pending.sent_at = pending, self._number, now
+        pending.load_bytes = self._backlog.unanswered_bytes
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
@@ -221,6 +254,7 @@ class Forwarder:
         elif error is not None or kind in ABOUT_LEASES:
             self._finish(pending, result)
         else:
+            self._backlog.note_commit(len(pending.argument), now)
             self._forget_earlier(pending)
             self._answered.append((message.applied, now + self._fold_s, pending, result))
 
@@ -229,7 +263,7 @@ class Forwarder:
             if now >= pending.deadline:
                 del self._sent[number]
                 self._finish(pending, Unavailable(_unknown(pending.call, "the leader did not answer")))
-            elif pending.is_repeatable and now >= pending.sent_at + RESEND_S * 2 ** len(pending.earlier):
+            elif pending.is_repeatable and now >= pending.resend_at:
                 self._take_back(number)
         if self._standing.leads:
             return
@@ -244,6 +278,7 @@ class Forwarder:
 
     def fail(self, error: JournalError) -> None:
         """Answer everybody, because this node stops. ``error`` must leave outcomes open."""
+        self._unsent.extend(self._backlog.take(everything=True))
         results = [(pending, result) for _slot, _deadline, pending, result in self._answered]
         results += [(pending, error) for pending in (*self._sent.values(), *self._unsent)]
         self._answered.clear()
@@ -255,12 +290,18 @@ class Forwarder:
     def _finish(self, pending: _Pending, result: Any) -> None:
         self._forget_earlier(pending)
         self._count, self._bytes = self._count - 1, self._bytes - len(pending.argument)
+        self._backlog.unanswered_bytes -= len(pending.argument)
         if pending.is_in_doubt and pending.call.kind in SUBMITS:
             if isinstance(result, list) and EXPIRED in result:  # its caller knows of one try only
                 result = Unavailable(_unknown(pending.call, "the journal has forgotten this client"))
             elif isinstance(result, JournalError) and type(result) not in (Unavailable, InvalidRequest):
                 result = Unavailable(_unknown(pending.call, str(result)))
         pending.call.reply(result)
+
+
+def _client_of(batch: bytes) -> bytes:
+    """Return the client id of a packed batch, which need not be well formed."""
+    return batch[3 : 3 + int.from_bytes(batch[2:3])] if has_client(batch) else b""
 
 
 def _unknown(call: Call, why: str) -> str:

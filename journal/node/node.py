@@ -318,7 +318,7 @@ class Node(Turns):
         self.read_barrier(folded)
 
     def _take_in(self, batch: RawBatch, reply: Reply) -> None:
-        self._admission.submit(batch, reply)
+        self._admission.submit(batch, reply, is_from_client=True)
         wait_s = self._wait_s(self._clock.now())
         if wait_s == 0:
             self.wake()

@@ -5,7 +5,7 @@ carries out its ``Effects`` in the order that ``effects.py`` demands. Start read
 ``core.py``; ``docs/concepts/protocol.md`` has the terms and the table of messages.
 
 * ``core``: one node, as a function of messages and time. Its parts: ``acceptor``, ``election``, ``leader``,
-  ``learner``, ``reads``.
+  ``learner``, ``reads``, ``commit_watch``.
 * ``effects``, ``outbox``: what it wants done, in which order. ``messages``: what nodes say to each other.
 * ``membership``, ``membership_history``, ``quorum``: who rules which slot. ``changes``, ``relocation``:
   how that changes.

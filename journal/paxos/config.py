@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue, LostValue
 from journal.paxos.relocation import Relocation
 from journal.types import Ballot, NodeId, Slot
+
+FAR_BYTES_MAX: Final = 32 * 1024 * 1024
+FAR_SLOTS_MAX: Final = 2048
+"""Both bound the inherited values that an acceptor holds beyond ``accept_ahead_slots_max``."""
 
 
 class Role(enum.Enum):
@@ -77,7 +81,8 @@ class PaxosConfig:
     """Slots asked for with one Learn (the shell bounds the bytes of the answer)."""
     accept_ahead_windows_max: int = 4
     """An acceptor takes no slot further than this many windows above its chosen prefix: it learns
-    first. This bounds what a lagging node keeps in memory and has to put into a Promise."""
+    first. This bounds what a lagging node keeps in memory and has to put into a Promise. What a new leader
+    has inherited is exempt, up to ``FAR_BYTES_MAX``."""
 
     @property
     def accept_ahead_slots_max(self) -> int:

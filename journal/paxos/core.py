@@ -32,10 +32,10 @@ from dataclasses import replace
 from math import inf
 from typing import Any
 
-from journal.entries import NOOP
 from journal.errors import ProtocolViolation
 from journal.paxos.acceptor import Acceptor
-from journal.paxos.config import PaxosConfig, PeerProgress, Recovered, Role
+from journal.paxos.commit_watch import CommitWatch
+from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX, PaxosConfig, PeerProgress, Recovered, Role
 from journal.paxos.effects import Effects
 from journal.paxos.election import Phase1, PreVoteRound, Silence
 from journal.paxos.leader import Leadership
@@ -101,6 +101,7 @@ class Paxos:
         )
         self._acceptor.check_value = check_value
         self._silence = Silence(config.election_timeout_s, self._timeouts, rng, now)
+        self._commit_watch = CommitWatch(self._timeouts)
         self._reads = FollowerReads(
             self._outbox, rng, now, timeout_s=config.election_timeout_s, retry_s=config.retry_interval_s
         )
@@ -447,6 +448,7 @@ class Paxos:
         """Promise ``ballot``. Whatever this node led or stood for at a lower one ends here."""
         self._acceptor.promise(ballot)
         self._learner.promised_anew()
+        self._commit_watch.end_term(self._now)
         self._timeouts.ballots_without_progress += 1
         self._step_down(f"node {ballot.node} has the higher ballot {ballot}")
 
@@ -538,7 +540,7 @@ class Paxos:
 
     def _would_promise(self, asker: NodeId, chosen: Slot) -> bool:
         """No, while a leader lives: even if the asker cannot hear it, others do. But a healthy
-        node helps to replace a stalled one. No, while another candidate is at work. No, to who must
+        node helps to replace a stalled or slow one. No, while another candidate is at work. No, to who must
         first learn more than a window. Whoever leads and asks (it was refused as leader) leads no more.
 
         The asker's ballot does not matter: the answer says above which one to stand."""
@@ -550,7 +552,8 @@ class Paxos:
         is_led = (
             self.leader not in (None, asker) and self._now - silence.since < self.config.election_timeout_s
         )
-        if is_led and not (silence.challenge_at < inf and self._is_healthy):
+        is_replaceable = silence.challenge_at < inf or self._commit_watch.is_slow(self._now)
+        if is_led and not (is_replaceable and self._is_healthy):
             return False
         return chosen + self.config.window_slots_max >= self.chosen
 
@@ -675,22 +678,23 @@ class Paxos:
             # Known chosen, at a ballot of at most this one (``Learner``'s invariant, and what it learns
             # it promises), so with this very value. The quorum that chose it already protects it.
             self._outbox.ack(ballot, slot)
-        elif self._has_room_for(record):
+        elif self._has_room_for(message):
             if held is None or held.ballot < ballot:
                 acceptor.accept(record)
             self._outbox.ack(ballot, slot)
         self._on_announced(sender, message.chosen)
 
-    def _has_room_for(self, record: AcceptedValue) -> bool:
+    def _has_room_for(self, message: Accept) -> bool:
         """Accepted values stay in memory until they are learned, so their number is bounded. A node that lags
-        further still takes as many no-ops: reads and renewals may be waiting for its part in a fence."""
+        further still takes inherited ones: reads and renewals may be waiting for its part in a fence."""
         if self.rests:
             return False
-        log, slots_max = self._acceptor.log, self.config.accept_ahead_slots_max
-        reach = self._learner.chosen + slots_max
-        if record.slot <= reach:
-            return True
-        return record.value == NOOP and (record.slot in log or sum(slot > reach for slot in log) < slots_max)
+        reach = self._learner.chosen + self.config.accept_ahead_slots_max
+        if message.slot <= reach or not message.inherited:
+            return message.slot <= reach
+        sizes = {slot: len(record.value) for slot, record in self._acceptor.log.items() if slot > reach}
+        sizes[message.slot] = len(message.value)
+        return len(sizes) <= FAR_SLOTS_MAX and sum(sizes.values()) <= FAR_BYTES_MAX
 
     def on_accepted(self, sender: NodeId, message: Accepted) -> None:
         if self._lead is not None and message.ballot == self._lead.ballot:
@@ -712,6 +716,7 @@ class Paxos:
             self._silence.plan_challenge(self._now)
         self._follow(sender)
         self._on_announced(sender, message.chosen, is_on_its_way=message.overtook)
+        self._commit_watch.note(self.held(Slot(message.chosen + 1)), len(self.membership.nodes), self._now)
         if self._node in message.excused:
             self.excused_at, self.leader_snapshot_bytes = self._now, message.snapshot_bytes
         if message.probe:

@@ -233,10 +233,13 @@ class Leadership:
         # The leader is one of its own acceptors: its acceptance counts when it is on its disk.
         self._acceptor.accept(record)
         self._outbox.ack(self.ballot, slot)
-        chosen = self._learner.chosen
-        self._outbox.send_all(self._peers_of(membership), Accept(self.ballot, slot, value, chosen))
-        self._told_chosen = chosen
+        self._outbox.send_all(self._peers_of(membership), self._accept_for(record))
+        self._told_chosen = self._learner.chosen
         return slot
+
+    def _accept_for(self, record: AcceptedValue) -> Accept:
+        slot = record.slot
+        return Accept(self.ballot, slot, record.value, self._learner.chosen, self._is_inherited(slot))
 
     def _peers_of(self, membership: Membership) -> tuple[NodeId, ...]:
         if membership is not self._peer_membership:
@@ -404,7 +407,7 @@ class Leadership:
         It tells them so, and does not step down: there may be no such majority, as when all disks are slow or
         full. Then it can still confirm reads and renewals, which a successor could not before its fence.
         """
-        if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now) or self._is_slow(now):
+        if self.is_full or self._timeouts.disk_hangs or self.stalled_s(now) or now < self._slow_until:
             return True
         since = now - self.quorum_timeout_s
         storing = {
@@ -415,12 +418,11 @@ class Leadership:
         voters = self._memberships.at(self._learner.chosen + 1).voter_ids
         return not is_quorum(storing | {self._config.node}, voters)
 
-    def _is_slow(self, now: float) -> bool:
-        """Whether slots have lately been chosen too late for clients, and another leader is worth a try."""
+    def _check_speed(self, now: float) -> None:
+        """Note if slots are chosen too late for clients, and another leader is worth a try."""
         oldest = self._in_flight.get(Slot(self._learner.chosen + 1))
         if oldest is not None and now >= max(oldest.late_at, self._timeouts.tolerates_slowness_until):
             self._slow_until = now + STALL_TIMEOUTS * self._config.election_timeout_s  # time for a challenge
-        return now < self._slow_until
 
     def explain(self, reason: str, now: float) -> str:
         """Return why this leadership ends: ``reason``, and what led to it."""
@@ -445,7 +447,7 @@ class Leadership:
         return not self._in_flight and self._config.node not in self._memberships.at(chosen + 1).voter_ids
 
     def stored_since(self, slot: int) -> set[NodeId]:
-        oldest = self._learner.chosen - self._config.accept_ahead_slots_max  # a laggard takes only no-ops
+        oldest = self._learner.chosen - self._config.accept_ahead_slots_max  # a laggard takes only fences
         return {
             node
             for node, peer in self._peers.items()
@@ -477,6 +479,7 @@ class Leadership:
         self._now = now
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_interval_s
+            self._check_speed(now)
             self.gives_way = self.should_give_way(now)
             self._heartbeat(self.reads.probe, reached)
         if self.transfer is not None:
@@ -521,7 +524,7 @@ class Leadership:
             budget -= size
             proposal.sent_at, proposal.repeats = self._now, proposal.repeats + 1
             lacking = [node for node in self._peers_of(proposal.membership) if node not in proposal.acks]
-            self._outbox.send_all(lacking, Accept(self.ballot, Slot(slot), proposal.record.value, chosen))
+            self._outbox.send_all(lacking, self._accept_for(proposal.record))
 
     def _is_overdue(self, oldest: _Proposal) -> bool:
         """While slots are being chosen, later ones are only waiting for the link: count from the last."""

@@ -114,6 +114,8 @@ class Accept:
     slot: Slot
     value: bytes
     chosen: Slot
+    inherited: bool = False
+    """The leader answers nothing until this slot is chosen, so even a node that lags should accept it."""
 
 
 @dataclass(frozen=True, slots=True)

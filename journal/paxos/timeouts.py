@@ -87,6 +87,10 @@ class Timeouts:
         """Return the most that a slot takes on a thin link, with two syncs that do not count as hung."""
         return 2 * STALL_TIMEOUTS * self._election_s + size_bytes / THIN_LINK_BYTES_PER_S
 
+    def slow_commit_s(self, size_bytes: int) -> float:
+        """Return the time after which a slot is waiting for disks much slower than this node's."""
+        return self._election_s + 4 * self.sync_s + self.round_trip_s + self._sending_s(size_bytes)
+
     def _sending_s(self, size_bytes: int) -> float:
         return size_bytes / THIN_LINK_BYTES_PER_S + (self.tcp_stall_s if size_bytes >= BULK_BYTES else 0.0)
 

@@ -13,6 +13,7 @@ from synod.history.client import RecordingClient
 from tests.sim.edge import SimConnector
 
 if TYPE_CHECKING:
+    from tests.sim.options import Options
     from tests.sim.world import World
 
 IMPORTER, BYSTANDER = -2000, -2001
@@ -35,10 +36,15 @@ async def run_import(world: World) -> None:
     async with _connect(world, IMPORTER) as journal, trio.open_nursery() as nursery:
         if not is_paced:
             journal._submitter._send_window = _NoWindow()
-        elif options.is_faultless and size == min(VALUE_BYTES):
+        if options.is_faultless and (_is_as_promised(options) or (is_paced and size == min(VALUE_BYTES))):
             nursery.start_soon(_write_meanwhile, world)
         world.log(0, f"IMPORT of {options.import_bytes} bytes")
         await RecordingClient(journal, world.recorder, "importer").offer_many(offers)
+
+
+def _is_as_promised(options: Options) -> bool:
+    """Whether each follower gets 10 Mbit/s."""
+    return options.link_mbit >= 10 * (options.nodes - 1 if options.shared_uplink else 1)
 
 
 def _connect(world: World, place: int) -> connect:

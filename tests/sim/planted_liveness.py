@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from journal.client.send_window import SendWindow
+from journal.intake.fair_queue import FairQueue
 from journal.paxos.election import Silence
 from journal.paxos.leader import Leadership
 from journal.paxos.timeouts import Timeouts
@@ -36,7 +37,7 @@ def a_leader_whose_disk_hangs_stays(patch):
 @mutant(200, "nodes=3", shape=only_lasting_faults)
 def a_leader_that_cannot_commit_stays(patch):
     patch.setattr(Leadership, "stalled_s", lambda self, now: 0.0)
-    patch.setattr(Leadership, "_is_slow", lambda self, now: False)
+    patch.setattr(Leadership, "_check_speed", lambda self, now: None)
 
 
 @mutant(200, "nodes=3", shape=only_lasting_faults)
@@ -71,6 +72,14 @@ def heartbeats_wait_behind_entries(patch):
 )
 def a_client_sends_its_whole_import_at_once(patch):
     patch.setattr(SendWindow, "room_bytes", 1 << 30)
+
+
+@mutant(
+    10,
+    shape=_shaped(slow_hardware, crash_s=0.0, link_mbit=10.0, import_bytes=20_000_000, shared_uplink=False),
+)
+def small_writes_wait_behind_a_whole_import(patch):
+    patch.setattr(FairQueue, "must_wait", lambda self, client, size: False)
 
 
 @mutant(20, shape=_shaped(slow_hardware, crash_s=0.0, latency_s=0.15))

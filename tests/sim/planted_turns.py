@@ -72,8 +72,8 @@ def a_single_offer_is_folded_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(20, *BUSY)
 def a_slot_takes_offers_whatever_they_cost(patch: pytest.MonkeyPatch) -> None:
-    def submit(self: Admission, raw: Any, reply: Any) -> None:
-        original(self, raw._replace(work=0), reply)
+    def submit(self: Admission, raw: Any, reply: Any, **options: Any) -> None:
+        original(self, raw._replace(work=0), reply, **options)
 
     original = Admission.submit
     patch.setattr(Admission, "submit", submit)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from journal.entries import KIND_OFFERS, kind_of
 from journal.errors import JournalError
+from journal.intake.fair_queue import FairQueue
 from journal.offers import LEASE_REVOKE
 from journal.space.work import OPERATION, UNKNOWN, Steps, work_of
 
@@ -51,6 +52,21 @@ def give_small_shares(node: Node) -> None:
     node.parts.folding.work_max = limits.turn_work_max
     node.parts.reads._answers_max = limits.turn_answers_max
     node.parts.leases._leases._looks_max = limits.lease_looks_max
+
+
+class _CongestedQueue(FairQueue):
+    """Has room for a few batches only, so that clients overtake each other without megabytes of load."""
+
+    @property
+    def _has_room(self) -> bool:
+        return self.unanswered_bytes < 300
+
+    def must_wait(self, client: bytes, size: int) -> bool:
+        return super().must_wait(client, size * 600)
+
+
+def congest(node: Node) -> None:
+    node.parts.admission._backlog, node.parts.forwarder._backlog = _CongestedQueue(), _CongestedQueue()
 
 
 class Turns:

@@ -16,10 +16,11 @@ import msgpack
 
 from journal.client.leases import Lease, sure_s
 from journal.commits import Commit, commits
-from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, NOOP, kind_of, unpack_compaction
+from journal.entries import KIND_COMPACTION, KIND_MEMBERSHIP, kind_of, unpack_compaction
 from journal.errors import JournalError
 from journal.node.inbox import INBOX_MESSAGES_MAX
 from journal.offers import Verdict
+from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Accepted, Envelope, Promise
 from journal.recipes import Held
@@ -30,7 +31,7 @@ from journal.types import Ballot, NodeId, Revision, Slot
 from synod.history.client import commit_json
 from tests.sim.long_folds import LongFolds
 from tests.sim.scenario_options import scenarios_of
-from tests.sim.turns import Turns, give_small_shares
+from tests.sim.turns import Turns, congest, give_small_shares
 
 if TYPE_CHECKING:
     from tests.sim.host import Life
@@ -75,6 +76,7 @@ class Watch:
         self._entry_bytes_max = 64
         """The largest entry so far, and what is beside it in a record."""
         self._recovered: dict[int, int] = {}
+        self._inherited: set[tuple[int, Ballot]] = set()
 
     # -- a node comes up -------------------------------------------------------------------
 
@@ -112,6 +114,8 @@ class Watch:
         self._watch_folds(life)
         if not self._world.options.link_mbit:  # those runs have the default settings
             give_small_shares(life.node)
+            if self._world.options.seed % 7 == 0:
+                congest(life.node)
         if "long_folds" in scenarios_of(self._world.options):
             LongFolds(self._world, life)
         Turns(self._world, life)
@@ -151,6 +155,8 @@ class Watch:
         message = envelope.message
         if isinstance(message, Accept):
             key = (int(message.slot), message.ballot)
+            if message.inherited:
+                self._inherited.add(key)
             known = self.proposed.setdefault(key, message.value)
             if known != message.value:
                 self._world.violate(
@@ -358,7 +364,11 @@ class Watch:
             limits, core = node.config.limits, node.parts.core
             ahead = node.config.paxos.accept_ahead_slots_max
             log, reach = core._acceptor.log, core.chosen + ahead
-            far_no_ops = sum(slot > reach and record.value == NOOP for slot, record in log.items())
+            far = [
+                len(record.value)
+                for slot, record in log.items()
+                if slot > reach and (slot, record.ballot) in self._inherited
+            ]
             recent = node.tails._recent
             trimmable = sum(1 for item in recent if item.slot <= node.tails._flushed)
             for name, size, limit in (
@@ -369,10 +379,11 @@ class Watch:
                 # What a restart found above the applied slot is in memory until it is learned again.
                 (
                     "accepted slots ahead",
-                    len(log) - far_no_ops,
+                    len(log) - len(far),
                     ahead + limits.window_slots_max + self._recovered.get(host.number, 0),
                 ),
-                ("no-ops far ahead", far_no_ops, ahead + self._recovered.get(host.number, 0)),
+                ("inherited slots far ahead", len(far), FAR_SLOTS_MAX),
+                ("inherited bytes far ahead", sum(far), FAR_BYTES_MAX),
                 (
                     "tail buffer",
                     node.tails._recent_bytes if trimmable else 0,

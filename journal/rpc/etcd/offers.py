@@ -1,7 +1,8 @@
 """Offers on behalf of etcd's clients, which have no offer ids: this node gives them some.
 
 So the node may send an offer again after a change of leader, and it still takes effect once. Callers with the
-same certificate share a client id, and their offers of one turn of the loop share a batch.
+same certificate share a client id, and their offers of one turn of the loop share a batch. Large
+values go under a second id, so that in a ``FairQueue`` an import does not hold up the other callers.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Final, NamedTuple
 from journal.errors import JournalError, OfferInvalid, PermissionDenied, SpaceFull
 from journal.intake.compares import DEFERRED_AT
 from journal.limits import FOLD_SESSION_WINDOW_OFFERS_MAX
-from journal.offers import Offer, Verdict, pack_batch, pack_offer
+from journal.offers import Offer, Put, Verdict, pack_batch, pack_offer
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 
@@ -23,6 +24,7 @@ SESSIONS_MAX: Final = 256
 BATCH_OFFERS_MAX: Final = 256
 BATCH_BYTES: Final = 256 * 1024
 """Offers share a batch up to this size."""
+LARGE_VALUES_BYTES: Final = 4096
 
 _RANDOM: Final = SystemRandom()
 
@@ -108,7 +110,8 @@ class Offers:
 
     async def submit(self, offer: Offer, caller: Caller) -> Verdict:
         """Return the verdict, once this node has folded it. Raises what ``Node.submit`` does."""
-        name = caller.identity, caller.serial, caller.is_secret
+        size = sum(len(mutation.value) for mutation in offer.mutations if type(mutation) is Put)
+        name = caller.identity, caller.serial, caller.is_secret, size >= LARGE_VALUES_BYTES
         session = self._sessions.get(name)
         if session is None or session.is_exhausted:
             session = self._sessions[name] = _Session(self._edge, caller)

@@ -164,16 +164,18 @@ class Nack(_message.Message):
     def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., promised: _Optional[_Union[Ballot, _Mapping]] = ...) -> None: ...
 
 class Accept(_message.Message):
-    __slots__ = ("ballot", "slot", "value", "chosen")
+    __slots__ = ("ballot", "slot", "value", "chosen", "inherited")
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     SLOT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
+    INHERITED_FIELD_NUMBER: _ClassVar[int]
     ballot: Ballot
     slot: int
     value: bytes
     chosen: int
-    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., slot: _Optional[int] = ..., value: _Optional[bytes] = ..., chosen: _Optional[int] = ...) -> None: ...
+    inherited: bool
+    def __init__(self, ballot: _Optional[_Union[Ballot, _Mapping]] = ..., slot: _Optional[int] = ..., value: _Optional[bytes] = ..., chosen: _Optional[int] = ..., inherited: _Optional[bool] = ...) -> None: ...
 
 class Accepted(_message.Message):
     __slots__ = ("ballot", "slots")

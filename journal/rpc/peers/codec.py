@@ -63,9 +63,11 @@ def unpack_reached(node: NodeId, text: str) -> tuple[messages.Reached, ...]:
 def pack_message(message: messages.Message) -> px.Envelope:
     """Return a peer message as its envelope; sender and receiver are the stream's."""
     match message:
-        case messages.Accept(ballot, slot, value, chosen):
+        case messages.Accept(ballot, slot, value, chosen, inherited):
             return px.Envelope(
-                accept=px.Accept(ballot=_ballot(ballot), slot=slot, value=value, chosen=chosen)
+                accept=px.Accept(
+                    ballot=_ballot(ballot), slot=slot, value=value, chosen=chosen, inherited=inherited
+                )
             )
         case messages.Accepted(ballot, slots):
             return px.Envelope(accepted=px.Accepted(ballot=_ballot(ballot), slots=slots))
@@ -175,7 +177,9 @@ def pack_message(message: messages.Message) -> px.Envelope:
 
 
 _MESSAGES_BACK: Mapping[str, Callable[[Any], messages.Message]] = {
-    "accept": lambda m: messages.Accept(_ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen)),
+    "accept": lambda m: messages.Accept(
+        _ballot_back(m.ballot), Slot(m.slot), m.value, Slot(m.chosen), m.inherited
+    ),
     "accepted": lambda m: messages.Accepted(_ballot_back(m.ballot), tuple(m.slots)),
     "heartbeat": lambda m: messages.Heartbeat(
         _ballot_back(m.ballot),

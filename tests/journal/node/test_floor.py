@@ -103,11 +103,11 @@ async def test_it_is_offered_again_where_there_was_no_room(
     submit = Admission.submit
     refused: list[RawBatch] = []
 
-    def full_at_first(self: Admission, raw: RawBatch, reply: Reply) -> None:
+    def full_at_first(self: Admission, raw: RawBatch, reply: Reply, **options) -> None:
         if not raw.client and not refused:
             refused.append(raw)
             raise Overloaded("offers_inflight_max", 1, 10)
-        submit(self, raw, reply)
+        submit(self, raw, reply, **options)
 
     monkeypatch.setattr(Admission, "submit", full_at_first)
     async with running(3) as cluster:

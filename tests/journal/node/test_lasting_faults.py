@@ -169,6 +169,28 @@ async def test_a_slow_leader_gives_way_if_it_depends_on_a_disk_that_keeps_hangin
         await submit(await cluster.leader(other_than=1), put("k"))
 
 
+@pytest.mark.parametrize(
+    ("syncs_s", "writes", "elections"),
+    [
+        pytest.param((2, 2, 0, 0, 0), 8, 1, id="a fast majority takes over"),
+        pytest.param((2, 2, 0, 0, 0), 1, 0, id="one slow commit is borne"),
+        pytest.param((2, 2, 2, 2, 2), 8, 0, id="no disk is better"),
+        pytest.param((2, 2, 0, 2, 2), 40, 2, id="two slow leaders do not take turns"),
+    ],
+)
+async def test_a_leader_that_depends_on_slow_disks(autojump_clock, syncs_s, writes, elections):
+    async with led_by_1(5) as (cluster, old):
+        first_round = old.ballot.round
+        cluster.network.cut |= {link for a in (1, 2) for b in (4, 5) for link in ((a, b), (b, a))}
+        for disk, sync_s in zip(cluster.storages.values(), syncs_s, strict=True):
+            disk.sync_s = sync_s
+        for _ in range(writes):
+            offer_and_leave(cluster.nodes[3], forward=True)
+            await trio.sleep(1)
+        await trio.sleep(5)
+        assert bool(elections) <= cluster.nodes[3].ballot.round - first_round <= elections
+
+
 async def leave_3_far_behind(cluster):
     await cluster.kill(3)
     for _ in range(cluster.nodes[1].config.paxos.accept_ahead_slots_max + 1):
@@ -179,7 +201,7 @@ async def leave_3_far_behind(cluster):
     await trio.sleep(1)
 
 
-async def test_a_removal_does_not_count_on_a_node_that_takes_only_no_ops(autojump_clock):
+async def test_a_removal_does_not_count_on_a_node_that_lags_far(autojump_clock):
     async with led_by_1() as (cluster, leader):
         await leave_3_far_behind(cluster)
         with pytest.raises(ChangeRefused, match="node 3 lags"):
@@ -194,11 +216,17 @@ async def test_a_removal_waits_for_a_disk_that_is_only_slow(autojump_clock):
         assert len(leader.newest_members) == 2
 
 
-async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock):
+@pytest.mark.parametrize("elections", [0, 3])
+async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock, elections):
     async with led_by_1() as (cluster, old):
         await leave_3_far_behind(cluster)
+        for number in (2, 1) * elections:
+            await lead(cluster, number)
+        cluster.network.cut.add((2, 1))
+        offer_and_leave(old)
+        await trio.sleep(0.1)
         await cluster.kill(1)
-        assert await barrier(await cluster.leader()) == old.space.revision
+        assert await barrier(await cluster.leader()) == old.space.revision + 1
 
 
 @pytest.mark.parametrize("syncs_s", [(1, 1, 1), (0, 2, 2), (0, 1.5, 0)])

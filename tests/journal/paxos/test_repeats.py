@@ -2,7 +2,7 @@
 
 import pytest
 
-from journal.entries import NOOP
+from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX
 from journal.paxos.leader import IN_FLIGHT_BYTES_MAX
 from journal.paxos.messages import Accept, Accepted, Envelope, Heartbeat, Learn, Learned, Prepare, Promise
 from tests.journal.paxos.harness import Cluster
@@ -139,13 +139,16 @@ def test_a_leader_allows_for_its_entries_in_the_buffers_of_the_network(size, lea
     assert cluster.leaders() == leaders
 
 
-@pytest.mark.parametrize(("value", "windows"), [(NOOP, 4), (b"entry", 0)])
-def test_far_ahead_a_follower_accepts_only_no_ops_and_not_all(value, windows):
+@pytest.mark.parametrize(
+    ("size", "inherited", "held"), [(5, False, 0), (5, True, FAR_SLOTS_MAX), (FAR_BYTES_MAX // 32, True, 32)]
+)
+def test_far_ahead_a_follower_accepts_only_inherited_values_and_not_all(size, inherited, held):
     cluster = Cluster(3, window_slots_max=2)
     cluster.elect(1)
-    for slot in range(100, 200):
-        cluster.deliver(Envelope(1, 2, Accept(cluster[1].ballot, slot, value, 0)))
-    assert sum(cluster[2].held(slot) is not None for slot in range(100, 200)) == 2 * windows
+    slots, value = range(100, 103 + held), b"v" * size
+    for slot in slots:
+        cluster[2].step(Envelope(1, 2, Accept(cluster[1].ballot, slot, value, 0, inherited)), cluster.now)
+    assert sum(cluster[2].held(slot) is not None for slot in slots) == held
 
 
 def test_a_new_leader_allows_for_a_large_response_to_its_first_learn():

@@ -95,7 +95,7 @@ async def test_news_that_nobody_waits_for_rides_with_the_next_message(
 async def test_news_that_an_accept_brings_as_well_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
     other, probe = Ballot(2, NodeId(2)), Heartbeat(BALLOT, Slot(1), 7)
-    accept = Accept(BALLOT, Slot(9), b"value", Slot(5))
+    accept = Accept(BALLOT, Slot(9), b"value", Slot(5), inherited=True)
     kept = [Heartbeat(other, Slot(5), 0), Heartbeat(BALLOT, Slot(6), 0), probe, learn(1)]
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
