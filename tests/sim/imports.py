@@ -10,7 +10,7 @@ from journal.client import connect
 from journal.client.send_window import SendWindow
 from journal.offers import Offer, Put
 from synod.history.client import RecordingClient
-from tests.sim.edge import SimConnector
+from tests.sim.edge import BALANCER, SimConnector
 
 if TYPE_CHECKING:
     from tests.sim.options import Options
@@ -48,7 +48,7 @@ def _is_as_promised(options: Options) -> bool:
 
 
 def _connect(world: World, place: int) -> connect:
-    endpoints = [host.endpoint for host in world.hosts.values()]
+    endpoints = [BALANCER] if world.options.one_address else [host.endpoint for host in world.hosts.values()]
     return connect(endpoints, connector=SimConnector(world, place), rng=world.rng(f"import/{place}"))
 
 

@@ -91,6 +91,7 @@ class Watch:
                 f"node {number} stands at slot {space.applied}, revision {space.revision}, chain"
                 f" {space.chain.hex()[:12]}, where the others have {there}",
             )
+        self._recovered[number] = len(node.parts.core._acceptor.log)
         if life.host.is_disowned:
             return  # it cannot know: ``let_in`` sees to it that nobody listens
         promised = node.parts.core.ballot
@@ -101,7 +102,6 @@ class Watch:
                 f"node {number} restarts with promise {promised}, after it told of {told}",
             )
         log, lost = node.parts.core._acceptor.log, node.parts.core.lost
-        self._recovered[number] = len(log)
         for slot, ballot in self.told_slots.get(number, {}).items():
             if slot <= node.parts.core.chosen or (slot in lost and life.host.is_spoiled):
                 continue
