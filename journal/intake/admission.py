@@ -40,7 +40,7 @@ from journal.entries import pack_offers
 from journal.errors import JournalError, Overloaded
 from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
-from journal.intake.fair_queue import FairQueue, backlog_share
+from journal.intake.fair_queue import FairQueue, backlog_share, is_prompt
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
 from journal.limits import Limits
 from journal.offers import (
@@ -426,12 +426,13 @@ class Admission:
             return None
         return proposal.batches, proposal.is_searching
 
-    def folded(self, folded: Folded, value: bytes, now: float = 0.0) -> None:
+    def folded(self, folded: Folded, value: bytes, now: float = 0.0, sync_s: float = 0.0) -> None:
         """Answer what ``folded.slot`` decided, and wake what was parked behind it."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)
         if proposal is not None:
-            self._backlog.note_commit(len(value), now)
+            was_prompt = is_prompt(now - proposal.proposed_at, sync_s)
+            self._backlog.note_commit(len(value), now, was_prompt=was_prompt)
             self._is_held = False
             writers = self._writers
             for key in proposal.keys:
@@ -454,7 +455,7 @@ class Admission:
         """Forget everything, to be answered by ``answer_failed`` with an error: ``queued`` for what was never
         proposed, ``inflight`` for what may yet be chosen."""
         failed: dict[int, tuple[Submission, JournalError]] = {}
-        self._queue.extend(self._backlog.take(everything=True))
+        self._queue.extend(self._backlog.take_all())
         for part in [*self._queue, *(part for parts in self._parked.values() for part in parts)]:
             submission = part.submission
             untouched = submission.missing == len(submission.verdicts)

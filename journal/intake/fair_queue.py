@@ -1,8 +1,9 @@
 """A fair queue for batches that arrive faster than the links between nodes can carry them. PURE.
 
 Slots commit in order, so a small write cannot overtake an import once that is proposed. The backlog therefore
-waits here, and only a window of it goes on. Clients take turns, and each client's batches keep their
-order. As in FQ-CoDel, a small batch of a client without a backlog goes first.
+waits here, and only a window of it goes on. Clients get equal numbers of bytes, as in weighted fair
+queueing, and each client's batches keep their order. As in FQ-CoDel, a small batch of a client without a
+backlog does not wait at all.
 
 The window is what was committed in the last few seconds, so that is how long a small write waits. A client's
 ``SendWindow`` follows the latency instead. Here that would mislead: one entry can be half of the load.
@@ -10,14 +11,20 @@ The window is what was committed in the last few seconds, so that is how long a 
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from typing import Final, Generic, TypeVar
+import heapq
+import itertools
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
 WINDOW_S: Final = 2.5
 """Longer than a commit with syncs of 1 s, or the window could not grow there."""
 WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
+DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
+"""Once a full window has waited for nothing but disks. Slow disks would take too long to grow it."""
 SMALL_BYTES: Final = 64 * 1024
 OVERTAKING_BYTES_MAX: Final = 256 * 1024
 """Of small batches that may pass a full window before the backlog has its next turn."""
@@ -28,6 +35,20 @@ def backlog_share(limit: int) -> int:
     return limit - limit // 16
 
 
+def is_prompt(commit_s: float, sync_s: float, syncs: int = 2) -> bool:
+    """Say whether the disks explain a commit's time: its own sync, and one that was under way."""
+    return commit_s <= (syncs + 0.1) * sync_s
+
+
+class _Waiting(NamedTuple, Generic[T]):
+    finish: float
+    """The virtual time at which it would have been sent, if all clients sent byte by byte in turn."""
+    number: int
+    client: bytes
+    size: int
+    batch: T
+
+
 class FairQueue(Generic[T]):
     """Batches that wait for room in the window."""
 
@@ -36,28 +57,37 @@ class FairQueue(Generic[T]):
         """Of the batches that have passed. The owner subtracts each when it is answered."""
         self._commits: deque[tuple[float, int]] = deque()
         self._committed_bytes = 0
-        self._backlogs: OrderedDict[bytes, deque[tuple[int, T]]] = OrderedDict()
+        self._late_at = -inf
+        self._window_bytes = WINDOW_BYTES_MIN
+        self._heap: list[_Waiting[T]] = []
+        self._numbers = itertools.count()
+        self._virtual_time = 0.0
+        self._last: dict[bytes, _Waiting[T]] = {}
+        """Of each client with a backlog."""
         self._overtaking_bytes = 0
 
-    def note_commit(self, size: int, now: float) -> None:
+    def note_commit(self, size: int, now: float, *, was_prompt: bool = False) -> None:
         self._commits.append((now, size))
         self._committed_bytes += size
         while self._commits[0][0] < now - WINDOW_S:
             self._committed_bytes -= self._commits.popleft()[1]
+        if not was_prompt:
+            self._late_at = now
+        is_disk_bound = self._late_at < now - WINDOW_S and self._committed_bytes >= WINDOW_BYTES_MIN
+        least_bytes = DISK_BOUND_WINDOW_BYTES if is_disk_bound else WINDOW_BYTES_MIN
+        self._window_bytes = max(least_bytes, self._committed_bytes + 1)
 
     @property
     def _has_room(self) -> bool:
-        return self.unanswered_bytes < WINDOW_BYTES_MIN or self.unanswered_bytes <= self._committed_bytes
+        return self.unanswered_bytes < self._window_bytes
 
     @property
     def _is_congested(self) -> bool:
-        return bool(self._backlogs) or not self._has_room
+        return bool(self._heap) or not self._has_room
 
     def must_wait(self, client: bytes, size: int) -> bool:
         return self._is_congested and (
-            size > SMALL_BYTES
-            or client in self._backlogs
-            or self._overtaking_bytes + size > OVERTAKING_BYTES_MAX
+            size > SMALL_BYTES or client in self._last or self._overtaking_bytes + size > OVERTAKING_BYTES_MAX
         )
 
     def let_pass(self, size: int) -> None:
@@ -66,17 +96,31 @@ class FairQueue(Generic[T]):
         self.unanswered_bytes += size
 
     def add(self, client: bytes, size: int, batch: T) -> None:
-        self._backlogs.setdefault(client, deque()).append((size, batch))
+        start = self._last[client].finish if client in self._last else self._virtual_time
+        self._last[client] = waiting = _Waiting(start + size, next(self._numbers), client, size, batch)
+        heapq.heappush(self._heap, waiting)
 
-    def take(self, *, everything: bool = False) -> list[T]:
+    def take(self) -> list[T]:
         """Return the batches for which the window has room now."""
         batches = []
-        while self._backlogs and (everything or self._has_room):
-            client, backlog = self._backlogs.popitem(last=False)
-            size, batch = backlog.popleft()
-            if backlog:
-                self._backlogs[client] = backlog
+        while self._heap and self._has_room:
+            waiting = heapq.heappop(self._heap)
+            # It must advance with every batch, or ever new clients could starve a large one.
+            share = waiting.size / (len(self._heap) + 1)
+            self._virtual_time = max(self._virtual_time + share, waiting.finish - waiting.size)
             self._overtaking_bytes = 0
-            self.unanswered_bytes += size
-            batches.append(batch)
+            batches.append(self._release(waiting))
         return batches
+
+    def take_all(self, is_wanted: Callable[[T], bool] = lambda _batch: True) -> list[T]:
+        """Return batches whatever the window. ``is_wanted`` must choose a client's oldest ones."""
+        wanted = sorted(waiting for waiting in self._heap if is_wanted(waiting.batch))
+        if wanted:
+            self._heap = sorted(waiting for waiting in self._heap if not is_wanted(waiting.batch))
+        return [self._release(waiting) for waiting in wanted]
+
+    def _release(self, waiting: _Waiting[T]) -> T:
+        if self._last[waiting.client] is waiting:
+            del self._last[waiting.client]
+        self.unanswered_bytes += waiting.size
+        return waiting.batch

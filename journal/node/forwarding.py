@@ -18,8 +18,9 @@ When that is congested, offers wait in a ``FairQueue``.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from hashlib import sha256
 from math import inf
 from typing import Any
 
@@ -33,8 +34,8 @@ from journal.errors import (
     ProtocolViolation,
     Unavailable,
 )
-from journal.intake.admission import RETRY_AFTER_MS
-from journal.intake.fair_queue import FairQueue, backlog_share
+from journal.intake.admission import LARGE_BATCH_BYTES, RETRY_AFTER_MS
+from journal.intake.fair_queue import FairQueue, backlog_share, is_prompt
 from journal.node import leader_calls
 from journal.node.config import Environment
 from journal.node.leader_calls import ABOUT_LEASES, SUBMITS, Call, Kind
@@ -42,7 +43,6 @@ from journal.node.standing import Standing
 from journal.offers import EXPIRED, has_client
 from journal.paxos.core import Paxos
 from journal.paxos.messages import Envelope, Forward, Forwarded, Heartbeat
-from journal.paxos.timeouts import THIN_LINK_BYTES_PER_S
 from journal.security.policy import Caller
 from journal.security.records import is_revoked
 from journal.space import Space
@@ -53,13 +53,17 @@ CALLS_MAX, BYTES_MAX = 16_384, 16 * 1024 * 1024
 ELECTION_S = 5.0
 """How long offers wait for a leader. Other calls do not wait."""
 ANSWER_S, CHANGE_S = 10.0, 120.0
-"""How long a call waits in all; and a change of the members, which has several steps."""
+"""How long a call waits in the backlog, and then for its answer. A change of members has several steps."""
 RESEND_S = 2.0
 """It doubles each time: the leader may only be slow."""
+CHEAP_BYTES = 4096
+"""Repeating such a batch does no harm on a congested link."""
 LAST_WORDS_S = 1.0
 """How long a replaced leader's answer is waited for, where the call cannot be sent again."""
 STARTS_MAX = 1_000
 """Runs of other nodes whose numbers a leader remembers."""
+_UINT_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
+"""The lengths of msgpack's larger integers, by their first byte."""
 
 Serve = Callable[[Call], None]
 """Serves a call at this node, or raises ``JournalError``."""
@@ -73,20 +77,17 @@ class _Pending:
     deadline: float
     is_repeatable: bool
     sent_at: float = inf
-    load_bytes: int = 0
-    """What was unanswered then."""
+    resend_at: float = inf
     number: int = 0
     earlier: list[int] = field(default_factory=list)
     """The numbers of its messages that went unanswered."""
     refused_by: Ballot | None = None
     is_in_doubt: bool = False
     """Whether an earlier message of it may have been served."""
-
-    @property
-    def resend_at(self) -> float:
-        """Offers cross two links: to the leader, and from there to the followers."""
-        sending_s = 2 * self.load_bytes / THIN_LINK_BYTES_PER_S if self.call.kind in SUBMITS else 0.0
-        return self.sent_at + RESEND_S * (1 << len(self.earlier)) + min(sending_s, ANSWER_S / 2)
+    content: Hashable = None
+    """Of a large batch with ids: what its client's repeats have in common with it."""
+    repeats: list[Call] = field(default_factory=list)
+    """They get its result, and do not cross the link again."""
 
 
 class Forwarder:
@@ -107,6 +108,7 @@ class Forwarder:
         self._number = self._bytes = self._count = 0
         self._unsent: deque[_Pending] = deque()
         self._backlog = FairQueue[_Pending]()
+        self._by_content: dict[Hashable, _Pending] = {}
         self._sent: dict[int, _Pending] = {}
         self._earlier: dict[int, _Pending] = {}
         """A late result counts as well, or a slow leader could never answer in time."""
@@ -128,6 +130,11 @@ class Forwarder:
             )
         size = len(argument)
         client = _client_of(argument) if call.kind in SUBMITS else b""
+        content = _content_of(call, client) if client and size >= LARGE_BATCH_BYTES else None
+        if content in self._by_content and self._count < backlog_share(CALLS_MAX):
+            self._by_content[content].repeats.append(call._replace(argument=b""))
+            self._count += 1
+            return
         must_wait = call.kind in SUBMITS and self._backlog.must_wait(client, size)
         if call.kind is not Kind.KEEP_ALIVES:  # ``renewals`` bounds those
             if self._count >= (backlog_share(CALLS_MAX) if must_wait else CALLS_MAX):
@@ -138,6 +145,8 @@ class Forwarder:
         deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)
         pending = _Pending(call, argument, now, deadline, call.kind in ABOUT_LEASES or bool(client))
         self._count, self._bytes = self._count + 1, self._bytes + size
+        if content is not None:
+            pending.content, self._by_content[content] = content, pending
         if must_wait:
             self._backlog.add(client, size, pending)
         else:
@@ -167,7 +176,9 @@ class Forwarder:
             self._leave_target(now)
             self._target = leader
         self._answer_folded(now)
-        self._take_from_backlog(now)
+        for pending in self._backlog.take_all() if self._standing.leads else self._backlog.take():
+            pending.deadline = now + ANSWER_S
+            self._unsent.append(pending)
         if self._standing.leads:
             while self._unsent:
                 self._serve_here(self._unsent.popleft(), serve)
@@ -178,15 +189,6 @@ class Forwarder:
                     self._unsent.append(pending)
                 else:
                     self._send(pending, leader, now)
-
-    def _take_from_backlog(self, now: float) -> None:
-        while taken := self._backlog.take(everything=self._standing.leads):
-            for pending in taken:
-                if now >= pending.deadline:
-                    self._finish(pending, Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS))
-                else:
-                    pending.deadline = now + ANSWER_S
-                    self._unsent.append(pending)
 
     def _answer_folded(self, now: float) -> None:
         answered = self._answered
@@ -216,7 +218,13 @@ class Forwarder:
     def _send(self, pending: _Pending, leader: Ballot, now: float) -> None:
         self._number += 1
         self._sent[self._number], pending.number, pending.sent_at = pending, self._number, now
-        pending.load_bytes = self._backlog.unanswered_bytes
+        pending.resend_at = now + RESEND_S * 2 ** len(pending.earlier)
+        if pending.call.kind in SUBMITS:  # it crosses two links: to the leader, and on to the followers
+            sending_s = min(2 * self._core.sending_s(self._backlog.unanswered_bytes), ANSWER_S)
+            if len(pending.argument) > CHEAP_BYTES:
+                pending.resend_at += sending_s
+            if not pending.earlier and pending.refused_by is None:
+                pending.deadline += sending_s
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
@@ -254,11 +262,15 @@ class Forwarder:
         elif error is not None or kind in ABOUT_LEASES:
             self._finish(pending, result)
         else:
-            self._backlog.note_commit(len(pending.argument), now)
+            # At the leader it may have waited one more sync for its slot.
+            was_prompt = not pending.earlier and is_prompt(now - pending.sent_at, self._core.sync_s, syncs=3)
+            self._backlog.note_commit(len(pending.argument), now, was_prompt=was_prompt)
             self._forget_earlier(pending)
             self._answered.append((message.applied, now + self._fold_s, pending, result))
 
     def tick(self, now: float) -> None:
+        for pending in self._backlog.take_all(lambda pending: now >= pending.deadline):
+            self._finish(pending, Overloaded("forwarded_wait_s", int(ANSWER_S), RETRY_AFTER_MS))
         for number, pending in list(self._sent.items()):
             if now >= pending.deadline:
                 del self._sent[number]
@@ -278,7 +290,7 @@ class Forwarder:
 
     def fail(self, error: JournalError) -> None:
         """Answer everybody, because this node stops. ``error`` must leave outcomes open."""
-        self._unsent.extend(self._backlog.take(everything=True))
+        self._unsent.extend(self._backlog.take_all())
         results = [(pending, result) for _slot, _deadline, pending, result in self._answered]
         results += [(pending, error) for pending in (*self._sent.values(), *self._unsent)]
         self._answered.clear()
@@ -289,19 +301,29 @@ class Forwarder:
 
     def _finish(self, pending: _Pending, result: Any) -> None:
         self._forget_earlier(pending)
-        self._count, self._bytes = self._count - 1, self._bytes - len(pending.argument)
+        self._by_content.pop(pending.content, None)
+        self._count -= 1 + len(pending.repeats)
+        self._bytes -= len(pending.argument)
         self._backlog.unanswered_bytes -= len(pending.argument)
         if pending.is_in_doubt and pending.call.kind in SUBMITS:
             if isinstance(result, list) and EXPIRED in result:  # its caller knows of one try only
                 result = Unavailable(_unknown(pending.call, "the journal has forgotten this client"))
             elif isinstance(result, JournalError) and type(result) not in (Unavailable, InvalidRequest):
                 result = Unavailable(_unknown(pending.call, str(result)))
-        pending.call.reply(result)
+        for call in (pending.call, *pending.repeats):
+            call.reply(result)
 
 
 def _client_of(batch: bytes) -> bytes:
     """Return the client id of a packed batch, which need not be well formed."""
     return batch[3 : 3 + int.from_bytes(batch[2:3])] if has_client(batch) else b""
+
+
+def _content_of(call: Call, client: bytes) -> Hashable:
+    """Return all that decides a batch's result. That leaves out ``acked``, which may rise between repeats."""
+    rest = memoryview(call.argument)[3 + len(client) :]
+    acked_bytes = _UINT_BYTES.get(rest[0], 1)
+    return call.kind, leader_calls.pack_caller(call.caller), client, sha256(rest[acked_bytes:]).digest()
 
 
 def _unknown(call: Call, why: str) -> str:

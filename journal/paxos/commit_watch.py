@@ -39,8 +39,8 @@ class CommitWatch:
         lately_s = LATELY * self._timeouts.slow_commit_s(0)
         return self._timeouts.tolerates_slowness_until <= now < self._slow_at[0] + lately_s
 
-    def end_term(self, now: float) -> None:
+    def end_term(self, now: float, *, was_stalled: bool) -> None:
         """Forget the last leader. If it was slow, bear with the next, or the two would take turns."""
-        if self.is_slow(now):
+        if was_stalled or self.is_slow(now):
             self._timeouts.note_stalled_leader(now)
         self._oldest, self._slow_at = None, (-inf, -inf)

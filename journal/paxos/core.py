@@ -232,6 +232,14 @@ class Paxos:
         """How long proposals pause for a transfer that starts now."""
         return self.config.election_timeout_s if self._lead is None else self._lead.transfer_timeout_s
 
+    @property
+    def sync_s(self) -> float:
+        return self._timeouts.sync_s
+
+    def sending_s(self, size_bytes: int) -> float:
+        """Return the time to allow for sending so much to a peer."""
+        return self._timeouts.transfer_s(size_bytes)
+
     def stored_since(self, slot: int) -> set[NodeId]:
         """Return the members that keep up, and have stored ``slot`` or a later one for this leader."""
         return set() if self._lead is None else self._lead.stored_since(slot)
@@ -448,7 +456,7 @@ class Paxos:
         """Promise ``ballot``. Whatever this node led or stood for at a lower one ends here."""
         self._acceptor.promise(ballot)
         self._learner.promised_anew()
-        self._commit_watch.end_term(self._now)
+        self._commit_watch.end_term(self._now, was_stalled=self._silence.challenge_at < inf)
         self._timeouts.ballots_without_progress += 1
         self._step_down(f"node {ballot.node} has the higher ballot {ballot}")
 
@@ -712,7 +720,6 @@ class Paxos:
         if not message.stalled:
             self._silence.challenge_at = inf
         elif self._silence.challenge_at == inf:
-            self._timeouts.note_stalled_leader(self._now)
             self._silence.plan_challenge(self._now)
         self._follow(sender)
         self._on_announced(sender, message.chosen, is_on_its_way=message.overtook)

@@ -8,6 +8,7 @@ import trio
 
 from journal.errors import JournalError, Overloaded
 from journal.intake.fair_queue import OVERTAKING_BYTES_MAX, SMALL_BYTES, WINDOW_BYTES_MIN, WINDOW_S, FairQueue
+from journal.offers import LeaseGrant, LeaseRevoke, Offer, pack_batch, pack_offer
 from journal.paxos.messages import Accept, Forward, Learned, message_bytes
 from journal.rpc.pb import etcd_pb2 as pb
 from tests.journal.node.cluster import put
@@ -80,7 +81,7 @@ async def test_a_clients_batches_keep_their_order_and_travel_once(autojump_clock
             world.begin(offer, client=b"c", first=n, node=getattr(world, where)) for n, offer in offers
         ]
         assert [await world.result(result) for result in results] == [[n] for n in range(1, 25)]
-        assert len(world.sent) <= 24
+        assert sum(len(sent.message.argument) for sent in world.sent) < 13 * 500_000
 
 
 @ANYWHERE
@@ -91,6 +92,46 @@ async def test_a_backlog_is_answered_when_its_node_is_cut_off(autojump_clock, wh
         world.cluster.isolate(node)
         await world.cluster.until(lambda: all(results), within_s=11)
         assert all(isinstance(result, JournalError) for [result] in results)
+
+
+async def test_a_follower_does_not_forward_a_clients_repeat_of_what_is_under_way(autojump_clock):
+    async with thin_links() as world:
+        results = []
+        for acked, sequence in [(0, 300), (200, 300), (300, 300), (300, 301)]:
+            batch = pack_batch(b"c", acked, 0, [pack_offer(sequence, LARGE)])
+            world.follower.submit(batch, results.append, forward=True)
+        await world.cluster.until(lambda: results == [[1], [1], [1], [2]])
+        assert len(world.sent) == 2 and not world.follower.parts.forwarder
+
+
+async def test_an_import_does_not_delay_the_repeat_of_a_lost_small_write(autojump_clock):
+    async with thin_links() as world:
+        world.lose(Forward)
+        fill(world, world.follower, LARGE)
+        results = world.begin(put("k"), client=b"c")
+        await trio.sleep(0.1)
+        world.lose()
+        assert await world.cluster.until(lambda: results, within_s=2.5) == [[1]]
+
+
+async def test_a_follower_refuses_what_has_waited_too_long(autojump_clock):
+    async with thin_links() as world:
+        world.lose(Forward)
+        results = [world.begin(LARGE, client=b"c", first=n) for n in range(1, 25)]
+        await world.cluster.until(lambda: results[-1], within_s=11)
+        assert "forwarded_wait_s" in str(results[-1][0])
+
+
+async def test_a_new_grant_does_not_overtake_an_expiry(autojump_clock):
+    async with thin_links() as world:
+        leader = world.leader
+        await world.offer(Offer((LeaseGrant(7, 1_000),)))
+        for _ in range(16):
+            imported = world.begin(LARGE, node=leader)  # without a client id, like the leader's own offers
+        await world.cluster.until(lambda: 7 in leader.parts.admission.revoking)
+        await world.offer(Offer((LeaseRevoke(7),)), Offer((LeaseGrant(7, 60_000),)), client=b"c", node=leader)
+        await world.cluster.until(lambda: imported and leader.parts.admission.idle)
+        assert 7 in leader.space.leases
 
 
 def test_clients_take_turns_and_small_batches_cannot_starve_them():
@@ -104,6 +145,27 @@ def test_clients_take_turns_and_small_batches_cannot_starve_them():
     assert queue.must_wait(b"c", 1) and queue.take() == []
     queue.unanswered_bytes = 0
     assert queue.take() == [b"a1", b"b1", b"a2"]
+
+
+def test_a_client_with_many_small_batches_gets_as_many_bytes_as_an_importer():
+    queue = FairQueue()
+    for importer in (b"a", b"b", b"c") * 2:
+        queue.add(importer, WINDOW_BYTES_MIN, importer)
+    assert queue.take() == [b"a"]
+    for number in range(100):
+        queue.add(b"small", 1000, number)
+    queue.unanswered_bytes = 0
+    assert queue.take() == [*range(100), b"b"]
+
+
+def test_ever_new_clients_do_not_starve_a_larger_batch():
+    queue, taken = FairQueue(), []
+    queue.add(b"old", 2 * WINDOW_BYTES_MIN, "old")
+    for number in range(5):
+        queue.add(bytes([number]), WINDOW_BYTES_MIN, "new")
+        queue.unanswered_bytes = 0
+        taken += queue.take()
+    assert "old" in taken
 
 
 def test_the_window_is_what_was_committed_lately():

@@ -11,7 +11,7 @@ from journal.errors import ChangeRefused, JournalError, NotLeader, Unavailable
 from journal.node.leader_calls import Kind
 from journal.offers import LeaseGrant, Offer, pack_batch, pack_offer
 from journal.paxos.changes import Remove
-from journal.paxos.messages import Forward, Learned
+from journal.paxos.messages import Envelope, Forward, Heartbeat, Learned
 from journal.rpc.etcd.members import Members
 from journal.storage.memory import MemoryStorage
 from synod.local.view import NodeView, what_is_missing
@@ -169,26 +169,33 @@ async def test_a_slow_leader_gives_way_if_it_depends_on_a_disk_that_keeps_hangin
         await submit(await cluster.leader(other_than=1), put("k"))
 
 
-@pytest.mark.parametrize(
-    ("syncs_s", "writes", "elections"),
-    [
-        pytest.param((2, 2, 0, 0, 0), 8, 1, id="a fast majority takes over"),
-        pytest.param((2, 2, 0, 0, 0), 1, 0, id="one slow commit is borne"),
-        pytest.param((2, 2, 2, 2, 2), 8, 0, id="no disk is better"),
-        pytest.param((2, 2, 0, 2, 2), 40, 2, id="two slow leaders do not take turns"),
-    ],
-)
-async def test_a_leader_that_depends_on_slow_disks(autojump_clock, syncs_s, writes, elections):
+async def write_with_slow_disks(cluster, slow, seconds):
+    """Only node 3 reaches all others. Return whether there was an election."""
+    cluster.network.cut |= {link for a in (1, 2) for b in (4, 5) for link in ((a, b), (b, a))}
+    ballot = cluster.nodes[3].ballot
+    for number in slow:
+        cluster.storages[number].sync_s = 2
+    for _ in range(seconds):
+        offer_and_leave(cluster.nodes[3], forward=True)
+        await trio.sleep(1)
+    await trio.sleep(4)
+    return cluster.nodes[3].ballot != ballot
+
+
+async def test_a_leader_that_depends_on_slow_disks_is_replaced_but_two_do_not_take_turns(autojump_clock):
     async with led_by_1(5) as (cluster, old):
-        first_round = old.ballot.round
-        cluster.network.cut |= {link for a in (1, 2) for b in (4, 5) for link in ((a, b), (b, a))}
-        for disk, sync_s in zip(cluster.storages.values(), syncs_s, strict=True):
-            disk.sync_s = sync_s
-        for _ in range(writes):
-            offer_and_leave(cluster.nodes[3], forward=True)
-            await trio.sleep(1)
-        await trio.sleep(5)
-        assert bool(elections) <= cluster.nodes[3].ballot.round - first_round <= elections
+        stalled = Heartbeat(old.ballot, 0, 0, stalled=True)  # a stall that passes must change nothing
+        cluster.network.post([Envelope(1, 3, stalled)])
+        await trio.sleep(0.3)
+        assert await write_with_slow_disks(cluster, (1, 2), 6)
+        assert cluster.nodes[3].ballot.node in (4, 5)
+        assert not await write_with_slow_disks(cluster, (4, 5), 6)
+
+
+@pytest.mark.parametrize(("slow", "seconds"), [((1, 2), 1), ((1, 2, 3, 4, 5), 6)], ids=["once", "as all are"])
+async def test_a_leader_stays_if_it_depends_on_slow_disks(autojump_clock, slow, seconds):
+    async with led_by_1(5) as (cluster, _leader):
+        assert not await write_with_slow_disks(cluster, slow, seconds)
 
 
 async def leave_3_far_behind(cluster):
@@ -332,3 +339,14 @@ async def test_a_large_offer_that_is_repeated_in_flight_is_stored_once(autojump_
                 await trio.sleep(pause_s)
         await cluster.until(lambda: results == [[1]] * 3)
         assert (leader.counters.offers_proposed, leader.parts.admission.waiting_bytes) == (1, 0)
+
+
+@pytest.mark.parametrize("number", [1, 2])
+async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
+    async with led_by_1() as (cluster, leader):
+        set_syncs(cluster, 1)
+        await submit(leader, put("k"))
+        batch, results = pack_batch(b"", 0, 0, [pack_offer(1, put("k", "v" * 500_000))]), []
+        for _ in range(30):
+            cluster.nodes[number].submit(batch, results.append, forward=True)
+        await cluster.until(lambda: leader.space.revision == 31, within_s=4.5)
