@@ -76,7 +76,7 @@ class _Pending:
     taken_at: float
     deadline: float
     is_repeatable: bool
-    sent_at: float = inf
+    first_sent_at: float = inf
     resend_at: float = inf
     number: int = 0
     earlier: list[int] = field(default_factory=list)
@@ -217,14 +217,17 @@ class Forwarder:
 
     def _send(self, pending: _Pending, leader: Ballot, now: float) -> None:
         self._number += 1
-        self._sent[self._number], pending.number, pending.sent_at = pending, self._number, now
+        self._sent[self._number], pending.number = pending, self._number
+        pending.first_sent_at = min(pending.first_sent_at, now)
         pending.resend_at = now + RESEND_S * 2 ** len(pending.earlier)
-        if pending.call.kind in SUBMITS:  # it crosses two links: to the leader, and on to the followers
-            sending_s = min(2 * self._core.sending_s(self._backlog.unanswered_bytes), ANSWER_S)
+        if pending.call.kind in SUBMITS:  # it goes to the leader, and from there to every other node
+            sending_s = len(self._core.membership.nodes) * self._core.sending_s(
+                self._backlog.unanswered_bytes
+            )
             if len(pending.argument) > CHEAP_BYTES:
                 pending.resend_at += sending_s
             if not pending.earlier and pending.refused_by is None:
-                pending.deadline += sending_s
+                pending.deadline += min(sending_s, ANSWER_S)
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
@@ -263,7 +266,7 @@ class Forwarder:
             self._finish(pending, result)
         else:
             # At the leader it may have waited one more sync for its slot.
-            was_prompt = not pending.earlier and is_prompt(now - pending.sent_at, self._core.sync_s, syncs=3)
+            was_prompt = is_prompt(now - pending.first_sent_at, self._core.sync_s, syncs=3)
             self._backlog.note_commit(len(pending.argument), now, was_prompt=was_prompt)
             self._forget_earlier(pending)
             self._answered.append((message.applied, now + self._fold_s, pending, result))

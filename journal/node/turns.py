@@ -137,10 +137,10 @@ class Turns:
         due = self._ticked_at + interval
         if now >= self._works_until and not self._upkeep.is_compacting:
             due = max(due, min(self._core.next_deadline(), self._ticked_at + IDLE_TICK_S))
+        # A turn that there is anyway ticks in place of one more; and where the alarm is late itself.
+        self._tick_late_at = min(due + interval, self._ticked_at + max(2 * interval, IDLE_TICK_S / 2))
         if due != self._tick_at:
             self._tick_at = due
-            # A turn that there is anyway ticks in place of one more; and where the alarm is late itself.
-            self._tick_late_at = min(due + interval, self._ticked_at + max(2 * interval, IDLE_TICK_S / 2))
             self._driver.ring_in(due - now + TICK_SLACK_S, self._ring)
 
     def _turn(self) -> None:

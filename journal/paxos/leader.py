@@ -366,9 +366,12 @@ class Leadership:
 
     @property
     def quorum_timeout_s(self) -> float:
-        """Heartbeats overtake entries in the send queue, but not in the buffers of sockets and routers."""
+        """Heartbeats overtake entries in the send queue, but not in the buffers of sockets and routers.
+
+        The responses may be held up behind forwarded offers, of which this node knows nothing yet."""
         buffered_bytes = min(self._in_flight_bytes, BUFFERED_BYTES_MAX) * len(self._peer_nodes)
-        return self._config.election_timeout_s + self._timeouts.transfer_s(buffered_bytes)
+        delay_s = max(self._timeouts.transfer_s(buffered_bytes), self._timeouts.tcp_stall_s)
+        return self._config.election_timeout_s + delay_s
 
     def hears_quorum(self, now: float) -> bool:
         """Check-quorum: whether a quorum was heard lately."""

@@ -350,3 +350,14 @@ async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
         for _ in range(30):
             cluster.nodes[number].submit(batch, results.append, forward=True)
         await cluster.until(lambda: leader.space.revision == 31, within_s=4.5)
+
+
+async def test_a_tick_that_leaves_the_alarm_as_it_was_is_not_repeated_in_every_turn(autojump_clock):
+    async with led_by_1() as (_cluster, leader):
+        now = trio.current_time()
+        leader._tick_at, leader._tick_late_at = now + leader.config.tick_interval_s, now
+        leader._tick = tick = Mock(wraps=leader._tick)
+        leader.wake()
+        leader._turn()
+        leader._turn()
+        assert tick.call_count == 1

@@ -198,3 +198,14 @@ def test_a_leader_whose_entries_only_trickle_is_replaced_but_not_its_equally_slo
     first, second = trickle(), trickle()
     assert first < second == cluster[second.node].ballot
     assert "slow commits" in cluster[first.node].step_down_reason
+
+
+def test_an_idle_leader_allows_for_tcp_on_long_links():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.run(0.5)
+    cluster[2].abstains = cluster[3].abstains = True
+    cluster[1].note_round_trips({2: 0.3, 3: 0.3})
+    cluster.isolate(1)
+    cluster.run(2 * cluster[1].config.election_timeout_s)
+    assert cluster.leaders() == [1]
