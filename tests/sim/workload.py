@@ -374,7 +374,8 @@ async def hold_lease(world: World, journal: Journal, name: str, rng: random.Rand
                     pass
                 with trio.move_on_after(rng.random() * 6):
                     await lease.lost.wait()
-                    if world.options.keeps_leases:
+                    # Lasting faults begin after the storm, and may cut a holder off for its whole term.
+                    if world.options.keeps_leases and (world.is_storm or not world.options.liveness):
                         world.violate(
                             "a slow disk or a stall expires no lease", f"{name} lost lease {lease.id}"
                         )
