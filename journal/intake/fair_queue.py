@@ -25,6 +25,8 @@ WINDOW_S: Final = 2.5
 WINDOW_BYTES_MIN: Final = 2 * 1024 * 1024
 DISK_BOUND_WINDOW_BYTES: Final = 16 * 1024 * 1024
 """Once a full window has waited for nothing but disks. Slow disks would take too long to grow it."""
+SYNC_S_MAX: Final = 1.05
+"""Longer syncs could hide the time that a window takes on a thin link."""
 SMALL_BYTES: Final = 64 * 1024
 OVERTAKING_BYTES_MAX: Final = 256 * 1024
 """Of small batches that may pass a full window before the backlog has its next turn."""
@@ -37,7 +39,7 @@ def backlog_share(limit: int) -> int:
 
 def is_prompt(commit_s: float, sync_s: float, syncs: int = 2) -> bool:
     """Say whether the disks explain a commit's time: its own sync, and one that was under way."""
-    return commit_s <= (syncs + 0.1) * sync_s
+    return commit_s <= (syncs + 0.1) * min(sync_s, SYNC_S_MAX)
 
 
 class _Waiting(NamedTuple, Generic[T]):

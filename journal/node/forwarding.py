@@ -13,6 +13,8 @@ here, as it would there. A node that lags for longer than a read may take answer
 
 Calls travel in the peers' own messages, not by gRPC, so they are simulated and share the peers' connection.
 When that is congested, offers wait in a ``FairQueue``.
+A large batch that is late may only be on a thin link, so a small *probe* follows it first. If the leader then
+says that it is not serving the batch, it is sent again.
 """
 
 from __future__ import annotations
@@ -58,6 +60,8 @@ RESEND_S = 2.0
 """It doubles each time: the leader may only be slow."""
 CHEAP_BYTES = 4096
 """Repeating such a batch does no harm on a congested link."""
+PROBE = 0
+"""The number of a probe. A leader of version 1.0.0 ignores it, and the batch is repeated later."""
 LAST_WORDS_S = 1.0
 """How long a replaced leader's answer is waited for, where the call cannot be sent again."""
 STARTS_MAX = 1_000
@@ -73,11 +77,13 @@ Serve = Callable[[Call], None]
 class _Pending:
     call: Call
     argument: bytes
-    taken_at: float
     deadline: float
     is_repeatable: bool
     first_sent_at: float = inf
     resend_at: float = inf
+    probe_at: float = inf
+    stuck_since: float = inf
+    """Since when no leader takes it."""
     number: int = 0
     earlier: list[int] = field(default_factory=list)
     """The numbers of its messages that went unanswered."""
@@ -143,7 +149,7 @@ class Forwarder:
                 raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
         now = self._clock.now()
         deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)
-        pending = _Pending(call, argument, now, deadline, call.kind in ABOUT_LEASES or bool(client))
+        pending = _Pending(call, argument, deadline, call.kind in ABOUT_LEASES or bool(client))
         self._count, self._bytes = self._count + 1, self._bytes + size
         if content is not None:
             pending.content, self._by_content[content] = content, pending
@@ -219,11 +225,11 @@ class Forwarder:
         self._number += 1
         self._sent[self._number], pending.number = pending, self._number
         pending.first_sent_at = min(pending.first_sent_at, now)
-        pending.resend_at = now + RESEND_S * 2 ** len(pending.earlier)
-        if pending.call.kind in SUBMITS:  # it goes to the leader, and from there to every other node
-            sending_s = len(self._core.membership.nodes) * self._core.sending_s(
-                self._backlog.unanswered_bytes
-            )
+        pending.resend_at = pending.probe_at = now + RESEND_S * 2 ** len(pending.earlier)
+        pending.stuck_since = inf
+        if pending.call.kind in SUBMITS:
+            copies = len(self._core.membership.nodes)  # to the leader, and from there to every other node
+            sending_s = copies * self._core.sending_s(self._backlog.unanswered_bytes)
             if len(pending.argument) > CHEAP_BYTES:
                 pending.resend_at += sending_s
             if not pending.earlier and pending.refused_by is None:
@@ -233,6 +239,12 @@ class Forwarder:
         caller = leader_calls.pack_caller(call.caller)
         message = Forward(leader, self._start_for(call), self._number, call.kind, pending.argument, caller)
         self.outbox.append(Envelope(self._node, leader.node, message))
+
+    def _probe(self, pending: _Pending, leader: Ballot, now: float) -> None:
+        """It has the call's kind, and so stays behind the call in the send queue."""
+        pending.probe_at = now + RESEND_S
+        probe = Forward(leader, self._start, PROBE, pending.call.kind, pending.number.to_bytes(8), b"")
+        self.outbox.append(Envelope(self._node, leader.node, probe))
 
     def _start_for(self, call: Call) -> int:
         """Renewals overtake offers in the send queue, so the leader must track their numbers separately."""
@@ -250,6 +262,10 @@ class Forwarder:
 
     def step(self, message: Forwarded, now: float) -> None:
         """Take in a leader's answer. Raises ``ProtocolViolation``."""
+        if message.number == PROBE:
+            if message.start == self._start and (lost := self._sent.get(int.from_bytes(message.result))):
+                lost.resend_at = now
+            return
         late = self._earlier.get(message.number) if message.error is None else None
         pending = self._sent.get(message.number, late)
         if pending is None or message.start != self._start_for(pending.call):
@@ -280,13 +296,18 @@ class Forwarder:
                 self._finish(pending, Unavailable(_unknown(pending.call, "the leader did not answer")))
             elif pending.is_repeatable and now >= pending.resend_at:
                 self._take_back(number)
+            elif pending.is_repeatable and now >= pending.probe_at and self._target is not None:
+                self._probe(pending, self._target, now)
         if self._standing.leads:
             return
         unsent, self._unsent = self._unsent, deque()
         for pending in unsent:
-            is_stuck = self._leader in (None, pending.refused_by)
+            if self._leader in (None, pending.refused_by):
+                pending.stuck_since = min(pending.stuck_since, now)
+            else:
+                pending.stuck_since = inf
             patience_s = 0.0 if pending.call.kind in ABOUT_LEASES or self._is_led_by_older else ELECTION_S
-            if now >= pending.deadline or (is_stuck and now >= pending.taken_at + patience_s):
+            if now >= min(pending.deadline, pending.stuck_since + patience_s):
                 self._finish(pending, self._standing.leader_error())
             else:
                 self._unsent.append(pending)
@@ -326,7 +347,8 @@ def _content_of(call: Call, client: bytes) -> Hashable:
     """Return all that decides a batch's result. That leaves out ``acked``, which may rise between repeats."""
     rest = memoryview(call.argument)[3 + len(client) :]
     acked_bytes = _UINT_BYTES.get(rest[0], 1)
-    return call.kind, leader_calls.pack_caller(call.caller), client, sha256(rest[acked_bytes:]).digest()
+    certificate = call.caller and (call.caller.identity, call.caller.serial, call.caller.is_secret)
+    return call.kind, certificate, client, sha256(rest[acked_bytes:]).digest()
 
 
 def _unknown(call: Call, why: str) -> str:
@@ -346,6 +368,7 @@ class Receiver:
         self._ballot: Ballot | None = None
         """The last one that this run has led and taken calls in. It can still refuse them truthfully."""
         self._numbers: dict[tuple[NodeId, int], int] = {}
+        self._serving: set[tuple[NodeId, int, int]] = set()
 
     def step(self, sender: NodeId, message: Forward, serve: Serve) -> None:
         """Raises ``ProtocolViolation``."""
@@ -353,13 +376,18 @@ class Receiver:
         if leads and self._ballot != self._core.ballot:
             self._ballot, self._numbers = self._core.ballot, {}
         origin = sender, message.start
+        if message.number == PROBE and (*origin, int.from_bytes(message.argument)) not in self._serving:
+            lost = Forwarded(message.ballot, message.start, PROBE, Slot(0), message.argument, None)
+            self.outbox.append(Envelope(self._node, sender, lost))
         if message.ballot != self._ballot or message.number <= self._numbers.get(origin, 0):
             return
         if origin not in self._numbers and len(self._numbers) >= STARTS_MAX:
             del self._numbers[next(iter(self._numbers))]
         self._numbers[origin] = message.number
+        self._serving.add((*origin, message.number))
 
         def reply(result: Any) -> None:
+            self._serving.discard((*origin, message.number))
             error = result if isinstance(result, JournalError) else None
             packed = b"" if error else leader_calls.pack_result(Kind(message.kind), result)
             answer = Forwarded(

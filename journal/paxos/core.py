@@ -489,6 +489,7 @@ class Paxos:
             self._step_down("it is no longer a voter")
         elif not lead.hears_quorum(now):
             self._step_down(f"no majority has responded for {lead.quorum_timeout_s:.1f} s")
+            self._silence.let_others_go_first()
         elif lead.is_stuck(now):
             self._step_down(f"no peer sends the chosen slot {self.chosen + 1}")
             self._start_pre_vote()

@@ -69,6 +69,10 @@ class Silence:
         # The first page of a promise may be large, whatever this node's own was.
         self.patience_s = self._timeouts.step_s(self.patience_s, max(self._page_bytes, BULK_BYTES))
 
+    def let_others_go_first(self) -> None:
+        """This node has led and heard no majority. If it won again, it would probably do no better."""
+        self.patience_s += self._timeout_s + self._timeouts.tcp_stall_s
+
     def plan_challenge(self, now: float) -> None:
         self.challenge_at = now + self._timeout_s * (0.5 + self._rng.random())
 

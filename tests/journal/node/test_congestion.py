@@ -7,10 +7,19 @@ import pytest
 import trio
 
 from journal.errors import JournalError, Overloaded
-from journal.intake.fair_queue import OVERTAKING_BYTES_MAX, SMALL_BYTES, WINDOW_BYTES_MIN, WINDOW_S, FairQueue
+from journal.intake.fair_queue import (
+    OVERTAKING_BYTES_MAX,
+    SMALL_BYTES,
+    WINDOW_BYTES_MIN,
+    WINDOW_S,
+    FairQueue,
+    is_prompt,
+)
+from journal.node.forwarding import ANSWER_S, ELECTION_S
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, pack_batch, pack_offer
-from journal.paxos.messages import Accept, Forward, Learned, message_bytes
+from journal.paxos.messages import Accept, Forward, Forwarded, Learned, Prepare, message_bytes
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.security.policy import Caller
 from tests.journal.node.cluster import put
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
 from tests.support.journal.forwarding import forwarded
@@ -90,7 +99,7 @@ async def test_a_backlog_is_answered_when_its_node_is_cut_off(autojump_clock, wh
         node = getattr(world, where)
         results = [world.begin(LARGE, client=b"c", first=n, node=node) for n in range(1, 25)]
         world.cluster.isolate(node)
-        await world.cluster.until(lambda: all(results), within_s=11)
+        await world.cluster.until(lambda: all(results), within_s=ANSWER_S + ELECTION_S)
         assert all(isinstance(result, JournalError) for [result] in results)
 
 
@@ -99,7 +108,7 @@ async def test_a_follower_does_not_forward_a_clients_repeat_of_what_is_under_way
         results = []
         for acked, sequence in [(0, 300), (200, 300), (300, 300), (300, 301)]:
             batch = pack_batch(b"c", acked, 0, [pack_offer(sequence, LARGE)])
-            world.follower.submit(batch, results.append, forward=True)
+            world.follower.submit(batch, results.append, Caller(address=f"host:{acked}"), forward=True)
         await world.cluster.until(lambda: results == [[1], [1], [1], [2]])
         assert len(world.sent) == 2 and not world.follower.parts.forwarder
 
@@ -112,6 +121,28 @@ async def test_an_import_does_not_delay_the_repeat_of_a_lost_small_write(autojum
         await trio.sleep(0.1)
         world.lose()
         assert await world.cluster.until(lambda: results, within_s=2.5) == [[1]]
+
+
+@pytest.mark.parametrize("lost", [Forward, Forwarded])
+async def test_a_large_batch_is_repeated_soon_if_a_message_was_really_lost(autojump_clock, lost):
+    async with forwarded() as world:
+        world.lose(lost)
+        results = [world.begin(LARGE, client=b"c", first=n) for n in range(1, 5)]
+        await trio.sleep(0.1)
+        world.lose()
+        await world.cluster.until(lambda: results == [[[n]] for n in range(1, 5)], within_s=2.5)
+
+
+async def test_a_batch_that_has_waited_for_the_link_still_waits_for_an_election(autojump_clock):
+    async with forwarded() as world:
+        world.lose(Forward)
+        results = world.begin(LARGE, client=b"c")
+        await trio.sleep(5)
+        world.lose(Prepare)
+        await world.cluster.kill(world.leader.config.node)
+        await trio.sleep(2.2)
+        world.lose()
+        assert await world.result(results) == [1]
 
 
 async def test_a_follower_refuses_what_has_waited_too_long(autojump_clock):
@@ -175,3 +206,7 @@ def test_the_window_is_what_was_committed_lately():
     assert not queue.must_wait(b"c", WINDOW_BYTES_MIN)
     queue.note_commit(1, WINDOW_S + 1)
     assert queue.must_wait(b"c", WINDOW_BYTES_MIN)
+
+
+def test_a_very_slow_disk_does_not_explain_a_commit():
+    assert is_prompt(2, sync_s=1) and not is_prompt(3, sync_s=1.5)

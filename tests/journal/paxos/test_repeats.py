@@ -4,7 +4,17 @@ import pytest
 
 from journal.paxos.config import FAR_BYTES_MAX, FAR_SLOTS_MAX
 from journal.paxos.leader import IN_FLIGHT_BYTES_MAX
-from journal.paxos.messages import Accept, Accepted, Envelope, Heartbeat, Learn, Learned, Prepare, Promise
+from journal.paxos.messages import (
+    Accept,
+    Accepted,
+    Envelope,
+    Heartbeat,
+    HeartbeatReply,
+    Learn,
+    Learned,
+    Prepare,
+    Promise,
+)
 from tests.journal.paxos.harness import Cluster
 
 
@@ -209,3 +219,14 @@ def test_an_idle_leader_allows_for_tcp_on_long_links():
     cluster.isolate(1)
     cluster.run(2 * cluster[1].config.election_timeout_s)
     assert cluster.leaders() == [1]
+
+
+def test_a_leader_that_heard_no_majority_lets_others_stand_first():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster[2].abstains = cluster[3].abstains = True
+    lose_always(cluster, HeartbeatReply, to=1)
+    cluster[1].note_round_trips({2: 0.3, 3: 0.3})
+    assert cluster.run(10, until=lambda: not cluster.leaders())
+    assert not cluster.run(4.9 * cluster[1].config.election_timeout_s, until=cluster.leaders)
+    assert cluster.run(10, until=cluster.leaders)
