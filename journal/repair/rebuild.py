@@ -24,6 +24,7 @@ from journal.errors import DataFolderError, RecordDamaged
 from journal.limits import Limits
 from journal.space import Space
 from journal.storage import Storage, Write
+from journal.storage.course import maintenance_writes
 from journal.storage.log import LogStore
 from journal.storage.records import (
     CURRENT,
@@ -68,7 +69,7 @@ async def mark(storage: Storage) -> None:
     if needs_rebuild(storage):
         return
     packed: bytes = msgpack.packb([_folded(storage)])
-    await storage.write([(REBUILD, seal(REBUILD, packed))], sync=True)
+    await storage.write([(REBUILD, seal(REBUILD, packed)), *maintenance_writes(storage)], sync=True)
 
 
 def _folded(storage: Storage) -> Slot:

@@ -14,6 +14,8 @@ from journal.storage.records import KNOWN, STARTS, family_end, number_key, numbe
 from journal.types import NodeId
 
 _ENTRY = Struct(">QQ")
+_MAINTENANCE = 0
+"""In place of the random number of a start."""
 
 Entries = tuple[tuple[int, int], ...]
 """(the random number of a start, synced batches), oldest first."""
@@ -27,6 +29,19 @@ def load_starts(storage: Storage) -> Entries:
 
 def starts_write(starts: Entries) -> Write:
     return _write(STARTS, starts)
+
+
+def maintenance_writes(storage: Storage) -> list[Write]:
+    """Return what must go with the first batch that is written while the node does not run.
+
+    Otherwise such batches would count as part of its last run, and an old copy could catch up with what the
+    peers know of that run."""
+    try:
+        starts = load_starts(storage)
+    except RecordDamaged:
+        return []  # the next start reports it
+    is_needed = starts and starts[-1][0] != _MAINTENANCE
+    return [starts_write((*starts, (_MAINTENANCE, storage.synced)))] if is_needed else []
 
 
 def load_known(storage: Storage) -> dict[NodeId, Entries]:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import Mock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from journal.limits import Limits
 from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
 from journal.repair.old_copies import OLD_COPY, STARTS_KEPT, STARTS_KNOWN, Course, holds
+from journal.repair.rebuild import mark, rebuild
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import KNOWN, STARTS, number_key
 from journal.types import NodeId
@@ -235,3 +238,13 @@ def memory(cluster: Cluster, number: int) -> MemoryStorage:
     storage = cluster.storages[number]
     assert isinstance(storage, MemoryStorage)
     return storage
+
+
+async def test_a_repair_does_not_disguise_an_old_copy():
+    storage = MemoryStorage()
+    await storage.write([Course(storage, 1, 77, Mock()).start_write()], sync=True)
+    await mark(storage)
+    await rebuild(storage, Limits())
+    course = Course(storage, 1, 78, Mock())
+    assert storage.synced == 3
+    assert [bool(course.lacks([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [False, True, True]
