@@ -159,7 +159,7 @@ class Folding:
             elif folded.kind == KIND_COMPACTION:
                 self._writer.compacted(self._space.compacted)
             work += self._tails.publish(entry, folded) // WOKEN
-            self._admission.folded(folded, entry.value, now, self._writer.disk_times.last_sync_s)
+            self._admission.folded(folded, entry.value, now, self._writer.last_sync_s)
             self._commands.folded(entry.slot, self._space.revision)
             work += 1
             if kind_of(entry.value) == KIND_OFFERS:

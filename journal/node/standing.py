@@ -5,7 +5,6 @@ from __future__ import annotations
 from journal.errors import NotLeader, Unavailable
 from journal.node.config import NodeConfig
 from journal.node.identities import Identities
-from journal.paxos.config import Role
 from journal.paxos.core import Paxos
 from journal.types import NodeId
 
@@ -21,7 +20,7 @@ class Standing:
 
     @property
     def leads(self) -> bool:
-        return self._core.role is Role.LEADER and not self._identities.disowned
+        return self._core.leader == self._node and not self._identities.disowned
 
     @property
     def leader_endpoint(self) -> tuple[NodeId | None, str | None]:

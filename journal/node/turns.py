@@ -278,7 +278,7 @@ class Turns:
 
     def _propose(self, now: float) -> None:
         core = self._core
-        if self._identities.disowned or self._is_behind_its_disk:
+        if core.leader != self.config.node or self._identities.disowned or self._is_behind_its_disk:
             return
         while self._commands and core.can_propose:
             command = self._commands.next()
@@ -456,7 +456,7 @@ class Turns:
     def _note_role(self, now: float) -> None:
         """Act on what changed of role, ballot and leader since the last look."""
         core = self._core
-        leading = (core.role is Role.LEADER, core.ballot if core.role is Role.LEADER else None)
+        leading = (True, core.ballot) if core.leader == self.config.node else (False, None)
         if leading != self._was_leading:
             was, self._was_leading = self._was_leading, leading
             if was[0]:

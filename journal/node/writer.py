@@ -96,7 +96,7 @@ class Writer:
         self._after_write: list[Envelope] = []
         self._when_written: list[Callable[[], None]] = []
         self._write_since = 0.0
-        self._last_sync_s, self._last_sync_ended_at = 0.0, -inf
+        self.last_sync_s, self._last_sync_ended_at = 0.0, -inf
         self._flush_wanted = False
         self._sync_wanted = False
         self._is_ready = False
@@ -113,7 +113,7 @@ class Writer:
 
     @property
     def disk_times(self) -> DiskTimes:
-        return DiskTimes(self.under_way_s, self._last_sync_s, self._last_sync_ended_at)
+        return DiskTimes(self.under_way_s, self.last_sync_s, self._last_sync_ended_at)
 
     # -- what is to be written --------------------------------------------------------
 
@@ -242,8 +242,8 @@ class Writer:
         self.is_writing = False
         if batch.sync:
             self._last_sync_ended_at = self._clock.now()
-            self._last_sync_s = self._last_sync_ended_at - self._write_since
-            self._counters.sync_s.observe(self._last_sync_s)
+            self.last_sync_s = self._last_sync_ended_at - self._write_since
+            self._counters.sync_s.observe(self.last_sync_s)
         self._finish(batch)
 
     def _finish(self, batch: _Batch) -> None:

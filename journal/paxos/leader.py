@@ -169,7 +169,8 @@ class Leadership:
 
     def _is_inherited(self, slot: int) -> bool:
         """Whether an earlier leader may have proposed for ``slot``."""
-        return self._fence_end is None or slot <= self._fence_end or slot <= self.open_max
+        phase1, fence_end = self._phase1, self._fence_end
+        return fence_end is None or slot <= fence_end or slot <= phase1.chosen_max or slot <= phase1.open_max
 
     @property
     def is_recovered(self) -> bool:

@@ -176,7 +176,7 @@ class LevelDBStorage(_Reads):
         if self._is_merging:
             with self._failing():
                 self._let_merge_catch_up()  # without the lock, which the merge needs
-        with self._writing():
+        with self._write_lock, self._failing():
             batch = self._db.write_batch(sync=sync)
             put, delete = batch.put, batch.delete
             for key, value in writes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 from journal.errors import ProtocolViolation
@@ -16,6 +17,7 @@ _START = re.compile(r"[0-9a-f]{1,16}", re.ASCII)
 _BATCHES = re.compile(r"[0-9]{1,19}", re.ASCII)
 
 
+@lru_cache(1)  # protobuf copies it into each message
 def _ballot(ballot: Ballot) -> px.Ballot:
     return px.Ballot(round=ballot.round, node=ballot.node)
 
@@ -63,14 +65,20 @@ def unpack_reached(node: NodeId, text: str) -> tuple[messages.Reached, ...]:
 def pack_message(message: messages.Message) -> px.Envelope:
     """Return a peer message as its envelope; sender and receiver are the stream's."""
     match message:
-        case messages.Accept(ballot, slot, value, chosen, inherited):
-            return px.Envelope(
-                accept=px.Accept(
-                    ballot=_ballot(ballot), slot=slot, value=value, chosen=chosen, inherited=inherited
-                )
-            )
-        case messages.Accepted(ballot, slots):
-            return px.Envelope(accepted=px.Accepted(ballot=_ballot(ballot), slots=slots))
+        # The two frequent messages are filled in place, since nested constructors copy.
+        case messages.Accept():
+            envelope = px.Envelope()
+            accept = envelope.accept
+            accept.ballot.CopyFrom(_ballot(message.ballot))
+            accept.slot, accept.value, accept.chosen = message.slot, message.value, message.chosen
+            accept.inherited = message.inherited
+            return envelope
+        case messages.Accepted():
+            envelope = px.Envelope()
+            accepted = envelope.accepted
+            accepted.ballot.CopyFrom(_ballot(message.ballot))
+            accepted.slots.extend(message.slots)
+            return envelope
         case messages.Heartbeat(ballot, chosen, probe, reached, excused, snapshot_bytes, takes_forwards):
             return px.Envelope(
                 heartbeat=px.Heartbeat(

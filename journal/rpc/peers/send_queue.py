@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 from journal.node.leader_calls import ABOUT_LEASES
 from journal.paxos.messages import (
     Accept,
+    Accepted,
     Forward,
     Heartbeat,
     Learned,
@@ -59,6 +60,8 @@ def is_commit_notice(message: Message) -> bool:
 
 def _repeat_key(message: Message) -> Hashable:
     """Return what a message with values has in common with its repeats; None for any other."""
+    if type(message) in (Accepted, Heartbeat):
+        return None
     match message:
         case Accept():
             return Accept, message.ballot, message.slot
@@ -162,6 +165,13 @@ class SendQueue:
     def take(self) -> Parcel:
         """Return the next parcel; it has no messages if nothing waits."""
         bulk = self._responses or self._entries
+        if self.bytes <= PARCEL_BYTES_MAX and not self._responses:  # the usual case: everything fits
+            messages = [queued.message for queued in sorted((*self._control, *self._entries))]
+            self._control.clear()
+            self._entries.clear()
+            self._keys.clear()
+            self.bytes = 0
+            return Parcel(messages)
         if self._large is None and bulk and bulk[0].size > PARCEL_BYTES_MAX:
             self._large, self._next_part, self._is_part_due = bulk.popleft(), 0, False
         if self._large is None:
