@@ -318,7 +318,7 @@ class ForgetsTrimmed(TrimmedDisk):
 )
 def test_a_planted_bug_is_caught(core_class: type[Paxos], disk_class: type[TrimmedDisk]) -> None:
     def search() -> None:
-        for seed in range(150, 600):
+        for seed in range(660, 5_000):  # a rare bug needs many; the search ends at the first failure
             SnapshotStorm(seed, core_class=core_class, disk_class=disk_class).rage(500)
 
     with pytest.raises((AssertionError, KeyError)):
