@@ -98,6 +98,8 @@ async def rebuild(storage: Storage, limits: Limits) -> tuple[Slot, Slot]:
     sealed = storage.get(REBUILD)
     assert sealed is not None
     [folded] = msgpack.unpackb(unseal(REBUILD, sealed))
+    if maintenance := maintenance_writes(storage):  # version 1.0.0 wrote the mark without them
+        await storage.write(maintenance, sync=False)
     for family in SPACE_FAMILIES:
         while keys := [
             key for key, _value in islice(storage.iterate(family, family_end(family)), RECORDS_PER_BATCH)

@@ -248,3 +248,11 @@ async def test_a_repair_does_not_disguise_an_old_copy():
     course = Course(storage, 1, 78, Mock())
     assert storage.synced == 3
     assert [bool(course.lacks([Reached(1, 77, batches)])) for batches in (1, 2, 3)] == [False, True, True]
+
+
+async def test_finishing_the_repair_of_an_earlier_version_does_not_count_as_part_of_the_last_run():
+    storage = MemoryStorage()
+    await mark(storage)
+    await storage.write([Course(storage, 1, 77, Mock()).start_write()], sync=True)
+    await rebuild(storage, Limits())
+    assert Course(storage, 1, 78, Mock()).lacks([Reached(1, 77, storage.synced)])
