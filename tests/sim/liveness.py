@@ -34,6 +34,7 @@ def choose_minority(world: World, rng: random.Random) -> list[Host]:
 
 
 def add_lasting_faults(world: World, host: Host, rng: random.Random) -> None:
+    world.holders_are_cut_off |= world.options.one_address or leader_of(world) in (host, None)
     for fault in rng.sample(LASTING, rng.choice((1, 1, 2))):
         peers = [number for number in world.hosts if number != host.number]
         peers = rng.sample(peers, rng.randint(1, len(peers)))

@@ -374,8 +374,7 @@ async def hold_lease(world: World, journal: Journal, name: str, rng: random.Rand
                     pass
                 with trio.move_on_after(rng.random() * 6):
                     await lease.lost.wait()
-                    # Lasting faults begin after the storm, and may cut a holder off for its whole term.
-                    if world.options.keeps_leases and (world.is_storm or not world.options.liveness):
+                    if world.options.keeps_leases and not world.holders_are_cut_off:
                         world.violate(
                             "a slow disk or a stall expires no lease", f"{name} lost lease {lease.id}"
                         )

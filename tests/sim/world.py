@@ -65,6 +65,8 @@ class World:
         self.scope = trio.CancelScope()
         """Everything runs in it; the first violation cancels it."""
         self.is_storm = True
+        self.holders_are_cut_off = False
+        """Whether a lasting fault has struck a node that renewals pass through."""
         self.is_traced = trace
         self.nursery: trio.Nursery
         self._digest = sha256() if digest else None
