@@ -426,7 +426,7 @@ class Admission:
             return None
         return proposal.batches, proposal.is_searching
 
-    def folded(self, folded: Folded, value: bytes, now: float = 0.0, sync_s: float = 0.0) -> None:
+    def folded(self, folded: Folded, value: bytes, now: float, sync_s: float) -> None:
         """Answer what ``folded.slot`` decided, and wake what was parked behind it."""
         slot = folded.slot
         proposal = self._inflight.pop(slot, None)

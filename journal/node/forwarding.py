@@ -12,14 +12,14 @@ A result is held back until this node has folded as far as the leader had, so it
 here, as it would there. A node that lags for longer than a read may take answers all the same.
 
 Calls travel in the peers' own messages, not by gRPC, so they are simulated and share the peers' connection.
-When that is congested, offers wait in a ``FairQueue``.
+When that is congested, offers wait in a ``FairQueue``, and small ones of other clients go *express*.
 A large batch that is late may only be on a thin link, so a small *probe* follows it first. If the leader then
 says that it is not serving the batch, it is sent again.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -37,7 +37,7 @@ from journal.errors import (
     Unavailable,
 )
 from journal.intake.admission import LARGE_BATCH_BYTES, RETRY_AFTER_MS
-from journal.intake.fair_queue import FairQueue, backlog_share, is_prompt
+from journal.intake.fair_queue import SMALL_BYTES, FairQueue, backlog_share, is_prompt
 from journal.node import leader_calls
 from journal.node.config import Environment
 from journal.node.leader_calls import ABOUT_LEASES, SUBMITS, Call, Kind
@@ -60,6 +60,8 @@ RESEND_S = 2.0
 """It doubles each time: the leader may only be slow."""
 CHEAP_BYTES = 4096
 """Repeating such a batch does no harm on a congested link."""
+EXPRESS_BYTES_MAX, ENVELOPE_BYTES = 48 * 1024, 256
+"""Of unanswered express calls, each with its envelope. Votes and renewals share their lane."""
 PROBE = 0
 """The number of a probe. A leader of version 1.0.0 ignores it, and the batch is repeated later."""
 LAST_WORDS_S = 1.0
@@ -79,9 +81,13 @@ class _Pending:
     argument: bytes
     deadline: float
     is_repeatable: bool
+    client: bytes
+    express_bytes: int = 0
+    """Its share of ``EXPRESS_BYTES_MAX``, if it goes express."""
     first_sent_at: float = inf
     resend_at: float = inf
     probe_at: float = inf
+    probes: int = 0
     stuck_since: float = inf
     """Since when no leader takes it."""
     number: int = 0
@@ -111,7 +117,9 @@ class Forwarder:
         """Whether that is of a version which takes no forwarded calls."""
         self._target: Ballot | None = None
         """Where the calls in ``_sent`` went."""
-        self._number = self._bytes = self._count = 0
+        self._number = self._bytes = self._count = self._express_bytes = 0
+        self._ordinary_calls = Counter[bytes]()
+        """By client, its unanswered calls that do not go express. It must not overtake them."""
         self._unsent: deque[_Pending] = deque()
         self._backlog = FairQueue[_Pending]()
         self._by_content: dict[Hashable, _Pending] = {}
@@ -149,7 +157,8 @@ class Forwarder:
                 raise Overloaded("forwarded_bytes_max", BYTES_MAX, RETRY_AFTER_MS)
         now = self._clock.now()
         deadline = now + (CHANGE_S if call.kind is Kind.CHANGE_MEMBERS else ANSWER_S)
-        pending = _Pending(call, argument, deadline, call.kind in ABOUT_LEASES or bool(client))
+        pending = _Pending(call, argument, deadline, call.kind in ABOUT_LEASES or bool(client), client)
+        self._choose_lane(pending, may_overtake=bool(client) and not must_wait)
         self._count, self._bytes = self._count + 1, self._bytes + size
         if content is not None:
             pending.content, self._by_content[content] = content, pending
@@ -158,6 +167,26 @@ class Forwarder:
         else:
             self._backlog.let_pass(size)
             self._unsent.append(pending)
+
+    def _choose_lane(self, pending: _Pending, *, may_overtake: bool) -> None:
+        size = len(pending.argument)
+        if (
+            may_overtake
+            and self._backlog.unanswered_bytes > SMALL_BYTES
+            and size <= CHEAP_BYTES
+            and pending.client not in self._ordinary_calls
+            and self._express_bytes + size + ENVELOPE_BYTES <= EXPRESS_BYTES_MAX
+        ):
+            pending.express_bytes = size + ENVELOPE_BYTES
+            self._express_bytes += pending.express_bytes
+        else:
+            self._ordinary_calls[pending.client] += 1
+
+    def _leave_lane(self, pending: _Pending) -> None:
+        if pending.express_bytes:
+            self._express_bytes -= pending.express_bytes
+        elif others := self._ordinary_calls.pop(pending.client) - 1:
+            self._ordinary_calls[pending.client] = others
 
     def awaits_renewals(self, number: int) -> bool:
         return number in self._sent and self._sent[number].call.kind is Kind.KEEP_ALIVES
@@ -226,7 +255,7 @@ class Forwarder:
         self._sent[self._number], pending.number = pending, self._number
         pending.first_sent_at = min(pending.first_sent_at, now)
         pending.resend_at = pending.probe_at = now + RESEND_S * 2 ** len(pending.earlier)
-        pending.stuck_since = inf
+        pending.stuck_since, pending.probes = inf, 0
         if pending.call.kind in SUBMITS:
             copies = len(self._core.membership.nodes)  # to the leader, and from there to every other node
             sending_s = copies * self._core.sending_s(self._backlog.unanswered_bytes)
@@ -237,18 +266,20 @@ class Forwarder:
         self._counters.calls_forwarded += 1
         call = pending.call
         caller = leader_calls.pack_caller(call.caller)
-        message = Forward(leader, self._start_for(call), self._number, call.kind, pending.argument, caller)
+        start, is_express = self._start_for(pending), bool(pending.express_bytes)
+        message = Forward(leader, start, self._number, call.kind, pending.argument, caller, is_express)
         self.outbox.append(Envelope(self._node, leader.node, message))
 
     def _probe(self, pending: _Pending, leader: Ballot, now: float) -> None:
         """It has the call's kind, and so stays behind the call in the send queue."""
-        pending.probe_at = now + RESEND_S
+        pending.probe_at = now + RESEND_S * 2**pending.probes
+        pending.probes += 1
         probe = Forward(leader, self._start, PROBE, pending.call.kind, pending.number.to_bytes(8), b"")
         self.outbox.append(Envelope(self._node, leader.node, probe))
 
-    def _start_for(self, call: Call) -> int:
-        """Renewals overtake offers in the send queue, so the leader must track their numbers separately."""
-        return self._start ^ (call.kind in ABOUT_LEASES)
+    def _start_for(self, pending: _Pending) -> int:
+        """Renewals and express calls overtake others, so the leader must track their numbers separately."""
+        return self._start ^ (2 if pending.express_bytes else pending.call.kind in ABOUT_LEASES)
 
     def _serve_here(self, pending: _Pending, serve: Serve) -> None:
         def reply(result: Any) -> None:
@@ -268,7 +299,7 @@ class Forwarder:
             return
         late = self._earlier.get(message.number) if message.error is None else None
         pending = self._sent.get(message.number, late)
-        if pending is None or message.start != self._start_for(pending.call):
+        if pending is None or message.start != self._start_for(pending):
             return
         kind, error = pending.call.kind, message.error
         result = leader_calls.unpack_result(kind, message.result) if error is None else error
@@ -325,6 +356,7 @@ class Forwarder:
 
     def _finish(self, pending: _Pending, result: Any) -> None:
         self._forget_earlier(pending)
+        self._leave_lane(pending)
         self._by_content.pop(pending.content, None)
         self._count -= 1 + len(pending.repeats)
         self._bytes -= len(pending.argument)

@@ -289,6 +289,8 @@ class Forward:
     kind: int
     argument: bytes
     caller: bytes
+    is_express: bool = False
+    """Whether it overtakes other offers in the send queue. This is not sent."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,13 +53,11 @@ def _connect(world: World, place: int) -> connect:
 
 
 async def _write_meanwhile(world: World) -> None:
-    # Forwarded offers cross two links, and on long ones TCP stalls on both.
-    timeout_s = 20 if world.options.one_address and world.options.latency_s > 0.1 else 10
     async with _connect(world, BYSTANDER) as journal:
         client = RecordingClient(journal, world.recorder, "bystander")
         for _ in range(3):
             await trio.sleep(2)
-            outcome = await client.offer(Offer((Put(b"bystander", b""),)), timeout_s=timeout_s)
+            outcome = await client.offer(Offer((Put(b"bystander", b""),)))
             if not isinstance(outcome, int):
                 world.violate("an import makes no other offer fail", repr(outcome))
 

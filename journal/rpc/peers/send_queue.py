@@ -3,10 +3,11 @@
 An entry of 2 MiB occupies a link of 10 Mbit/s for longer than an election timeout. So large messages travel
 in parts, and the queue has three lanes, each in order:
 
-* *Control*: heartbeats, votes, acknowledgements, lease renewals. They go between any two parts.
+* *Control*: heartbeats, votes, acknowledgements, lease renewals, and a few small forwarded offers. They go
+  between any two parts.
 * *Responses* with values, which a peer has asked for. It asks for one at a time, so they cannot starve the
   third lane; and a peer that lags cannot use new entries before it has these.
-* *Entries*: Accepts, and forwarded offers.
+* *Entries*: Accepts, and other forwarded offers.
 
 Paxos tolerates loss and reordering, so nothing here bears on safety.
 """
@@ -115,7 +116,7 @@ class SendQueue:
     def _lane_of(self, message: Message, key: Hashable) -> deque[_Queued]:
         if type(message) is Accept or is_commit_notice(message):
             return self._entries
-        if type(message) is Forward and message.kind not in ABOUT_LEASES:
+        if type(message) is Forward and message.kind not in ABOUT_LEASES and not message.is_express:
             return self._entries
         # The empty page that ends a promise must stay behind the page before it.
         if key is not None or (type(message) is Promise and message.first > message.chosen + 1):

@@ -77,7 +77,7 @@ class Leader:
             folded = self.space.fold(Slot(self.space.applied + 1), entry)
             self.outcomes.append(len(folded.outcome))
             self.older.append(folded.older_bytes)
-            self.admission.folded(folded, entry)
+            self.admission.folded(folded, entry, now=0.0, sync_s=0.0)
             self._propose_waiting()
         assert self.admission.idle and self.admission.waiting_bytes == self.admission.bytes == 0
 

@@ -15,10 +15,11 @@ from journal.intake.fair_queue import (
     FairQueue,
     is_prompt,
 )
-from journal.node.forwarding import ANSWER_S, ELECTION_S
+from journal.node.forwarding import ANSWER_S, ELECTION_S, EXPRESS_BYTES_MAX, PROBE
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, pack_batch, pack_offer
 from journal.paxos.messages import Accept, Forward, Forwarded, Learned, Prepare, message_bytes
 from journal.rpc.pb import etcd_pb2 as pb
+from journal.rpc.peers.send_queue import SendQueue
 from journal.security.policy import Caller
 from tests.journal.node.cluster import put
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
@@ -121,6 +122,54 @@ async def test_an_import_does_not_delay_the_repeat_of_a_lost_small_write(autojum
         await trio.sleep(0.1)
         world.lose()
         assert await world.cluster.until(lambda: results, within_s=2.5) == [[1]]
+
+
+async def through_a_send_queue(world, batches):
+    """Offer (client, offer) pairs at the follower while its link stalls; return their revisions."""
+    queue, post = SendQueue(1 << 25), world.cluster.network.post
+
+    def hold(envelopes):
+        post([each for each in envelopes if not (type(each.message) is Forward and queue.put(each.message))])
+
+    world.cluster.network.post = hold
+    results = [
+        world.begin(offer, client=client, first=world.leader.space.revision + number)
+        for number, (client, offer) in enumerate(batches, 1)
+    ]
+    await trio.sleep(0.1)
+    world.cluster.network.post = post
+    while queue:
+        messages, part, parts = queue.take()
+        if part == parts - 1:
+            post([(world.follower.config.node, world.leader.config.node, each) for each in messages])
+    await world.cluster.until(lambda: all(results), within_s=1)
+    return [revision for [[revision]] in results]
+
+
+async def test_a_small_write_overtakes_only_other_clients_on_the_way_to_the_leader(autojump_clock):
+    async with forwarded() as world:
+        batches = [(b"a", LARGE), (b"a", put("k")), (b"b", put("k")), (b"b", put("k"))]
+        assert await through_a_send_queue(world, batches) == [3, 4, 1, 2]
+        assert await through_a_send_queue(world, [(b"b", LARGE), (b"a", put("k"))]) == [6, 5]
+
+
+async def test_only_a_few_small_writes_share_the_lane_of_votes(autojump_clock):
+    async with forwarded() as world:
+        for _ in range(2):
+            batches = [(b"a", LARGE), *[(b"b", put("k", "v" * 4000))] * 20]
+            large, *small = await through_a_send_queue(world, batches)
+            assert small == sorted(small)
+            assert 0 < sum(revision < large for revision in small) <= EXPRESS_BYTES_MAX // 4000
+
+
+async def test_probes_back_off_and_a_leader_that_ignores_them_gets_the_batch_again(autojump_clock):
+    async with forwarded() as world:
+        world.lose(Forward)
+        results = [world.begin(put("k", "v" * 1_000_000), client=b"c", first=n) for n in (1, 2, 3)]
+        await trio.sleep(9)
+        assert sum(sent.message.number == PROBE for sent in world.sent) == 3 * 3  # after 2, 4 and 8 s
+        world.lose()
+        await world.cluster.until(lambda: results == [[[1]], [[2]], [[3]]])
 
 
 @pytest.mark.parametrize("lost", [Forward, Forwarded])
