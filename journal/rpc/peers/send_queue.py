@@ -173,7 +173,7 @@ class SendQueue:
             self._keys.clear()
             self.bytes = 0
             return Parcel(messages)
-        if self._large is None and bulk and bulk[0].size > PARCEL_BYTES_MAX:
+        if self._large is None and bulk and bulk[0].size > PARCEL_BYTES_MAX and not self._must_wait(bulk[0]):
             self._large, self._next_part, self._is_part_due = bulk.popleft(), 0, False
         if self._large is None:
             taken = self._take_from(self._control) + self._take_from(bulk)
@@ -190,9 +190,14 @@ class SendQueue:
             ]
         return Parcel(messages)
 
+    def _must_wait(self, queued: _Queued) -> bool:
+        """Forwarded offers stay behind older control messages, which may be offers of the same client."""
+        control = self._control
+        return type(queued.message) is Forward and bool(control) and control[0].number < queued.number
+
     def _take_from(self, lane: deque[_Queued]) -> list[_Queued]:
         taken, room = [], PARCEL_BYTES_MAX
-        while lane and lane[0].size <= room:
+        while lane and lane[0].size <= room and not self._must_wait(lane[0]):
             queued = lane.popleft()
             room -= queued.size
             self._release(queued)

@@ -153,6 +153,27 @@ async def test_a_small_write_overtakes_only_other_clients_on_the_way_to_the_lead
         assert await through_a_send_queue(world, [(b"b", LARGE), (b"a", put("k"))]) == [6, 5]
 
 
+@pytest.mark.parametrize(
+    ("ahead", "client", "size"), [(500_000, b"", 1), (500_000, b"b", 5000), (5000, b"b", 1)]
+)
+async def test_only_small_writes_with_ids_go_express_and_only_past_bulk(autojump_clock, ahead, client, size):
+    async with forwarded() as world:
+        world.begin(put("k", "v" * ahead), client=b"a")
+        await world.offer(put("k", "v" * size), client=client)
+        assert len({sent.message.start for sent in world.sent}) == 1
+
+
+async def test_an_answer_to_an_earlier_run_of_the_follower_is_ignored(autojump_clock):
+    async with forwarded() as world:
+        world.lose(Forward)
+        results = world.begin(put("k"), client=b"c")
+        [(follower, leader, sent)] = await world.cluster.until(lambda: world.sent)
+        world.lose()
+        stale = Forwarded(sent.ballot, sent.start ^ 4, sent.number, 0, b"", Overloaded("limit", 1, 1))
+        world.cluster.network.post([(leader, follower, stale)])
+        assert await world.result(results) == [1]
+
+
 async def test_only_a_few_small_writes_share_the_lane_of_votes(autojump_clock):
     async with forwarded() as world:
         for _ in range(2):

@@ -67,6 +67,13 @@ def test_renewals_overtake_forwarded_offers():
     assert delivered(queue_of(offers, renewal)) == [renewal, offers]
 
 
+def test_forwarded_offers_stay_behind_older_express_ones():
+    express = [Forward(OLD, 2, n, Kind.SUBMIT, bytes(4000), b"", is_express=True) for n in range(1, 50)]
+    for size in (5000, 70_000):
+        messages = [*express, Forward(OLD, 0, 50, Kind.SUBMIT, bytes(size), b"")]
+        assert delivered(queue_of(*messages)) == messages
+
+
 def test_a_repeat_is_dropped_only_while_its_original_waits():
     queue = queue_of(accept(1))
     for _ in range(2):
