@@ -15,8 +15,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from journal.storage.ballast import PIECE_BYTES
-
 CAPACITY_BYTES = 4 << 30
 """Of a new disk: it is in memory, and as large as what is in it."""
 PYTHONS = ("/usr/bin/python3", "python3")
@@ -27,9 +25,6 @@ LOG_FILES = "[0-9]*.log"
 """LevelDB's, and not the audit log."""
 _MERGE_STEP = re.compile(r"(write|sync) (\d+\.ldb|MANIFEST-\d+|LOG)")
 _APPEND_STEP = re.compile(r"(write|sync) (\d+\.log|SYNCED|BALLAST)")
-_BALLAST_WRITES_MAX = 2 * PIECE_BYTES // 4096
-"""This disk has no fallocate, so libc writes to each block of a piece of ballast, and cannot be interrupted.
-One piece may be under way when a sync fails, and the next may begin before the node sees the error."""
 
 
 class FuseMissing(Exception):
@@ -78,8 +73,6 @@ def forbidden_operations(report: Mapping[str, Any], data_folder: str) -> list[st
     failed_file, sync_directory = report["failed_file"], f"sync {data_folder}"
     operations = [operation for operation in report["after_failed_sync"] if operation != "write audit.log"]
     operations = without_merges(operations, data_folder, failed_file)
-    if operations.count("write BALLAST") <= _BALLAST_WRITES_MAX:
-        operations = [operation for operation in operations if operation != "write BALLAST"]
     if failed_file is None or fnmatch(failed_file, LOG_FILES):
         return operations
     operations = [operation for operation in operations if not _APPEND_STEP.fullmatch(operation)]

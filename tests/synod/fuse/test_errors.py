@@ -182,16 +182,6 @@ def test_the_file_that_failed_is_never_excused_as_part_of_a_merge(failed_file: s
     assert forbidden_operations(report, "data") == [f"sync {failed_file}"]
 
 
-def test_only_the_allocation_of_ballast_that_was_under_way_may_outlast_a_failed_sync() -> None:
-    def forbidden(operations):
-        report = {"failed_file": "000017.log", "failed_syncs": 1, "after_failed_sync": operations}
-        return forbidden_operations(report, "data")
-
-    piece, others = ["write BALLAST"] * 256, ["sync 000017.log", "write SYNCED", "sync BALLAST"]
-    assert forbidden(2 * piece + others) == others
-    assert forbidden(3 * piece) == 3 * piece
-
-
 @pytest.mark.parametrize("keep", ["nothing", "torn"])
 @pytest.mark.parametrize("target", ["table", "manifest", "directory"])
 def test_a_failed_sync_of_any_file_stops_writes_and_loses_nothing(disks, monkeypatch, target, keep) -> None:
