@@ -24,11 +24,8 @@ class Ballast:
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
         self._lock = threading.Lock()
-        self._may_grow = True
-
-    def stop_growing(self) -> None:
-        """Cut a ``resize`` short, so that it does not delay the exit of a node whose disk has failed."""
-        self._may_grow = False
+        self.target_bytes = 0
+        """The size that ``grow`` works towards; 0 if there is nothing to do."""
 
     @property
     def size(self) -> int:
@@ -41,17 +38,31 @@ class Ballast:
 
     def resize(self, size: int) -> None:
         """Take or give back space, as far as the disk allows."""
-        with self._lock, suppress(OSError):
-            had = self.size
-            if size == had:
-                return
+        with self._lock:
+            self.target_bytes = 0
+            self._resize(size)
+
+    def grow(self) -> None:
+        """Take one more piece of ``target_bytes``. Gives up the target if the disk allows no more."""
+        with self._lock:
+            had, target = self.size, self.target_bytes
+            if had < target:
+                self._resize(min(target, had + PIECE_BYTES))
+            if not had < self.size < target:
+                self.target_bytes = 0
+
+    def _resize(self, size: int) -> None:
+        had = self.size
+        if size == had:
+            return
+        with suppress(OSError):
             file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
             try:
+                has_holes = os.fstat(file).st_size > had
                 os.ftruncate(file, min(size, had))
                 if size > had:
-                    for offset in range(0, size, PIECE_BYTES):
-                        if self._may_grow:
-                            os.posix_fallocate(file, offset, min(PIECE_BYTES, size - offset))
+                    for offset in range(0 if has_holes else had, size, PIECE_BYTES):
+                        os.posix_fallocate(file, offset, min(PIECE_BYTES, size - offset))
             finally:
                 os.close(file)
 

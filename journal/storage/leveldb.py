@@ -108,7 +108,7 @@ class LevelDBStorage(_Reads):
         self._path = Path(path)
         self._failed: str | None = None
         self._write_lock = threading.Lock()
-        self._is_full = self._is_merging = False
+        self._is_full = self._is_merging = self._has_writer_come = False
         self._live_bytes_when_tidy = -1
         self._ballast = Ballast(self._path)
         most = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
@@ -176,7 +176,10 @@ class LevelDBStorage(_Reads):
         if self._is_merging:
             with self._failing():
                 self._let_merge_catch_up()  # without the lock, which the merge needs
+        self._has_writer_come = True
         with self._write_lock, self._failing():
+            if self._ballast.target_bytes and not self._is_merging:
+                self._ballast.grow()
             batch = self._db.write_batch(sync=sync)
             put, delete = batch.put, batch.delete
             for key, value in writes:
@@ -229,7 +232,6 @@ class LevelDBStorage(_Reads):
     def _fail(self, error: Exception) -> StorageFailed:
         self._is_full = _lacks_space(error) and (self._failed is None or self._is_full)
         self._failed = f"a write failed: {error}"
-        self._ballast.stop_growing()
         return self._failure(f"{self._path}: {self._failed}")
 
     def _failure(self, text: str) -> StorageFailed:
@@ -302,15 +304,35 @@ class LevelDBStorage(_Reads):
         return size
 
     def tend_ballast(self, reserve_bytes: int) -> int | None:
-        free, had = self.free_bytes(), self._ballast.size
+        self._ballast.target_bytes = 0
+        had, free = self._ballast.size, self.free_bytes()  # in this order, a last piece never counts twice
         if free is None:
             return None
         wanted = sizing.ballast_bytes(self.capacity_bytes(), self.size_bytes())
         if not self._is_merging:
-            self._ballast.resize(
-                sizing.next_ballast_bytes(had, wanted=wanted, free=free, reserve=reserve_bytes)
-            )
+            size = sizing.next_ballast_bytes(had, wanted=wanted, free=free, reserve=reserve_bytes)
+            if size > had:
+                self._grow_ballast(size)
+            else:
+                self._ballast.resize(size)
         return max(0, free + had - wanted)
+
+    def _grow_ballast(self, size: int) -> None:
+        """Grow under the write lock, so that nothing is written to a disk whose sync has just failed.
+
+        A slow sync must not delay the watch on free space, nor a slow growth the writer. So this goes on only
+        while the storage is idle, and each write adds one piece of the rest.
+        """
+        self._ballast.target_bytes, self._has_writer_come = size, False
+        if not self._write_lock.acquire(blocking=False):
+            return
+        try:
+            while self._ballast.target_bytes and not (
+                self._has_writer_come or self._is_merging or self._failed
+            ):
+                self._ballast.grow()
+        finally:
+            self._write_lock.release()
 
     @contextmanager
     def _merging(self) -> Iterator[None]:

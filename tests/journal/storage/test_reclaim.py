@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from itertools import pairwise
@@ -15,6 +16,7 @@ from journal.errors import StorageFailed
 from journal.node.full_disks import LAST_PART
 from journal.node.reclaim import Reclaimer
 from journal.node.room import Survey
+from journal.storage.ballast import Ballast
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
 from journal.storage.sizing import (
@@ -144,15 +146,47 @@ def test_a_node_that_has_spent_all_that_it_may_can_still_merge_its_top_levels(mi
     assert left >= top_bytes_max(capacity) + 2 * table_bytes(capacity)
 
 
-def test_a_failed_sync_stops_the_growth_of_the_ballast(tmp_path, monkeypatch):
-    def fail_meanwhile(_file, _offset, size):
-        sizes.append(size)
-        with pytest.raises(StorageFailed):
-            storage.write_now([(b"key", b"")], sync=True)
-
-    sizes = []
-    with closing(LevelDBStorage(tmp_path / "db")) as storage:
+def test_the_ballast_does_not_grow_after_a_failed_sync(tmp_path, monkeypatch):
+    with closing(LevelDBStorage(tmp_path)) as storage:
         monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError("Input/output error")))
-        monkeypatch.setattr(os, "posix_fallocate", fail_meanwhile)
+        for _ in range(2):
+            with pytest.raises(StorageFailed):
+                storage.write_now([(b"key", b"")], sync=True)
+            storage.tend_ballast(0)
+    assert Ballast(tmp_path).size == 0
+
+
+def test_free_space_is_measured_during_a_sync_and_later_writes_grow_the_ballast(tmp_path, monkeypatch):
+    free, sizes = [], []
+    with closing(LevelDBStorage(tmp_path)) as storage:
+        monkeypatch.setattr(os, "fsync", lambda _directory: free.append(storage.tend_ballast(0)))
+        for _ in range(3):
+            storage.write_now([(b"key", b"")], sync=True)
+            sizes.append(Ballast(tmp_path).size)
+    assert free[0] > 0
+    assert sizes == [0, MIB, 2 * MIB]
+
+
+def test_a_growing_ballast_gives_way_to_the_writer(tmp_path, monkeypatch):
+    def allocate_while_a_write_waits(*piece):
+        monkeypatch.undo()
+        writes.append(threads.submit(storage.write_now, [(b"key", b"")], sync=True))
+        until(lambda: storage._has_writer_come, "the write begins")
+        os.posix_fallocate(*piece)
+
+    writes = []
+    with closing(LevelDBStorage(tmp_path)) as storage, ThreadPoolExecutor() as threads:
+        monkeypatch.setattr(os, "posix_fallocate", allocate_while_a_write_waits)
         storage.tend_ballast(0)
-    assert sizes == [MIB]
+        writes[0].result()
+        assert Ballast(tmp_path).size == 2 * MIB
+        storage.tend_ballast(0)
+        assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
+
+
+def test_a_ballast_that_cannot_grow_stops_trying(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=[OSError("No space left on device")]))
+    with closing(LevelDBStorage(tmp_path)) as storage:
+        storage.tend_ballast(0)
+        storage.write_now([(b"key", b"")], sync=True)
+    assert os.posix_fallocate.call_count == 1

@@ -136,6 +136,18 @@ def test_neither_writer_nor_reclaimer_repeats_the_sync_that_is_failing_in_the_ot
         assert disk.look()["counts"]["sync"] == syncs + 1
 
 
+def test_a_growing_ballast_writes_nothing_after_a_failed_sync(disks) -> None:
+    [disk] = disks(1).values()
+    with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
+        disk.fail("sync", files=LOG_FILES, times=1)
+        growth = threads.submit(storage.tend_ballast, 0)
+        until((disk.folder / "data/BALLAST").exists, "the ballast grows")
+        with pytest.raises(StorageFailed, match="Input/output"):
+            storage.write_now([(b"key", b"")], sync=True)
+        growth.result()
+    assert forbidden_operations(disk.look(), "data") == []
+
+
 def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks) -> None:
     [disk] = disks(1).values()
     folder = disk.folder / "data"
