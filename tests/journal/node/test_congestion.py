@@ -15,7 +15,7 @@ from journal.intake.fair_queue import (
     FairQueue,
     is_prompt,
 )
-from journal.node.forwarding import ANSWER_S, ELECTION_S, EXPRESS_BYTES_MAX, PROBE
+from journal.node.forwarding import ANSWER_S, ELECTION_S, EXPRESS_BYTES_MAX, PROBE, Receiver
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, pack_batch, pack_offer
 from journal.paxos.messages import Accept, Forward, Forwarded, Learned, Prepare, message_bytes
 from journal.rpc.pb import etcd_pb2 as pb
@@ -183,7 +183,7 @@ async def test_only_a_few_small_writes_share_the_lane_of_votes(autojump_clock):
             assert 0 < sum(revision < large for revision in small) <= EXPRESS_BYTES_MAX // 4000
 
 
-async def test_probes_back_off_and_a_leader_that_ignores_them_gets_the_batch_again(autojump_clock):
+async def test_probes_back_off_while_all_are_lost(autojump_clock):
     async with forwarded() as world:
         world.lose(Forward)
         results = [world.begin(put("k", "v" * 1_000_000), client=b"c", first=n) for n in (1, 2, 3)]
@@ -191,6 +191,21 @@ async def test_probes_back_off_and_a_leader_that_ignores_them_gets_the_batch_aga
         assert sum(sent.message.number == PROBE for sent in world.sent) == 3 * 3  # after 2, 4 and 8 s
         world.lose()
         await world.cluster.until(lambda: results == [[[1]], [[2]], [[3]]])
+
+
+async def test_a_leader_that_ignores_probes_gets_a_lost_batch_again(autojump_clock, monkeypatch):
+    def step_as_released(receiver, sender, message, serve, step=Receiver.step):
+        if message.number != PROBE:
+            step(receiver, sender, message, serve)
+
+    monkeypatch.setattr(Receiver, "step", step_as_released)
+    async with forwarded() as world:
+        world.lose(Forward)
+        results = world.begin(LARGE, client=b"c")
+        await trio.sleep(0.1)
+        world.lose()
+        assert await world.result(results) == [1]
+        assert [sent.message.number for sent in world.sent if type(sent.message) is Forward] == [1, PROBE, 2]
 
 
 @pytest.mark.parametrize("lost", [Forward, Forwarded])
