@@ -13,7 +13,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 import trio
@@ -79,6 +79,7 @@ from cluster.network.aliases import FOR_CONTAINERS
 from cluster.records import ContainerInstance, VersionInfo, attributes, resources
 from cluster.records.names import DNS_ATTRIBUTE, DnsMode
 from journal.client import ClientConfig, Journal
+from journal.lazy import dataclass
 from journal.program.process import leaves
 from journal.program.skeleton import Program
 from journal.program.watched import version

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 
@@ -14,6 +14,7 @@ from agent.docker.api import DockerError
 from agent.process import ProcessRuntime
 from agent.volumes.both import BothStores
 from agent.volumes.store import VolumeError
+from journal.lazy import dataclass
 
 ENGINE_S_MAX = 10.0
 """How long a process's start waits for an engine that hangs."""

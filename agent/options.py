@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from pathlib import Path
 
@@ -33,6 +33,7 @@ from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
 from journal.fleet import TERM_S_DEFAULT
+from journal.lazy import dataclass
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
 

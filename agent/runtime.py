@@ -7,13 +7,14 @@ after an agent's crash. Containers are named by (task, container).
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Protocol, runtime_checkable
 
 import trio
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records import HealthStatus
+from journal.lazy import dataclass
 
 
 class Runtime(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any
 
 import trio
@@ -39,6 +39,7 @@ from cluster.containers.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.fit.demands import LINUX, SECURITY_GROUPS, escape_by_engine
 from cluster.peers import address_if_known
 from cluster.syntax.networks import REACH
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,6 @@ agent.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
-from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from agent.decide.resolvers import Resolvers
 from agent.decide.statuses import with_reason
 from agent.runtime import Runtime
 from cluster.records import TaskStatus
+from journal.lazy import dataclass
 from journal.program.logs import get_logger
 from journal.program.process import leaves
 

@@ -6,7 +6,7 @@ import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,7 @@ from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.endpoints import endpoint_of
 from journal.http import Door, HttpServer, Limits, listeners
+from journal.lazy import dataclass
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from journal.program.skeleton import ProgramOptions, open_program, run_with

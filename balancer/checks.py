@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 from hpack import Decoder, Encoder, HPACKError
@@ -16,6 +16,7 @@ from balancer.slots import Address
 from cluster.records import TargetGroup
 from cluster.records.balancing import CHECK_USER_AGENT
 from journal.endpoints import endpoint_of
+from journal.lazy import dataclass
 from journal.rpc.http2 import frames
 
 TIMED_OUT = "L7TOUT"

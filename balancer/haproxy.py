@@ -12,7 +12,7 @@ import subprocess
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -23,6 +23,7 @@ from balancer.clients import FOLDER, patterns
 from balancer.config import FRONTEND, LIST_SUFFIX, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
+from journal.lazy import dataclass
 
 VERSION_MIN = (2, 6)
 """The first with ``fd-hard-limit``."""

@@ -12,7 +12,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -46,6 +46,7 @@ from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reach import delayed
 from journal.endpoints import endpoint_of
 from journal.errors import JournalError, PermissionDenied
+from journal.lazy import dataclass
 from journal.offers import Offer, Put
 
 LOOK_S = 1.0

@@ -12,7 +12,6 @@ import socket
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from cluster.measure.recorder import Recorder
 from cluster.measure.shapes import TRAFFIC
 from journal.client import Journal
 from journal.files import write_synced
+from journal.lazy import dataclass
 from journal.offers import Delete, Offer
 from journal.program.skeleton import ProgramOptions, Refused, open_program, run_with
 from journal.security.access import Access

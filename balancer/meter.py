@@ -14,7 +14,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 import trio
@@ -27,6 +27,7 @@ from cluster.measure.traffic import balancer_dimension, forwarded, group_dimensi
 from cluster.network.shifts import TWIN, group_named
 from cluster.records import TargetState
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 FILE = "counted.json"
 LATENCIES_MAX = 10_000

@@ -14,13 +14,14 @@ import math
 import types
 import typing
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, dataclass, field, fields, make_dataclass
+from dataclasses import MISSING, field, fields, make_dataclass
 from enum import StrEnum
 from functools import cache
 from typing import Any, Self
 
 import msgpack
 
+from journal.lazy import dataclass
 from journal.offers import INT64_MAX, INT64_MIN
 
 T = typing.TypeVar("T")

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from cluster.kinds import NAME, PLACEHOLDER, REPLICATED, digest
@@ -393,25 +395,28 @@ def check_definition(name: str) -> str:
     return name
 
 
-def _expression(kind: Kind) -> re.Pattern[str]:
+def _field(kind: Kind, placeholder: str) -> str:
     """A placeholder fills the field of its name; failing that ``name`` if it is the last, else ``owner``."""
-
-    def group(found: re.Match[str]) -> str:
-        otherwise = "name" if found[1] == kind.placeholders[-1] else "owner"
-        return f"(?P<{found[1] if found[1] in Parsed._fields else otherwise}>[^/]+)"
-
-    return re.compile(PLACEHOLDER.sub(group, kind.declared.pattern))
+    otherwise = "name" if placeholder == kind.placeholders[-1] else "owner"
+    return placeholder if placeholder in Parsed._fields else otherwise
 
 
-_EXPRESSIONS = {kind: _expression(kind) for kind in REPLICATED}
-_BY_SLASHES = {
-    slashes: [
-        (kind, each) for kind, each in _EXPRESSIONS.items() if kind.declared.pattern.count("/") == slashes
-    ]
-    for slashes in {kind.declared.pattern.count("/") for kind in REPLICATED}
-}
-FIELDS = {kind: tuple(expression.groupindex) for kind, expression in _EXPRESSIONS.items()}
+FIELDS = {kind: tuple(_field(kind, placeholder) for placeholder in kind.placeholders) for kind in REPLICATED}
 """The fields of ``Parsed`` that each kind uses, in the order of its key."""
+
+
+@lru_cache(maxsize=16)
+def _layouts(segment_count: int) -> list[tuple[Kind, Callable[[list[str]], object], object, dict[str, int]]]:
+    """Return each kind with so many segments, a getter of its fixed ones, those, and its fields' places."""
+    layouts: list[Any] = []
+    for kind in REPLICATED:
+        if len(segments := kind.declared.pattern.split("/")) == segment_count:
+            variable = [place for place, segment in enumerate(segments) if PLACEHOLDER.fullmatch(segment)]
+            fixed_of = itemgetter(*(place for place in range(segment_count) if place not in variable))
+            layouts.append(
+                (kind, fixed_of, fixed_of(segments), dict(zip(FIELDS[kind], variable, strict=True)))
+            )
+    return layouts
 
 
 @lru_cache(maxsize=PARSED_MAX)
@@ -419,8 +424,7 @@ def parse(key: bytes) -> Parsed | None:
     """Take a key apart. None unless it is of a replicated kind that this version knows."""
     if not _NAMES.fullmatch(key):
         return None
-    text = key.decode("ascii")
-    parts = text.split("/")
+    parts = key.decode("ascii").split("/")
     # What there is most of comes first: a replica takes apart every key that is written.
     if len(parts) == 5 and parts[0] == "cluster" and (of_task := _OF_TASKS.get(parts[2])):
         return Parsed(of_task, parts[1], parts[3], parts[4])
@@ -432,8 +436,8 @@ def parse(key: bytes) -> Parsed | None:
         case ["taskdef", name, revision]:
             is_valid = _DEFINITION.fullmatch(f"{name}:{revision}")
             return Parsed(Kind.TASK_DEFINITION, family=name, revision=int(revision)) if is_valid else None
-    for kind, expression in _BY_SLASHES.get(len(parts) - 1, ()):
-        if found := expression.fullmatch(text):
-            names: dict[str, Any] = found.groupdict()
+    for kind, fixed_of, fixed, places in _layouts(len(parts)):
+        if fixed_of(parts) == fixed:
+            names: dict[str, Any] = {field: parts[place] for field, place in places.items()}
             return Parsed(kind, **names)
     return None

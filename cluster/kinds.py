@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import hashlib
 import re
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
+
+from journal.lazy import dataclass
 
 if TYPE_CHECKING:
     from cluster.codec import Record

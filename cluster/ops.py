@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from cluster import keys, offers
@@ -32,6 +32,7 @@ from cluster.status.health import Health, State, task_health, tasks_health
 from cluster.update import R, Table, change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
+from journal.lazy import dataclass
 from journal.offers import Offer
 from journal.types import Revision
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
 from cluster.codec import Record, RecordInvalid
@@ -20,6 +19,7 @@ from cluster.offers.common import label_of
 from journal.client import Journal, OfferRejected
 from journal.client.transactions import RETRIED, Transaction
 from journal.errors import JournalError, Unavailable
+from journal.lazy import dataclass
 from journal.offers import Delete, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 

@@ -25,11 +25,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from journal.errors import Unavailable, WrongCluster
+from journal.lazy import dataclass
 from journal.types import NodeId, Revision, Slot
 
 if TYPE_CHECKING:

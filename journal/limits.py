@@ -8,7 +8,9 @@ change of format.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import fields
+
+from journal.lazy import dataclass
 
 FOLD_SESSIONS_MAX = 10_000
 """Clients whose offer ids are remembered at once; the longest idle goes first."""

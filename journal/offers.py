@@ -36,13 +36,14 @@ lease revoke          ``[7, lease]``
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from journal.errors import OfferInvalid, ProtocolViolation
+from journal.lazy import dataclass
 from journal.text import printable
 
 INT64_MAX: Final = 2**63 - 1

@@ -7,11 +7,12 @@ and any number of copies may run at once.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from cluster.controller import Controller, program
 from cluster.controller.runtime import Runtime
+from journal.lazy import dataclass
 from journal.program.skeleton import ProgramOptions
 from schedulers.job.controller import JobController
 from schedulers.job.quotas import QuotaController

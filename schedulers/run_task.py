@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Protocol
 
 import trio
@@ -38,6 +38,7 @@ from cluster.state import ClusterState
 from cluster.syntax.networks import NETWORKS_LABEL, networks_label
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.offers import Offer, Reason, Rejected, Verdict
 from journal.types import Revision
 from schedulers.placement import Plan, Refusal, Request, need_of

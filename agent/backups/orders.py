@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 import trio
@@ -22,6 +21,7 @@ from cluster.secrets.references import FAILED, SecretMissing, find, parse, text_
 from cluster.storage.backups import BackupRefused
 from journal.client import SnapshotPage
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.program.process import leaves
 
 RETRY_S = 1.0

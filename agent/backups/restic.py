@@ -15,7 +15,6 @@ import signal
 import subprocess
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -27,6 +26,7 @@ import trio
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from cluster.records.backups import SNAPSHOT_ID, BackupPlan, Snapshot
+from journal.lazy import dataclass
 
 INSTALL = "sudo apt-get install restic"
 STALL_S = 120.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Set
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -38,6 +38,7 @@ from cluster.storage.backups import expired, to_restore
 from cluster.storage.volumes import SHOWN
 from cluster.update import Table
 from journal.client import Journal
+from journal.lazy import dataclass
 
 T = TypeVar("T")
 

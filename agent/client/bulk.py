@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from typing import Self
 
@@ -15,6 +14,7 @@ from agent.client.sessions import upgraded
 from agent.sessions.frames import FROM_AGENT
 from agent.volumes.channel import Channel
 from cluster.codec import Record
+from journal.lazy import dataclass
 from journal.security.access import Access
 
 

@@ -7,7 +7,7 @@ import math
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 
 import trio
@@ -15,6 +15,7 @@ import trio
 from agent.client.logs import ASKED_AT_ONCE, LogReader, LogsAway
 from agent.logs.lines import LINES_MAX, Line, Lines, Wanted
 from cluster.state import ClusterState, TaskView
+from journal.lazy import dataclass
 
 Read = Callable[[Wanted], Awaitable[Lines]]
 

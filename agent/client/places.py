@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-from dataclasses import dataclass
 from pathlib import Path
 
 from agent.host.folder import FolderError, Identity, read_identity
@@ -14,6 +13,7 @@ from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
 from cluster.records.containers import is_listed
 from cluster.state import ClusterState, TaskView
+from journal.lazy import dataclass
 
 
 class TaskElsewhere(ClusterError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 import trio
@@ -20,6 +20,7 @@ from agent.volumes.serve import PATH, Operation, VolumeRequest
 from agent.volumes.store import Receive, Send, VolumeError
 from cluster.ops import ClusterError
 from cluster.state import InstanceView
+from journal.lazy import dataclass
 from journal.program.process import leaves
 from journal.security.access import Access
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -13,6 +13,7 @@ from agent.decide.reconcile import ForgetRecords
 from cluster import offers
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 TASKS_AT_ONCE_MAX = 100

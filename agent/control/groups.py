@@ -11,7 +11,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -34,6 +34,7 @@ from cluster.state import ClusterState
 from journal.client import Journal
 from journal.commits import Commit
 from journal.errors import JournalError
+from journal.lazy import dataclass
 
 GATHER_S = 0.2
 RETRY_S = 2.0

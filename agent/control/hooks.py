@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -23,6 +22,7 @@ from agent.sessions.frames import Kind
 from agent.supervision.state import read_json, write_json
 from cluster.records import StopCode
 from cluster.records.container_hooks import DRAIN_ON_NOTICE_S_MAX, Hook, drain_step, idle_probe
+from journal.lazy import dataclass
 
 NOTE = "drain.json"
 PROBE_S_MAX = 10.0

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from agent.host.folder import container_folder
 from agent.runtime import Runtime, TellsStarts
 from agent.supervision.state import TERMINATED
 from agent.task_hooks import HookRunner
+from journal.lazy import dataclass
 
 SIGNAL_RETRY_S = 0.05
 MACHINE_RETRY_S = 1.0

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -28,6 +28,7 @@ from journal.client import Journal, Lease, OfferRejected, OfferUnknown
 from journal.client.reach import delayed
 from journal.connection import NotTrusted
 from journal.errors import JournalError, PermissionDenied, SpaceFull, WrongCluster
+from journal.lazy import dataclass
 from journal.offers import Offer, Reason, prefix_range
 from journal.types import Revision
 

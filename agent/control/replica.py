@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import TypeVar
 
 from structlog.typing import FilteringBoundLogger
@@ -19,6 +18,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import At
 from journal.client import Journal, SnapshotPage
 from journal.errors import RevisionInFuture, WrongCluster
+from journal.lazy import dataclass
 from journal.types import Revision
 
 R = TypeVar("R", bound=Record)

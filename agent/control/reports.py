@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -15,6 +14,7 @@ from cluster.state import At
 from journal.client import Journal, OfferRejected
 from journal.client.reach import delayed
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.offers import Offer, Reason
 from journal.types import Revision
 

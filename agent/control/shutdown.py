@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -13,6 +12,7 @@ from agent.decide.machine_end import REPORT_S_MAX
 from agent.host.boots import shutdown_at
 from agent.supervision.boot_notes import note_sigterm
 from cluster.containers.runtimes import DOCKER
+from journal.lazy import dataclass
 
 POLL_S = 0.1
 

@@ -8,12 +8,13 @@ waits PENDING and says for what; whatever ends here wakes it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from agent.decide.lifecycle import States, states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.traffic import Held
 from cluster.records import DesiredStatus, Protocol
+from journal.lazy import dataclass
 
 Port = tuple[Protocol, int]
 

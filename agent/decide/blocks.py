@@ -8,10 +8,10 @@ them it is meant for, and the firewall needs a rule for each pair of blocks, not
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from cluster.state.names import NameTable
+from journal.lazy import dataclass
 
 BITS = 26
 """61 containers."""

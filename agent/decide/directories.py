@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.decide.model import LocalTask
 from cluster.codec import Record, empty_map
 from cluster.records import ContainerStatus, StopCode, TaskStatus
+from journal.lazy import dataclass
 
 RESTARTED = "ContainerVanishedError: the machine was restarted before SYNOD_OUTPUT was saved"
 

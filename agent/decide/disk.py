@@ -24,7 +24,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple, TypeVar
@@ -34,6 +34,7 @@ from cluster.records import StopCode, TaskStatus
 from cluster.records.disk import DISK_LIMIT, DISK_PRESSURE, is_eviction
 from cluster.records.instances import workload_name
 from cluster.records.tasks import SERVICE_GROUP
+from journal.lazy import dataclass
 from journal.storage.sizing import free_bytes_needed
 
 K = TypeVar("K")

@@ -17,13 +17,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
 
 from agent.decide.model import ContainerState
 from agent.decide.network import OF_ENGINE
 from cluster.records import ContainerDefinition
+from journal.lazy import dataclass
 
 Rules = Mapping[str, Sequence[str]]
 """By table."""

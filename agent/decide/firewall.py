@@ -8,13 +8,14 @@ follows the packets that tasks depend on through them, and reports the chains th
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from ipaddress import IPv4Network
 from typing import Any
 
 from agent.decide.network import OF_ENGINE, PREFIX
 from agent.decide.ruleset import Packet, Ruleset
 from agent.decide.subnets import UNTOLD
+from journal.lazy import dataclass
 
 EFFECTS = {
     "forward": "tasks cannot reach other machines, or be reached from them",

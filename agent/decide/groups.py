@@ -7,7 +7,6 @@ machine's firewall does not reach them, and they end with the task.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Set
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.decide.model import LocalTask
@@ -19,6 +18,7 @@ from cluster.records import NetworkMode
 from cluster.records.memberships import Member
 from cluster.records.vpcs import ALL_PROTOCOLS, ANY, EVERYWHERE, PROTOCOL_NUMBERS, SecurityGroupRule
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 TABLE = "inet synod"
 _NOT_BY_NAT = f"ip ttl > {NAT_TTL_MAX}"

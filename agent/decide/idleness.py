@@ -7,10 +7,10 @@ but idle only after several passes in a row. One that keeps alternating stays bu
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records.container_hooks import IDLE_LABEL
+from journal.lazy import dataclass
 
 PASSES_UNTIL_IDLE = 3
 

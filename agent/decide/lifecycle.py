@@ -13,7 +13,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
 from agent.decide.model import LEFT, ContainerState, LocalTask, Phase
 from cluster.records import (
@@ -23,6 +22,7 @@ from cluster.records import (
     HealthStatus,
     StopCode,
 )
+from journal.lazy import dataclass
 
 States = Mapping[str, ContainerState]
 """By the container's name; every container of the task is there."""

@@ -9,13 +9,14 @@ saves a checkpoint at SIGTERM exits with 0. So ends are compared with the time a
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from agent.decide.lifecycle import has_ended, states_of
 from agent.decide.model import LEFT, ContainerState, LocalTask, Signalled
 from cluster.records import ContainerStatus, LastStatus, TaskStatus
 from cluster.records.tasks import MACHINE_RESTARTED, MACHINE_SHUT_DOWN
 from cluster.state import At
+from journal.lazy import dataclass
 
 NOTICE_S_MAX = 3.0
 """For the journal to accept that a task is about to stop. Without a quorum, no balancer will hear of it."""

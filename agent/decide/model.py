@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 
 from cluster.containers.runtimes import PROCESS
@@ -18,6 +18,7 @@ from cluster.records import (
 )
 from cluster.records.tasks import is_machine_end
 from cluster.secrets.task_keys import task_role
+from journal.lazy import dataclass
 from journal.types import Revision
 
 PID_DIGITS_MAX = 10

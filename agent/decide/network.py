@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 from agent.decide.blocks import BITS, Pair
 from agent.decide.sources import pinning
 from agent.decide.subnets import UNTOLD
 from cluster.records import NetworkMode, TaskDefinition
+from journal.lazy import dataclass
 
 PREFIX = "sytn"
 INSIDE = PREFIX + "0"

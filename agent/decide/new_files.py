@@ -7,10 +7,11 @@ for new files. That is weaker evidence than a ``Gauge`` has, and it takes more o
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
 from agent.decide.disk import BRISK_S, Gauge, Lines, Workload, explaining, printable
+from journal.lazy import dataclass
 
 
 class NewFiles(NamedTuple):

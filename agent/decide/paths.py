@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from typing import NamedTuple
 from agent.decide.subnets import ways
 from cluster.records import ContainerInstance, InstanceStatus
 from cluster.records.instances import Tunnel
+from journal.lazy import dataclass
 
 AUTO, ALWAYS, OFF = MODES = ("auto", "always", "off")
 """The values of ``--wireguard``."""

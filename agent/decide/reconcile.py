@@ -38,7 +38,7 @@ The rules, in the order in which they are applied:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Set
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import get_args
 
 from agent.decide.admission import Host, Room, is_untouched
@@ -57,6 +57,7 @@ from cluster.records.disk import EVICTED, is_eviction
 from cluster.records.pins import with_replaced_volumes
 from cluster.secrets.references import needs
 from cluster.state import At
+from journal.lazy import dataclass
 from journal.types import Revision
 
 KEEP_STOPPED_S_DEFAULT = 3 * 3600.0

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
 
 from agent.decide.lifecycle import essential_end, states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from cluster.records import DesiredStatus, Task
 from cluster.records.tasks import RELAY_S
 from cluster.state import At
+from journal.lazy import dataclass
 from journal.types import Revision
 
 

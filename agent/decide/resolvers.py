@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.decide.model import LocalTask
 from cluster.records import NetworkMode
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, NamedTuple
+
+from journal.lazy import dataclass
 
 JUMPS_MAX = 16
 """The kernel's limit too."""

@@ -12,13 +12,14 @@ agent process sees who was behind it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from agent.decide.nat import OWN_SOURCE
 from agent.decide.network import PROTOCOL, Command, metric_of, tunnel_of
 from agent.decide.paths import PORT, Counters, Path, Stage
+from journal.lazy import dataclass
 
 OVERHEAD_BYTES = 60
 """IPv4, UDP and WireGuard."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from typing import IO
 
@@ -32,6 +31,7 @@ from cluster import keys
 from cluster.records.jobs import Attempt
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

@@ -6,7 +6,6 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -24,6 +23,7 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerInstance, InstanceStatus
 from journal.client import Journal
+from journal.lazy import dataclass
 from journal.program.process import leaves
 from journal.security.access import Access
 

@@ -12,7 +12,7 @@ import os
 import shutil
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 from typing import IO, TypeVar
@@ -54,6 +54,7 @@ from cluster.records import StopCode, TaskStatus
 from cluster.records.tasks import JobTask
 from cluster.syntax import index_sets
 from journal.files import sync_path
+from journal.lazy import dataclass
 
 T = TypeVar("T")
 SAVED = "saved.json"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -13,6 +12,7 @@ from cluster.kinds import NAME
 from cluster.records.bundles import Bundle
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step, StepProgress
 from cluster.syntax.index_sets import COUNT_MAX, unpacked
+from journal.lazy import dataclass
 
 BATCH_ARCHIVES_MAX = 500
 """Of one request."""

@@ -6,7 +6,6 @@ A record of ``Kind.RESULTS`` stands for a step's outputs that one machine saved 
 from __future__ import annotations
 
 import shutil
-from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
@@ -30,6 +29,7 @@ from cluster.codec import RecordInvalid
 from cluster.records.bundles import Bundle
 from journal.errors import JournalError
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

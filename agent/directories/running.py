@@ -12,7 +12,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from cluster.kinds import Kind
 from cluster.records.bundles import Bundle
 from cluster.records.tasks import CHECKPOINT_EVERY_S
 from journal.errors import JournalError
+from journal.lazy import dataclass
 
 LOOK_S = 1.0
 AGAIN_S = 10.0

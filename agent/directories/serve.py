@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 from agent.directories.archives import Checksum
@@ -24,6 +23,7 @@ from cluster.records.bundles import Bundle
 from cluster.records.jobs import Attempt, recent_job
 from journal.client import Journal
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

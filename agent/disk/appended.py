@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Generator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 
 from agent.disk.writers import OpenFile, open_files
+from journal.lazy import dataclass
 
 BLOCK_BYTES = 512
 Inode = tuple[int, int]

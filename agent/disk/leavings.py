@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -21,6 +21,7 @@ from agent.decide.model import LocalTask
 from agent.disk import created
 from agent.disk.meter import BLOCK_BYTES, Amounts, entries
 from agent.host.folder import volume_directory
+from journal.lazy import dataclass
 
 K = TypeVar("K")
 SEARCH_S = 3.0

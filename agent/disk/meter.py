@@ -12,7 +12,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
 from agent.decide.disk import BYTES, INODES, MIB, Resource, Use
@@ -22,6 +22,7 @@ from agent.disk.created import born_at, file_id
 from agent.disk.places import Kind
 from agent.disk.writers import OpenFile, open_files, written_bytes
 from agent.host.counters import Processes
+from journal.lazy import dataclass
 
 PAGE_BYTES = 4096
 SLICE_S_MIN = 0.002

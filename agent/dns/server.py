@@ -10,7 +10,6 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 
 import trio
@@ -20,6 +19,7 @@ from agent.dns.answers import answer_alias, answer_members, answer_name, members
 from agent.dns.upstream import Address, Upstream, receive_message, send_message
 from agent.dns.wire import Answer, Code, Query, code_of, read_query, write_reply
 from cluster.state.names import NameTable
+from journal.lazy import dataclass
 from journal.open_files import allowed
 
 FORWARDS_MAX = 256

@@ -8,7 +8,6 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -17,6 +16,7 @@ from agent.dns.handover import QUIT, SERVING, SOCKET, address_of, send_sockets
 from agent.dns.updates import Change, Setting, pack
 from cluster import keys
 from journal.commits import Commit
+from journal.lazy import dataclass
 from journal.types import Revision
 
 LOG = "dns.log"

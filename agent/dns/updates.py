@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, ip_interface
 from typing import Any
 
@@ -11,6 +10,7 @@ import msgpack
 
 from agent.decide.blocks import Block
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 from journal.types import Revision
 
 Change = tuple[bytes, bytes | None]

@@ -15,12 +15,13 @@ import json
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
 import httpx
 import trio
+
+from journal.lazy import dataclass
 
 SOCKET_DEFAULT = Path("/var/run/docker.sock")
 VERSION_MAX = (1, 47)

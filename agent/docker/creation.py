@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +35,7 @@ from agent.net.network import TaskNetwork
 from agent.task_hooks import Link
 from cluster.records import ContainerDefinition, NetworkBinding
 from cluster.syntax.networks import ROUTED, names_in
+from journal.lazy import dataclass
 
 
 @dataclass(kw_only=True)

@@ -6,7 +6,6 @@ import re
 import resource
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 import trio
 
 from agent.docker.api import DockerApi
+from journal.lazy import dataclass
 
 OPEN_FILES = 65_535
 """As on Fargate."""

@@ -7,7 +7,6 @@ stream all that run are looked at.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -18,6 +17,7 @@ from agent.docker import spec
 from agent.docker.api import DockerApi, DockerAway, DockerError, DockerTimeout
 from agent.docker.pause import Pauses
 from agent.docker.restarts import Restarts
+from journal.lazy import dataclass
 
 RETRY_S = 1.0
 PING_S = 10.0

@@ -7,7 +7,7 @@ import json
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import OPTION, gateway_of
 from agent.net.engine import apply, has_other_backend, read_rules
 from agent.supervisor import write_json
+from journal.lazy import dataclass
 
 NOTE = "docker-rules.json"
 """In the agent's directory: Docker's rules, for a flush that happens while the agent is down."""

@@ -12,7 +12,6 @@ import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -25,6 +24,7 @@ from agent.docker.storage import layers_directory
 from agent.repeat import repeat
 from agent.supervisor import write_json
 from journal.clocks import is_future
+from journal.lazy import dataclass
 from journal.program.clock import Clock
 
 LEDGER = "docker-pulled.json"

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from agent.process.spec import LogLimits
 from cluster.records import LogConfiguration
 from cluster.records.logs import AWSLOGS
+from journal.lazy import dataclass
 
 JSON_FILE = "json-file"
 """The one driver whose files grow without a limit by default."""

@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
@@ -32,6 +32,7 @@ from agent.supervisor import write_json
 from agent.task_hooks import Link
 from cluster.containers.images import is_built
 from cluster.records import ContainerDefinition
+from journal.lazy import dataclass
 
 IMAGES_PULLED_MAX = 10_000
 """Images that the behaviour ``once`` remembers; the oldest are forgotten, and pulled again."""

@@ -10,7 +10,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -22,6 +22,7 @@ from agent.docker import spec
 from agent.docker.answers import parse_time
 from agent.docker.api import SECOND_NS, DockerApi, DockerError, DockerRefused
 from agent.docker.notes import Notes
+from journal.lazy import dataclass
 
 MISSED = "ContainerVanishedError: it ended while Docker was away, which lost its exit code"
 STOPPED = "ContainerVanishedError: Docker was shut down, and has no live-restore"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from agent.decide.memory import container_limit, max_swap, swappiness
@@ -29,6 +29,7 @@ from cluster.records import (
 )
 from cluster.records.container_options import port_key
 from cluster.records.pins import pinned_volumes
+from journal.lazy import dataclass
 
 LABEL = "io.synod."
 INSTANCE, TASK, CONTAINER = LABEL + "instance", LABEL + "task", LABEL + "container"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,6 +36,7 @@ from agent.mesos import fetching
 from agent.task_hooks import ProvideVolumes
 from cluster.containers.runtimes import ATTACH_LABEL
 from cluster.records.tasks import INTERRUPTED
+from journal.lazy import dataclass
 
 EXIT_NOT_STARTED = 128
 REFUSALS_MAX = 5

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 import trio
@@ -26,6 +26,7 @@ from cluster.records import DesiredStatus
 from cluster.records.disk import is_eviction
 from cluster.records.frameworks import ExecutorEvent
 from journal.errors import JournalError
+from journal.lazy import dataclass
 
 LOOK_S = 0.25
 """Nothing tells of an executor that is given up before its start."""

@@ -7,7 +7,7 @@ import json
 import os
 import socket
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,6 +29,7 @@ from agent.supervision.state import put_text, read_json
 from cluster.codec import Record, RecordInvalid
 from cluster.records import NetworkMode
 from journal.client import Journal
+from journal.lazy import dataclass
 
 R = TypeVar("R", bound=Record)
 NOTE = "executor.json"

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.decide.model import ContainerState, Phase
 from agent.executors import wire
 from agent.executors.wire import Update
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 UUIDS_MAX = 256
 """The newest of a task, by which duplicates are recognized."""

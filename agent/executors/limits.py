@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from agent.decide.model import ContainerState, LocalTask
 from agent.executors import wire
 from agent.executors.ledger import Ending
 from cluster.records import Task, TaskOverride
+from journal.lazy import dataclass
 
 SUBSCRIBE_S = 60.0
 """From an executor's start, from the agent's, and from the loss of its stream."""

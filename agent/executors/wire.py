@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import base64
 import json
-from dataclasses import dataclass
 from typing import Any
+
+from journal.lazy import dataclass
 
 Json = dict[str, Any]
 

@@ -7,7 +7,6 @@ one keeps its machinery in a package below this one, which can be tested without
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Self, TypeVar
 
 import trio
@@ -26,6 +25,7 @@ from agent.task_hooks import TaskHooks
 from agent.volumes.store import Store
 from cluster.records import ContainerInstance
 from journal.client import Journal
+from journal.lazy import dataclass
 from journal.program.watched import Watched
 from journal.security.access import Access
 from journal.security.audit import Audit

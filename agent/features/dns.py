@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Self
 
@@ -29,6 +29,7 @@ from agent.serve.introspection import OFF
 from agent.serve.task_metadata import engine_bridge
 from cluster.records.names import DNS_ATTRIBUTE
 from journal.endpoints import endpoint_of
+from journal.lazy import dataclass
 
 ENGINE_S_MAX = 30.0
 """How long a predecessor's stand-in goes on answering because Docker has not listed its networks."""

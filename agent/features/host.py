@@ -10,7 +10,7 @@ import errno
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 
@@ -20,6 +20,7 @@ from agent.serve.introspection import OFF
 from agent.serve.task_metadata import engine_bridge
 from cluster.peers import address_if_known, has_route, listen_for_peers
 from journal.endpoints import host_port
+from journal.lazy import dataclass
 
 LOOK_S, WAITING_S = 5.0, 1.0
 """How often the facts are read: usually, and while the address or the port is missing."""

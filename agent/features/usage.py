@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from http import HTTPStatus
 
@@ -21,6 +21,7 @@ from cluster.measure import shapes
 from cluster.measure.recorder import READERS, Recorder
 from cluster.records import TaskStatus
 from journal.http import Reply, Request, json_reply, text
+from journal.lazy import dataclass
 
 PATH = "/usage"
 """Only the console of release 0.2.0 asks for it, during an upgrade."""

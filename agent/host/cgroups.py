@@ -19,7 +19,6 @@ import signal
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from agent.decide.memory import MemoryLimit, container_limit, max_swap, swappiness, task_limit
@@ -30,6 +29,7 @@ from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, MOUNTS, OWN_GROUPS, mounts, read_or_empty
 from cluster.containers.sandbox import memory_mib
 from cluster.records import ContainerDefinition
+from journal.lazy import dataclass
 
 PARENT_DEFAULT = "synod"
 MEMORY_MIB_MIN = 6

@@ -30,7 +30,7 @@ import stat
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
@@ -43,6 +43,7 @@ from agent.supervisor import SPOOL, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
+from journal.lazy import dataclass
 from journal.types import Revision
 
 VOLUMES = "volumes"

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
+
+from journal.lazy import dataclass
 
 CPU_UNITS_A_CORE = 1024
 MEMORY_MIB_DEFAULT = 8192

@@ -9,7 +9,7 @@ import re
 import stat
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +35,7 @@ from cluster.secrets.references import (
 )
 from journal.client import Journal
 from journal.errors import JournalError, PermissionDenied, VaultClosed
+from journal.lazy import dataclass
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 LOGIN_S_MAX: Final = 3.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -19,6 +19,7 @@ from agent.images.serve import Operation
 from cluster.containers.images import keepers
 from journal.client import Journal
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.security.access import Access
 
 ASKED_AT_ONCE = 16

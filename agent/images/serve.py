@@ -6,7 +6,6 @@ The request is an HTTP upgrade, as for volumes. Only built images are served, ne
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
@@ -21,6 +20,7 @@ from agent.volumes.store import VolumeError
 from cluster.codec import Record
 from cluster.containers.images import is_built
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

@@ -12,12 +12,13 @@ import json
 import shutil
 import zlib
 from collections.abc import Generator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from agent.logs.lines import DAMAGED, Batch, Line, notice
 from agent.logs.store import Stream
+from journal.lazy import dataclass
 
 ARCHIVE = "streams"
 """The archive's directory in the agent's."""

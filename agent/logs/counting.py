@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from agent.logs.lines import NOTICE, Line, Lines, Wanted
 from agent.logs.patterns import FilterInvalid, json_passes, matcher
@@ -18,6 +17,7 @@ from cluster.codec import Record
 from cluster.kinds import digest
 from cluster.query.automaton import WORK_MAX, Budget
 from cluster.records.logs import LogCursor, MetricFilter, StreamMark
+from journal.lazy import dataclass
 
 SEARCHED_BYTES_MAX = 32 << 20
 """Of one request. A line counts once for each pass of the patterns, with ``LINE_COST_BYTES`` more."""

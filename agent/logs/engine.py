@@ -17,7 +17,6 @@ import socket
 import zlib
 from collections.abc import Generator, Iterator
 from contextlib import closing
-from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import accumulate, chain
 from pathlib import Path
@@ -40,6 +39,7 @@ from agent.logs.lines import (
     piece_end,
 )
 from agent.logs.overflow import PART_BYTES
+from journal.lazy import dataclass
 
 MILLISECOND_NS = 1_000_000
 PLACE_STEP = 1000

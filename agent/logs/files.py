@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -29,6 +29,7 @@ from agent.logs.lines import (
 )
 from agent.process.files import attempt_folder
 from agent.supervisor import MARK_BYTES, SPOOL, TIMES
+from journal.lazy import dataclass
 
 TRIES = 10
 """How often files are opened again that were being rotated."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
 
@@ -30,6 +29,7 @@ from cluster.keys import NameInvalid, check_name
 from cluster.peers import why_not
 from journal.errors import JournalError
 from journal.http import Reply, Request, Respond, json_reply, text
+from journal.lazy import dataclass
 from journal.security.identity import Role
 
 NAME_CHARACTERS_MAX = 2048

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -33,6 +33,7 @@ from cluster.records.logs import PushedStream
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.http import Reply, Request, Respond, json_reply, text
+from journal.lazy import dataclass
 from journal.security.identity import Role
 
 SWEEP_S = 60.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,7 @@ from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import GroupRules, group_of, stream_name
 from journal.errors import JournalError
+from journal.lazy import dataclass
 
 LOOK_S = 0.25
 IDLE_S_MAX = 4.0

@@ -7,8 +7,9 @@ on there, and sees each line once, however often files are put aside meanwhile.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, NamedTuple
+
+from journal.lazy import dataclass
 
 LINES_MAX = 10_000
 """Of one answer."""

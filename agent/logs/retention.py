@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
 from agent.logs.eviction import Holding, to_drop
 from agent.logs.store import PUSHED, Key, Store, Stream
 from cluster.records.logs import GroupRules
+from journal.lazy import dataclass
 
 REWRITE_MS = 3600 * 1000
 """Expired lines are hidden at once, and leave the disk within this time: removing them rewrites a file."""

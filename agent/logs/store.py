@@ -14,7 +14,7 @@ import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,6 +22,7 @@ from agent.logs import segments
 from agent.logs.lines import DAMAGED, Line, Lines, Wanted, notice, page_of
 from agent.supervisor import write_json
 from journal.files import sync_path, write_synced
+from journal.lazy import dataclass
 
 STORE = "logs"
 """The store's directory in the agent's."""

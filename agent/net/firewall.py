@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from ipaddress import IPv4Network
 
 from agent.decide.firewall import Block, blocks, drops_outsiders, pattern_of
 from agent.net.network import links, run
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,6 @@ import re
 import resource
 import stat
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +33,7 @@ from agent.supervisor import SPOOL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes
+from journal.lazy import dataclass
 
 LOG_BYTES_MAX_DEFAULT = 10 * 1024 * 1024
 LOG_FILES_MAX_DEFAULT = 2

@@ -11,7 +11,6 @@ import errno
 import json
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
@@ -24,6 +23,7 @@ from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
 from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
+from journal.lazy import dataclass
 from journal.program.watched import LISTEN_AGAIN_S
 
 OFF = "off"

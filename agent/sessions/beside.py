@@ -9,7 +9,6 @@ import sys
 import termios
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
@@ -22,6 +21,7 @@ from agent.sessions import on_terminal
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import end_session, signal_process
+from journal.lazy import dataclass
 
 END_OF_INPUT = b"\x04"
 """What Ctrl-D sends."""

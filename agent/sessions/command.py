@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Protocol
 
 from agent.sessions.frames import Kind
 from cluster.keys import check_name
 from cluster.ops import ClusterError
+from journal.lazy import dataclass
 
 ROWS, COLUMNS = 24, 80
 TERM_MAX = 100

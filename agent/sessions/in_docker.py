@@ -7,7 +7,6 @@ import socket
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ from agent.sessions.command import NOT_CREATED, CannotRun, Command, Say, Start, 
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import POLL_S, end_session, members, signal_process
 from cluster.containers.runtimes import ATTACH_LABEL
+from journal.lazy import dataclass
 
 END_S_MAX = 15.0
 CREATED_S_MAX = 5.0

@@ -10,7 +10,7 @@ import shlex
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from http import HTTPStatus
 
@@ -31,6 +31,7 @@ from agent.sessions.frames import (
     numbered,
 )
 from journal.http import Reply, Request, text
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.policy import Caller
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -10,6 +9,7 @@ from cluster.codec import Record
 from cluster.kinds import NAME, Kind
 from cluster.records.bundles import DIGEST, Bundle
 from cluster.records.jobs import Attempt, Job
+from journal.lazy import dataclass
 
 PATH = "/bundle"
 RESULTS_PATH = "/job-results"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 
 import trio
@@ -22,6 +21,7 @@ from cluster.records.jobs import Attempt, Job, recent_job
 from cluster.records.preparations import Preparation
 from journal.errors import JournalError
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -35,6 +35,7 @@ from cluster.update import transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied
+from journal.lazy import dataclass
 from journal.offers import prefix_range
 from journal.versions import Record as Stored
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from typing import Any
@@ -27,6 +26,7 @@ from cluster.records import DockerVolume
 from cluster.records.definitions import VOLUME_NAME
 from journal.errors import JournalError
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from api.compose.project import ProjectSpec
 from cluster.deployments.projects import projects_of, service_name
 from cluster.records import Deployment, Service, TaskDefinition
 from cluster.state import ServiceView
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 

@@ -6,7 +6,7 @@ So a change of many services is one offer, and needs what each of its calls woul
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 from typing import Any
 
 from api import ecs
@@ -24,6 +24,7 @@ from api.ecs.services import created, updated
 from cluster import keys, offers
 from cluster.records import Service, TaskDefinition, deployment_id
 from cluster.state import ClusterState, ServiceView
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 Json = Mapping[str, Any]

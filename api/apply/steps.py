@@ -7,7 +7,6 @@ what the file says is changed: the number of tasks stays what somebody scaled it
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from api.apply.difference import Change, changes
@@ -15,6 +14,7 @@ from api.aws import model
 from api.ecs.definitions import cpu_units, memory_mib
 from cluster.records import TaskDefinition
 from cluster.records.shares import TEAM_TAG
+from journal.lazy import dataclass
 
 REGISTER, CREATE, UPDATE, KEEP, REMOVE = "register", "create", "update", "keep", "remove"
 

@@ -9,7 +9,7 @@ import gzip
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import cache
 from typing import Any, TypeVar
 
@@ -17,6 +17,7 @@ from botocore.loaders import JSONFileLoader, Loader
 from botocore.model import ServiceModel
 
 from api.aws import sqs
+from journal.lazy import dataclass
 
 T = TypeVar("T")
 

@@ -13,7 +13,6 @@ import binascii
 import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
@@ -21,6 +20,7 @@ from botocore.exceptions import DataNotFoundError
 from botocore.loaders import Loader
 
 from api.aws.errors import BAD_TOKEN, ApiError, invalid
+from journal.lazy import dataclass
 
 T = TypeVar("T")
 

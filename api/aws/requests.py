@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import lru_cache
 from urllib.parse import parse_qsl
 
@@ -23,6 +23,7 @@ from api.aws.protocols.rest import find
 from api.aws.signature import ALGORITHM
 from api.aws.sqs import with_queue
 from journal.http.messages import Request
+from journal.lazy import dataclass
 
 FORM = "application/x-www-form-urlencoded"
 PARAMETERS_MAX = 10_000

@@ -7,7 +7,7 @@ it needs of one state first, and is given the ended attempts afterwards.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from api.batch import containers
@@ -21,6 +21,7 @@ from cluster.records.jobs import Attempt, Outcome
 from cluster.records.logs import group_of, stream_name
 from cluster.state import ClusterState
 from cluster.syntax.index_sets import unpacked
+from journal.lazy import dataclass
 
 DEPENDENCY_FAILED = "Dependent Job failed"
 CHILD_FAILED = "Array Child Job failed"

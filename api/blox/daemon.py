@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 from uuid import UUID
@@ -33,6 +33,7 @@ from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Re
 from cluster.state import ClusterState
 from cluster.update import SetAside, Table
 from journal.http import Reply
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 TABLE = Table(Environment, environment_key, ENVIRONMENTS)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ from cluster.records.metrics import Metric
 from cluster.update import change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
+from journal.lazy import dataclass
 from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 
 T = TypeVar("T")

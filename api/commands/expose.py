@@ -14,7 +14,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Iterable, Iterator, Set
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
@@ -72,6 +72,7 @@ from cluster.records.certificates import SECRETS, host_refusal
 from cluster.state import ClusterState, ServiceView
 from cluster.status.lifecycle import progress_of
 from cluster.storage.volumes import volumes_of_service
+from journal.lazy import dataclass
 from journal.offers import Delete, Mutation
 
 DRAIN_S = 30

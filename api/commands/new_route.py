@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 
 import trio
 
@@ -19,6 +18,7 @@ from cluster.codec import Record
 from cluster.network.targets import balanced_services
 from cluster.records import LoadBalancer
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 APPEAR_S_MAX = 2.0
 """How long a balancer gets that was started just now, as by ``synod up``."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -67,6 +67,7 @@ from cluster.state import At, ClusterState
 from cluster.storage.bundles import FRESH_S, files_key, files_of
 from cluster.update import change
 from journal.heartbeats import LEVEL
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.offers import Offer, prefix_range
 from schedulers.job.pending import need_of_run, with_memory

@@ -5,11 +5,11 @@ from __future__ import annotations
 import graphlib
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from api.compose.load.values import is_remote
 from api.files.shape import Unfit, join, said
+from journal.lazy import dataclass
 
 _OF_SERVICE = "service:"
 _VALUES = {"target": "target", "network": "network", "shm_size": "shm-size"}

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from cluster.codec import Record
 from cluster.records.bundles import ProjectFiles
 from cluster.records.services import Dependency, Restart
+from journal.lazy import dataclass
 
 GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
 """Compose never stops an unhealthy container, so many files have a check that gives up before their program

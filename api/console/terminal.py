@@ -10,7 +10,7 @@ import secrets
 import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 import trio
@@ -26,6 +26,7 @@ from api.console.rows import Json
 from api.core.routes import Visit
 from cluster.ops import ClusterError
 from journal.http import Reply
+from journal.lazy import dataclass
 
 if TYPE_CHECKING:
     from api.console.screen import Screen

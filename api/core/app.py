@@ -13,7 +13,7 @@ import uuid
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from email.utils import formatdate
 from functools import partial
 from itertools import islice
@@ -43,6 +43,7 @@ from cluster.access.upgrades import needs_upgrade, with_advice
 from cluster.update import Contended, SetAside
 from journal.errors import JournalError, SpaceFull, VaultClosed
 from journal.http import Reply, Request, text
+from journal.lazy import dataclass
 from journal.program.clock import Clock
 from journal.status import LATENCY_BOUNDS_S, Histogram
 

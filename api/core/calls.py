@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -32,6 +32,7 @@ from cluster.controller import Controller
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 if TYPE_CHECKING:

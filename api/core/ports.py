@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from urllib.parse import unquote
 
 import trio
@@ -20,6 +20,7 @@ from api.core.client_limiter import ClientLimiter
 from api.core.routes import Route, Visit
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
+from journal.lazy import dataclass
 
 PROBES = ("/livez", "/readyz")
 NOT_FOR_PAGES = {

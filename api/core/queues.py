@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from itertools import islice
 
@@ -20,6 +20,7 @@ from cluster.messages.records import Envelope, Message, Queue, Upload
 from journal.client import Journal
 from journal.client.replica import Replica
 from journal.clocks import FUTURE_MIN_S
+from journal.lazy import dataclass
 from journal.offers import Offer
 from journal.versions import Record
 

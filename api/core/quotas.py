@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from journal.lazy import dataclass
 
 SHARE_RULE = "a team may hold no more than what is still free for the others"
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any
 
 import trio
@@ -19,6 +19,7 @@ from api.auth.policy.principals import Principal
 from api.aws.errors import ApiError
 from api.core.calls import Api
 from journal.http import Reply, Request
+from journal.lazy import dataclass
 
 RECHECK_S = 0.5
 """How often the rights behind an upgraded connection are looked at."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, fields
+from dataclasses import fields
 
 from journal.endpoints import host_port
+from journal.lazy import dataclass
 from journal.security.access import TLS_CHOICES
 
 ACCOUNT_DEFAULT = "123456789012"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Generic, TypeVar
 
@@ -16,6 +15,7 @@ from api.ecs.errors import ApiError, client, cluster_not_found, invalid, service
 from cluster.pools.provisioning import any_task
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState
+from journal.lazy import dataclass
 
 V = TypeVar("V")
 Failure = dict[str, str]

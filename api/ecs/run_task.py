@@ -14,7 +14,7 @@ import hashlib
 import json
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -51,6 +51,7 @@ from cluster.records import (
 from cluster.records.memberships import Membership
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from api.aws.errors import ApiError
@@ -32,6 +32,7 @@ from cluster.update import SetAside, Table
 from journal.client import OfferRejected
 from journal.endpoints import host_port
 from journal.errors import VaultClosed
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable

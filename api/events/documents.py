@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import math
-from dataclasses import dataclass
 from typing import Any
 
 from api.files.json_text import refuse_constant
+from journal.lazy import dataclass
 
 DEPTH_MAX = 40
 

@@ -13,11 +13,12 @@ import math
 import operator
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import lru_cache
 from typing import Any
 
 from api.events.documents import DEPTH_MAX, Number, dump, load
+from journal.lazy import dataclass
 
 COMBINATIONS_MAX = 1_000
 NUMBER_MAX = 5e9

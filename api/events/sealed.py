@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Generic
 
 from api.ecs.calls import Call
@@ -12,6 +11,7 @@ from cluster.records.events import CONNECTIONS, DESTINATIONS, Connection, Destin
 from cluster.update import R, Table, resolved, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
+from journal.lazy import dataclass
 
 RECORDS_MAX = 300
 """Of each kind."""

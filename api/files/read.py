@@ -11,13 +11,14 @@ import operator
 import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, NamedTuple, cast
 
 import yaml
 
 from api.files.json_text import InputInvalid, decode, read_json
 from api.files.shape import join
+from journal.lazy import dataclass
 from journal.text import printable
 
 FILE_BYTES_MAX = 1 << 20

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.logs.archive import Kept
@@ -11,6 +10,7 @@ from agent.logs.store import PUSHED
 from cluster.records import LastStatus
 from cluster.records.logs import RUNTIME_ID_CHARACTERS, PushedStream, group_of, stream_name
 from cluster.state import ClusterState, InstanceView, TaskView
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from urllib.parse import parse_qsl
@@ -21,6 +21,7 @@ from api.marathon.fields import Fields
 from api.marathon.parts import divide
 from cluster.state import ClusterState
 from journal.http import Reply
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 BODY_BYTES_MAX = 256 * 1024

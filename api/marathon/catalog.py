@@ -7,7 +7,6 @@ is about to apply it. So a change through ECS or ``synod service`` shows here to
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import cached_property
 
 from api.auth.policy.charging import denied, on_work, shown_families, tenant_owning
@@ -22,6 +21,7 @@ from api.marathon.translate import described
 from cluster.kinds import Kind
 from cluster.records.marathon import AppAction, AppDeployment, AppGroup, AppVersion
 from cluster.state import ClusterState, ServiceView
+from journal.lazy import dataclass
 from schedulers.marathon.steps import app_of, deployments_of, service_of, versions_of
 
 

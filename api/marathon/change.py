@@ -12,7 +12,7 @@ from __future__ import annotations
 import copy
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from api.auth.policy.charging import check_service_change, payer_of, stored_payer, tenant_owning
 from api.auth.policy.needs import Need
@@ -33,6 +33,7 @@ from cluster.kinds import Kind
 from cluster.records import Service, ServiceStatus, TaskDefinition
 from cluster.records.marathon import App, AppAction, AppDeployment, AppGroup, AppStep, AppVersion, Verb
 from cluster.state import At, ServiceView
+from journal.lazy import dataclass
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
 from schedulers.marathon.steps import applying, changing, with_version

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.mesos import updates
 from api.mesos.launches import Wanted
@@ -35,6 +35,7 @@ from cluster.records.frameworks import (
 from cluster.records.shares import charge_of
 from cluster.records.tasks import FrameworkTask
 from cluster.state import At, ClusterState, InstanceView, TaskView
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 REFUSE_S_DEFAULT, REFUSE_S_MAX = 5.0, 365 * 86_400.0

@@ -11,7 +11,7 @@ import re
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -39,6 +39,7 @@ from cluster.records.frameworks import Framework, Subscription
 from cluster.state import ClusterState
 from journal.http import Reply, Request
 from journal.http.recordio import frame
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 PATH = "(?:master/)?api/v1/scheduler"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.mesos.wire import Message
 from cluster.batch.submission import MAIN
@@ -11,6 +11,7 @@ from cluster.containers.docker_options import with_option
 from cluster.records import Claim, ContainerDefinition, NetworkMode, PortMapping, Protocol, Volume
 from cluster.records.containers import MountPoint
 from cluster.records.definitions import DockerVolume, HostVolume
+from journal.lazy import dataclass
 
 SANDBOX = "/mnt/mesos/sandbox"
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from api.mesos import updates
 from api.mesos.programs import Defaults, Program, program_of
 from api.mesos.resources import claim_of
 from api.mesos.wire import ID_CHARACTERS_MAX, Invalid, Json, Message, dumps, event, value_of
 from cluster.records import Claim
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 TASKS_MAX = 2_000
 """Of one ACCEPT."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from api.mesos import updates
 from api.mesos.registration import stored_info
@@ -18,6 +18,7 @@ from cluster.kinds import Kind
 from cluster.records import Claim, InstanceStatus, LastStatus, StopCode, Task
 from cluster.records.frameworks import FRAMEWORK, Framework, LaunchedTask
 from cluster.state import ClusterState, InstanceView, TaskView
+from journal.lazy import dataclass
 
 COMPLETED_MAX = 1_000
 """Ended tasks of a framework that are shown, while their agents keep them."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.mesos.containers import Container, container_of
 from api.mesos.resources import claim_of, disk_mib
@@ -31,6 +31,7 @@ from cluster.records import (
 from cluster.records.definitions import Download, MesosSandbox
 from cluster.records.health_checks import HTTP, HTTPS, RANGES, TCP
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 PROGRAM_BYTES_MAX = 128 * 1024
 """Of a definition with its overrides."""

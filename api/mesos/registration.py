@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 
 from api.auth.policy.charging import Payer
@@ -14,6 +14,7 @@ from cluster.records.frameworks import Framework
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState
 from cluster.storage.mesos_paths import marathon_id
+from journal.lazy import dataclass
 
 FRAMEWORKS_MAX = 1_000
 """Of a cluster, connected or not."""

@@ -10,7 +10,7 @@ import base64
 import hashlib
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.mesos.registration import stored_info
 from api.mesos.resources import address_of
@@ -21,6 +21,7 @@ from cluster.records import DesiredStatus, HealthStatus, LastStatus, StopCode
 from cluster.records.disk import is_eviction
 from cluster.records.frameworks import UNHEALTHY, Framework, LaunchedTask
 from cluster.state import ClusterState, TaskView
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 STAGING, RUNNING, KILLING, LOST = "TASK_STAGING", "TASK_RUNNING", "TASK_KILLING", "TASK_LOST"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import NamedTuple
 
 from cluster.records.events import DEFAULT_BUS
+from journal.lazy import dataclass
 
 LAST = 10**9
 """The number of a commit's last event, however many it has."""

@@ -10,7 +10,6 @@ Shares count present use, not decayed past use as in Slurm, so all copies agree 
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
@@ -22,6 +21,7 @@ from cluster.records.jobs import Job, Step
 from cluster.records.shares import Amounts, Share
 from cluster.records.usage import Usage
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 OPERATOR = ""
 FRAMEWORK_PRIORITY = 0

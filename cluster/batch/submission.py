@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.records import QueuedRun, Sandbox
 from cluster.records.bundles import JobFiles
 from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
+from journal.lazy import dataclass
 
 MAIN = "main"
 """The name of a task's own container. In overrides it stands for a definition's first essential one."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from cluster.containers.images import BUILT, plain_name, repository_of
 from cluster.containers.runtimes import DOCKER, PROCESS, needs_container
@@ -19,6 +19,7 @@ from cluster.containers.sandbox import MARK
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
 from cluster.records.bundles import ProjectFiles
 from cluster.records.logs import group_of, without_prefix
+from journal.lazy import dataclass
 
 CONFINED = "synod.confined"
 """The attribute of a confined instance. Its value is that of ``--runtime``."""

@@ -18,11 +18,12 @@ from __future__ import annotations
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from cluster.keys import Kind, Parsed
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 from journal.offers import Offer, Rejected
 from journal.types import Revision
 

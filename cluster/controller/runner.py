@@ -11,13 +11,14 @@ import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from weakref import WeakValueDictionary
 
 import trio
 
 from cluster.controller import Key
 from journal.client.router import Backoff
+from journal.lazy import dataclass
 
 Call = Callable[[Key], Awaitable[float | None]]
 """Returns in how many seconds to call again, or None if the key is done."""

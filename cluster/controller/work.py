@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 
 from sortedcontainers import SortedList
 
 from cluster.controller import Key
+from journal.lazy import dataclass
 from journal.offers import Offer, Rejected
 
 BACKOFF_MIN_S = 0.05

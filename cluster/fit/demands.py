@@ -8,7 +8,6 @@ agent registers.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 
 from cluster.containers.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.containers.images import KEEPS_IMAGES, is_built
@@ -30,6 +29,7 @@ from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.preparations import PREPARES
 from cluster.storage.bundles import KEEPS_FILES
 from cluster.syntax.networks import REACH
+from journal.lazy import dataclass
 
 FILE_SYSTEM = "volume."
 """Before the id of a file system, as the attribute of an instance that has it; its value is the folder."""

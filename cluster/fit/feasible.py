@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from cluster.containers.runtimes import processes_under, runtimes_of
 from cluster.fit.demands import SECURITY_GROUPS, Demand, demands_of
@@ -44,6 +44,7 @@ from cluster.state import At, ClusterState, InstanceView
 from cluster.state.indexes import PAGE_MAX
 from cluster.state.planned import less
 from cluster.storage.volumes import Whereabouts, is_in_directory, volumes_of
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 MEMBER_OF = "MemberOf placement constraint unsatisfied"

@@ -16,7 +16,7 @@ import re
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from math import inf
 
@@ -24,6 +24,7 @@ from cluster.kinds import NAME, Kind
 from cluster.records import CapacityProviderStrategyItem, Task
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 FARGATE = "FARGATE"
 ANY_MACHINE = frozenset((FARGATE, "FARGATE_SPOT"))

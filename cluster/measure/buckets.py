@@ -14,12 +14,12 @@ import json
 import math
 import struct
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from cluster.codec import Record
 from cluster.measure.model import Point
 from cluster.records.metrics import Metric
+from journal.lazy import dataclass
 
 SERIES = b"metric/series/"
 POINTS = b"metric/points/"

@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import accumulate, pairwise
 
 from cluster.measure.formula import Apply, Chain, Name, Node, QueryInvalid
+from journal.lazy import dataclass
 
 Line = dict[float, float]
 """A time series: values by time, the oldest first."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
+
+from journal.lazy import dataclass
 
 CHARACTERS_MAX = 2_048
 DEPTH_MAX = 32

@@ -10,8 +10,10 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple
+
+from journal.lazy import dataclass
 
 DAY_S: Final = 86_400
 INTERVAL_S: Final = 5

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Protocol
 
@@ -26,6 +26,7 @@ from cluster.update import Table
 from journal.client import Journal
 from journal.client.replica import Replica
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.versions import Record
 
 READ_TIMEOUT_S = 10.0

@@ -8,7 +8,7 @@ two receivers cannot both succeed. No step takes longer for the messages that wa
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import takewhile
 from math import inf
 from typing import NamedTuple
@@ -16,6 +16,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedList
 
 from cluster.messages.offers import Stored
+from journal.lazy import dataclass
 
 Place = tuple[int, int, str]
 """Commit, position in it, and id."""

@@ -9,13 +9,13 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
 from cluster.iam.documents import Need
 from cluster.iam.resource_policies import refusal
 from cluster.keys import NameInvalid
 from journal.clocks import is_future
+from journal.lazy import dataclass
 
 SQS = b"sqs/"
 QUEUES = b"sqs/queue/"

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from cluster import keys, offers
 from cluster.offers.shares import exclusively
@@ -18,6 +17,7 @@ from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.volumes import SHOWN, locate, volumes_of_service
 from cluster.syntax.networks import REACH
+from journal.lazy import dataclass
 from journal.offers import Offer
 
 GUARD = "networks"

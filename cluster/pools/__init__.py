@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.fit.strategies import FARGATE
 from cluster.kinds import Kind
@@ -11,6 +10,7 @@ from cluster.pools.fargate import fargate_pool
 from cluster.records import ClusterStatus, InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE, CapacityProvider, Machine, MachineState, PoolStatus
 from cluster.state import At, ClusterState, InstanceView
+from journal.lazy import dataclass
 
 POOLS_MAX = 1_000
 RESERVED_PREFIXES = ("aws", "ecs", "fargate")

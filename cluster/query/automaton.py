@@ -9,8 +9,10 @@ each text; a ``Budget`` bounds the sum. Each syntax has its own reader, which pu
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import cache, cached_property
+
+from journal.lazy import dataclass
 
 WORK_MAX = 500_000
 """Steps of one budget: a fifth of a second or so."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
 
@@ -21,6 +20,7 @@ from cluster.query.automaton import Budget
 from cluster.query.parse import parse
 from cluster.query.values import instant, number, pattern, version
 from cluster.state import ClusterState, InstanceView
+from journal.lazy import dataclass
 
 REMEMBERED_MAX = 1_000
 """Expressions that stay compiled; the longest unused goes first."""

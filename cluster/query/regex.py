@@ -12,13 +12,13 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
 from typing import Any
 
 from cluster.query import automaton
 from cluster.query.automaton import ANYTHING, Budget, Part, PatternInvalid, Program, Test, Where
+from journal.lazy import dataclass
 
 PROGRAM_STEPS_MAX = 50_000
 _TOO_DEEP = "it is nested too deeply"

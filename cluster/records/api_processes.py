@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.codec import Record
 from cluster.records.definitions import VOLUME_NAME
+from journal.lazy import dataclass
 
 KEEP_MAX = 500
 TIME_LIMIT_S_MAX = 86_400

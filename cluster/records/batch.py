@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.keys import DEFAULT_CLUSTER, PRIORITY_MAX, NameInvalid, split_definition
 from cluster.kinds import NAME
 from cluster.records.memberships import Membership
+from journal.lazy import dataclass
 
 ATTEMPTS_MAX = 10
 EXIT_RULES_MAX = 5

@@ -5,11 +5,12 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
+from journal.lazy import dataclass
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 BYTES_MAX_DEFAULT = 10 << 30

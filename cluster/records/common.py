@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 RESOURCE_FIELD = "resource:"
 """Before the name of a further resource, in a capacity record: no resource hides ``cpu``."""

@@ -10,11 +10,11 @@ from __future__ import annotations
 import ipaddress
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
 from cluster.codec import Record, RecordInvalid, empty_map
+from journal.lazy import dataclass
 
 OPTIONS_LABEL = "io.synod.options"
 CHARACTERS_MAX = 200_000

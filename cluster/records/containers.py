@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from typing import Any
 
@@ -14,6 +14,7 @@ from cluster.records.common import KeyValue
 from cluster.records.container_hooks import hooks_problem
 from cluster.records.container_options import NO_OPTIONS, OPTIONS_LABEL, ContainerOptions, options_in
 from cluster.records.health_checks import HealthCheck as HealthCheck
+from journal.lazy import dataclass
 
 STOP_TIMEOUT_S_DEFAULT = 30
 STOP_TIMEOUT_S_MIN = 1

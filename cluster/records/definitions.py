@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from cluster.codec import Record, empty_map
@@ -29,6 +29,7 @@ from cluster.records.containers import (
 from cluster.records.health_checks import ECS_RANGES
 from cluster.records.sandboxes import Sandbox
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, internal_in, is_cut_off, names_in
+from journal.lazy import dataclass
 
 PINNED = "io.synod.pinned"
 YES, EXCLUSIVE, NO = "true", "exclusive", "false"

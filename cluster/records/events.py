@@ -8,12 +8,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.records.memberships import Membership
 from journal import versions
+from journal.lazy import dataclass
 
 RULES = b"events/rule/"
 BUS_RULES = b"events/rule-on/"

@@ -7,10 +7,10 @@ passed on whole, also the fields that Synod does not know.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
+from journal.lazy import dataclass
 
 FRAMEWORK = "framework/"
 """Before a framework's id, as the claimant of a resource offer."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 HTTP, HTTPS, TCP = "HTTP", "HTTPS", "TCP"
 PATH_CHARACTERS_MAX = 1024

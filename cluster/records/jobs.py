@@ -11,7 +11,6 @@ import heapq
 import weakref
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
@@ -26,6 +25,7 @@ from cluster.records.bundles import FilesUse, JobFiles
 from cluster.records.clusters import QueuedRun
 from cluster.records.usage import MONTH, Usage
 from cluster.syntax import index_sets, numbers
+from journal.lazy import dataclass
 
 STEPS_MAX, DEPENDENCIES_MAX = 10_000, 100_000
 """The second is of all steps of a job together."""

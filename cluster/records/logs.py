@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from cluster.codec import Record, empty_map
 from cluster.records.containers import ContainerDefinition
 from cluster.records.metrics import Metric
+from journal.lazy import dataclass
 
 AWSLOGS = "awslogs"
 _OF_BATCH = "/aws/batch/"

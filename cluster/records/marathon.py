@@ -7,13 +7,13 @@ its earlier versions, and the order in which a change reaches several services.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
 from cluster.records.common import PlacementConstraint, PlacementStrategy
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

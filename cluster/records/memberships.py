@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from cluster.codec import Record
 from cluster.records.names import ALIAS_NUMBERS, PORT_MAX
+from journal.lazy import dataclass
 
 UID_MAX = 2**32 - 2
 

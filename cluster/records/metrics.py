@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

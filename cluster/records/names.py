@@ -7,7 +7,6 @@ taken. Every agent reads these records, so they hold addresses and ports and not
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Address
 
@@ -16,6 +15,7 @@ from cluster.keys import uuid_of
 from cluster.records.common import HealthStatus, Tag
 from cluster.syntax.dns_names import LABEL
 from cluster.syntax.dns_names import name_problem as name_problem
+from journal.lazy import dataclass
 
 TTL_S_MAX = 2**31 - 1
 DNS_ATTRIBUTE = "synod.dns"

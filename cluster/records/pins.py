@@ -10,7 +10,7 @@ import hashlib
 import posixpath
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from cluster.records.definitions import (
     EXCLUSIVE,
@@ -22,6 +22,7 @@ from cluster.records.definitions import (
     TaskDefinition,
     Volume,
 )
+from journal.lazy import dataclass
 
 REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""

@@ -6,13 +6,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.codec import Record
 from cluster.kinds import NAME
 from cluster.records.common import Tag
 from cluster.records.instances import ContainerInstance
+from journal.lazy import dataclass
 
 POOL_ATTRIBUTE = "synod.pool"
 """The pool that an instance belongs to."""

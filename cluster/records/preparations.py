@@ -6,11 +6,11 @@ Unlike a pending task it claims no room, port or volume, so it works where the t
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
 from cluster.records.definitions import TaskDefinition
 from cluster.records.tasks import Task
+from journal.lazy import dataclass
 
 PREPARES = "synod.prepares"
 """The attribute of an instance whose agent does that, and mounts the files that travel with a project."""

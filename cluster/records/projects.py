@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from cluster.codec import Record
 from cluster.records.services import Deployment
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

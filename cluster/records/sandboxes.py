@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 MIB = 1 << 20
 RANGES = {

@@ -8,13 +8,13 @@ described as it was. ``cluster.autoscaling.scaling`` reads and writes these reco
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from itertools import pairwise
 from math import inf
 
 from cluster.codec import Record, empty_map
 from cluster.records.metrics import Metric, MetricQuery
+from journal.lazy import dataclass
 
 COUNT_MAX = 5_000
 """Tasks of one service, as in ECS."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from operator import attrgetter
 from typing import Any
@@ -13,6 +13,7 @@ from cluster.kinds import NAME
 from cluster.records.clusters import RUN_COUNT_MAX, QueuedRun
 from cluster.records.events import Entry
 from cluster.records.jobs import Job
+from journal.lazy import dataclass
 
 SOURCE = "schedule/"
 """With a schedule's name, the ``source`` of the jobs that it submits."""

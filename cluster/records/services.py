@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.codec import Record, empty_map, on_wire
@@ -13,6 +12,7 @@ from cluster.records.clusters import CapacityProviderStrategyItem
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.memberships import Membership
 from cluster.records.staging import Position, Staging
+from journal.lazy import dataclass
 
 COUNT_MAX = 5_000
 """Tasks that the APIs let a service ask for, as ECS does."""

@@ -6,13 +6,13 @@ Amounts are maps with the keys of ``Claim.numbers`` (``cpu``, ``memory``, ``reso
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
 from cluster.keys import PRIORITY_MAX
 from cluster.kinds import NAME
 from cluster.records.common import RESOURCE_FIELD, Claim
 from cluster.records.frameworks import FRAMEWORK
+from journal.lazy import dataclass
 
 Amounts = Mapping[str, int]
 

@@ -5,10 +5,10 @@ Shares of requests are in permille: ECS counts in tenths of a percent.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 WHOLE = 1000
 STEPS_MAX = 40

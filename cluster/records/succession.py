@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.codec import Record
+from journal.lazy import dataclass
 
 
 class UnknownTasks(StrEnum):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
@@ -15,6 +15,7 @@ from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
 from cluster.records.memberships import Membership
 from cluster.syntax import index_sets
+from journal.lazy import dataclass
 
 SERVICE_GROUP = "service:"
 FAMILY_GROUP = "family:"

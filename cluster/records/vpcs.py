@@ -6,11 +6,12 @@ A load balancer's groups and subnets are in its own record, and a task's in its 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network
 
 from cluster.codec import Record, empty_map
 from cluster.kinds import digest
+from journal.lazy import dataclass
 
 ALL_PROTOCOLS = "-1"
 PROTOCOL_NUMBERS = {"icmp": 1, "tcp": 6, "udp": 17, "icmpv6": 58}

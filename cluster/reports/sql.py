@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from cluster.records import Capacity, ContainerInstance, DeploymentRollout, Service, Tag, TaskDefinition
 from cluster.state import ClusterState, Counts, InstanceView, ServiceView, TaskView
+from journal.lazy import dataclass
 from journal.types import Revision
 
 ROWS_MAX = 100_000

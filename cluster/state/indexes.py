@@ -8,11 +8,12 @@ everything else; only a combination of labels that each fit many and together fe
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedSet
+
+from journal.lazy import dataclass
 
 M = TypeVar("M", bound="str | tuple[str, str] | tuple[str, int]")
 K = TypeVar("K")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from cluster.records.jobs import Attempt, Job, JobState, JobStatus, Step, StepProgress
 from cluster.state.views import At
 from cluster.syntax.index_sets import below, unpacked
+from journal.lazy import dataclass
 
 _NOT_BEGUN = StepProgress()
 

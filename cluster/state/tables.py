@@ -7,7 +7,7 @@ in ``invalid`` with the reason: one bad record must not stop a scheduler.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import field, fields, replace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -37,6 +37,7 @@ from cluster.state.indexes import Index, Label, put_in, put_within
 from cluster.state.jobs import status_of
 from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
+from journal.lazy import dataclass
 from journal.types import Revision
 
 ALL: Label = ("all",)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Generic, TypeVar
 
@@ -28,6 +28,7 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.tasks import is_machine_end
+from journal.lazy import dataclass
 from journal.types import Revision
 
 R = TypeVar("R", bound=Record)

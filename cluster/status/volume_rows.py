@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from cluster.records.pins import Pinned, shared_volumes
 from cluster.state import ClusterState, TaskView
 from cluster.storage.volumes import (
@@ -15,6 +13,7 @@ from cluster.storage.volumes import (
     volumes_of_service,
     volumes_of_task,
 )
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

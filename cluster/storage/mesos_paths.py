@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from cluster.keys import uuid_of
 from cluster.records import Task
+from journal.lazy import dataclass
 
 ROOT = "/var/lib/mesos"
 LATEST = "latest"

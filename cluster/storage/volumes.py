@@ -8,7 +8,7 @@ already: the agents' inventories say where. One copy becomes the home; of severa
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Set
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from cluster import keys, offers
 from cluster.containers.runtimes import DOCKER, PROCESS, RUNTIME, processes_under, runtimes_of, with_docker
@@ -34,6 +34,7 @@ from cluster.records.pins import (
 from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.image_volumes import keeping_project, with_kept_volumes
+from journal.lazy import dataclass
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 

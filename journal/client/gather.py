@@ -11,12 +11,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import trio
 
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, GetReply
 from journal.errors import Unavailable
+from journal.lazy import dataclass
 from journal.versions import Record
 
 CALLS_INFLIGHT_MAX = 4

@@ -32,7 +32,6 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -61,6 +60,7 @@ from journal.errors import (
     WrongCluster,
 )
 from journal.fleet import TERM_S_DEFAULT, Fleet
+from journal.lazy import dataclass
 from journal.limits import LEASE_ID_BITS
 from journal.paxos import timeouts
 from journal.types import Revision, Slot

@@ -23,7 +23,6 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
@@ -42,6 +41,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
+from journal.lazy import dataclass
 from journal.paxos import timeouts
 from journal.types import Revision
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -22,6 +22,7 @@ from journal.client.reads import Reads
 from journal.client.router import Router
 from journal.connection import LINEARIZABLE, Consistency, at_least
 from journal.errors import InvalidRequest, RevisionCompacted
+from journal.lazy import dataclass
 from journal.offers import (
     Adjust,
     Delete,

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl
 
+from journal.lazy import dataclass
 from journal.security.policy import NOBODY, Caller
 
 TEXT = "text/plain; charset=utf-8"

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
@@ -24,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.endpoints import host_port
 from journal.http.door import Door
 from journal.http.messages import Reply, Request, Respond, text
+from journal.lazy import dataclass
 from journal.open_files import ConnectionPool, allowed
 from journal.security.policy import NOBODY, Caller
 
@@ -97,7 +98,7 @@ class HttpServer:
         self,
         respond: Respond,
         log: FilteringBoundLogger,
-        limits: Limits = Limits(),  # it is frozen
+        limits: Limits = Limits(),  # noqa: B008  (it is frozen)
         refusal: Callable[[int, str], Reply] = lambda status, why: text(why, status),
         door: Door | None = None,
         uncounted: Callable[[], int] = lambda: 0,

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from typing import Any
 
@@ -42,6 +42,7 @@ from journal.intake.compares import DEFERRED_AT, is_written, resolved
 from journal.intake.entry_check import Decoded
 from journal.intake.fair_queue import FairQueue, backlog_share, is_prompt
 from journal.intake.footprint import BYTES_PER_WORK, Footprint, Growth, explained, measure, replaced, stand_in
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.offers import (
     ADJUST,

@@ -13,13 +13,14 @@ rejects that and remembers the verdict, so the id is decided exactly once; ``exp
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
 import msgpack
 
+from journal.lazy import dataclass
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX, FOLD_SCAN_RECORDS_MAX, FOLD_VALUE_BYTES_MAX, Limits
 from journal.offers import (
     ADJUST,

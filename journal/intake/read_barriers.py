@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from journal.errors import JournalError, Overloaded, RevisionInFuture, Unavailable
+from journal.lazy import dataclass
 from journal.types import Revision, Slot
 
 ReadReply = Callable[[Revision | JournalError], None]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from journal.errors import JournalError, Unfinished
+from journal.lazy import dataclass
 from journal.types import Revision, Slot
 
 CommandReply = Callable[[Revision | JournalError], None]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.paxos.config import PaxosConfig
 from journal.paxos.relocation import Relocation

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import sha256
 from math import inf
 from typing import Any
@@ -38,6 +38,7 @@ from journal.errors import (
 )
 from journal.intake.admission import LARGE_BATCH_BYTES, RETRY_AFTER_MS
 from journal.intake.fair_queue import SMALL_BYTES, FairQueue, backlog_share, is_prompt
+from journal.lazy import dataclass
 from journal.node import leader_calls
 from journal.node.config import Environment
 from journal.node.leader_calls import ABOUT_LEASES, SUBMITS, Call, Kind

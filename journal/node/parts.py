@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Protocol
 
 from journal.intake.admission import Admission
 from journal.intake.entry_check import Checked
 from journal.intake.pace import Pace
 from journal.intake.read_barriers import ReadBarriers
+from journal.lazy import dataclass
 from journal.node import snapshots, writer
 from journal.node.commands import CommandReply, Commands
 from journal.node.config import Environment

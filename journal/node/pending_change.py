@@ -9,9 +9,9 @@ so a majority of the new voters must also have stored an entry since then.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.paxos.changes import MemberChange, Promote, check_alive
 from journal.paxos.config import PeerProgress
 from journal.paxos.membership import Membership

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
 
 from journal.intake.entry_check import Checked
+from journal.lazy import dataclass
 from journal.node.config import NodeConfig
 from journal.paxos.config import Recovered
 from journal.paxos.core import Paxos

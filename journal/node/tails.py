@@ -14,11 +14,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from journal.commits import Commit, Interest, accepted_offers, commits, outcome_head
 from journal.errors import InvalidRequest, Overloaded, RecordDamaged, RevisionCompacted, RevisionInFuture
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.node.watches import Watch, Watches
 from journal.paxos.messages import AcceptedValue

@@ -18,10 +18,10 @@ when a compaction has made the values needless.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from math import inf
 from typing import Protocol
 
+from journal.lazy import dataclass
 from journal.node.config import Environment
 from journal.paxos.effects import SendEntries
 from journal.paxos.messages import Envelope

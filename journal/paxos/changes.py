@@ -15,9 +15,9 @@ addresses, so a move decides nothing about who agrees.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 
 from journal.endpoints import is_endpoint
+from journal.lazy import dataclass
 from journal.paxos.membership import Member, Membership
 from journal.paxos.quorum import is_quorum
 from journal.paxos.relocation import moved

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.paxos.messages import AcceptedValue, LostValue
 from journal.paxos.relocation import Relocation

@@ -24,9 +24,10 @@ may be sent, ever.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
+from journal.lazy import dataclass
 from journal.paxos.messages import AcceptedValue, Envelope
 from journal.types import Ballot, NodeId, Slot
 

@@ -32,10 +32,11 @@ rule there. The fence ends at that slot. Raft needs one no-op only because it tr
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 
 from journal.entries import NOOP
+from journal.lazy import dataclass
 from journal.paxos.acceptor import Acceptor
 from journal.paxos.config import PaxosConfig, PeerProgress
 from journal.paxos.election import Phase1

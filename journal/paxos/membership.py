@@ -14,13 +14,14 @@ depend on who counts and when.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, NamedTuple
 
 import msgpack
 
 from journal.entries import KIND_MEMBERSHIP, kind_of
 from journal.errors import ProtocolViolation
+from journal.lazy import dataclass
 from journal.paxos.quorum import majority
 from journal.types import NodeId
 

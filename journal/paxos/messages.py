@@ -10,10 +10,10 @@ says that it is a question that binds nobody (PreVote, Learn, ReadIndex).
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from journal.types import Ballot, NodeId, Slot
 
 

@@ -25,8 +25,9 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from journal.lazy import dataclass
 from journal.paxos.messages import ReadIndex, ReadIndexReply
 from journal.paxos.outbox import Outbox
 from journal.paxos.quorum import quorum_reached

@@ -13,8 +13,8 @@ have to change the same ones in the same way, and who was away would bring the o
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from journal.lazy import dataclass
 from journal.paxos.membership import Member, Membership
 from journal.types import NodeId, Slot
 

@@ -8,9 +8,10 @@ covered by doubling after each failure. None of this bears on safety.
 from __future__ import annotations
 
 from math import inf
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from journal.paxos.config import PaxosConfig
+if TYPE_CHECKING:  # clients use the constants, and need no messages
+    from journal.paxos.config import PaxosConfig
 
 THIN_LINK_BYTES_PER_S: Final = 1_000_000
 """What a link of 10 Mbit/s carries."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import timedelta
 from pathlib import Path
 
 from journal.endpoints import host_port
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.node import NodeConfig
 from journal.paxos.config import PaxosConfig

@@ -15,9 +15,10 @@ Removing first costs nothing: three voters of which one is lost need both others
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
+from journal.lazy import dataclass
 from journal.paxos.changes import AddLearner, Remove
 from journal.status import NodeMember
 from journal.types import NodeId

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -23,6 +22,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import ClientConfig, Journal, connect
 from journal.errors import JournalError
 from journal.http import Door
+from journal.lazy import dataclass
 from journal.open_files import raise_limit
 from journal.program.logs import configure, get_logger
 from journal.program.process import leaves, on_signal

@@ -17,7 +17,6 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from math import inf
@@ -28,6 +27,7 @@ import trio
 from journal.client import Journal, Lease, LeaseLost, OfferRejected
 from journal.client.journal import CLOSE_TIMEOUT_S
 from journal.errors import JournalError, RevisionCompacted
+from journal.lazy import dataclass
 from journal.offers import Delete, Mutation, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 

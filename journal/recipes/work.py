@@ -5,12 +5,13 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Any
 
 import msgpack
 
 from journal.client import Journal, OfferRejected
+from journal.lazy import dataclass
 from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason
 from journal.recipes.alike import block, call
 from journal.recipes.locks import TTL_S

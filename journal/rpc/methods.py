@@ -7,12 +7,12 @@ of ``protos/``, so it cannot drift.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
 from journal.errors import InvalidRequest
+from journal.lazy import dataclass
 from journal.rpc.pb import admin_pb2, identity_pb2, journal_pb2, paxos_pb2, vault_pb2
 from journal.witness import MD_CLUSTER as MD_CLUSTER
 from journal.witness import MD_HISTORY as MD_HISTORY

@@ -18,13 +18,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
 import msgpack
 
 from journal.errors import ProtocolViolation, RecordDamaged
+from journal.lazy import dataclass
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk
 from journal.snapshots.records import Digest, End, Record, check_chunk, pack_record
 from journal.storage import Reader, Storage, Write

@@ -13,13 +13,13 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 import trio
 
 from journal.entries import KIND_OFFERS, kind_of, unpack_offers
 from journal.errors import DataFolderError, FolderDamaged, ProtocolViolation, RecordDamaged
+from journal.lazy import dataclass
 from journal.limits import Limits
 from journal.paxos.effects import Effects
 from journal.paxos.membership import Membership

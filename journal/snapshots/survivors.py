@@ -14,8 +14,8 @@ they did.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 
+from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.paxos.membership_history import MembershipHistory
 from journal.paxos.messages import AcceptedValue, LostValue

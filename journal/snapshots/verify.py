@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
@@ -26,6 +26,7 @@ from struct import Struct
 
 from journal.commits import OUTCOME_HEAD, Outcome, outcome_head
 from journal.errors import DataFolderError, JournalError, ProtocolViolation, RecordDamaged, SnapshotDamaged
+from journal.lazy import dataclass
 from journal.snapshots.file import reading
 from journal.snapshots.records import FAMILIES, walk
 from journal.snapshots.records import history as whole_history

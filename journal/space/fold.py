@@ -22,7 +22,6 @@ in Schwarzkopf et al., "Omega" (2013), section 3.4.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 import msgpack
@@ -38,6 +37,7 @@ from journal.entries import (
     unpack_offers,
 )
 from journal.errors import ProtocolViolation, RevisionCompacted, RevisionInFuture
+from journal.lazy import dataclass
 from journal.offers import DELETE_RANGE, EXPIRED, LEASE_REVOKE, RawBatch, Rejected, Verdict, verdict_to_raw
 from journal.pages import Page
 from journal.space import plain

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from heapq import merge
 from typing import Final
 
@@ -28,6 +27,7 @@ import msgpack
 
 from journal.commits import commits
 from journal.errors import RecordDamaged, RevisionCompacted
+from journal.lazy import dataclass
 from journal.space.stretch import stretch_of
 from journal.storage import Reader
 from journal.storage.log import read_value

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import secrets
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ import trio
 
 from journal.errors import DataFolderError, DataLost, ProtocolViolation, RecordDamaged
 from journal.files import sync_path
+from journal.lazy import dataclass
 from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections import OrderedDict
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 
 from sortedcontainers import SortedList
@@ -21,6 +21,7 @@ from cluster.records.common import RESOURCE_FIELD
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Amounts, Hold
 from cluster.state import ClusterState, InstanceView, TaskView
+from journal.lazy import dataclass
 
 SMALLEST = Claim(cpu=10, memory=32)
 """Less is not offered. These are Mesos's 0.01 CPUs and 32 MiB."""

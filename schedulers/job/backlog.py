@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 from typing import TypeVar
 
@@ -19,6 +19,7 @@ from cluster.records.frameworks import FRAMEWORK
 from cluster.records.schedules import SOURCE
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, JobView
+from journal.lazy import dataclass
 from schedulers.job.appetite import Appetites
 from schedulers.job.collect import collecting
 from schedulers.job.draft import JOB, JobDraft

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from math import inf
 
 from cluster.batch.sharing import total_of
@@ -12,6 +11,7 @@ from cluster.fit import strategies
 from cluster.keys import Kind, Parsed
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts
+from journal.lazy import dataclass
 from schedulers.job import appetite
 from schedulers.job.appetite import Appetites
 from schedulers.job.backlog import Backlog

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import cached_property
 from itertools import chain
 from math import inf
@@ -23,6 +23,7 @@ from cluster.query import QueryInvalid
 from cluster.records.jobs import Outcome
 from cluster.records.shares import Amounts, Hold, Quota, charge_of
 from cluster.state import ClusterState, InstanceView
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog
 from schedulers.job.ledger import Held, Ledger, NextRound, Tentative

@@ -7,7 +7,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property
 
 from cluster.batch.sharing import Standing, standing_of
@@ -18,6 +18,7 @@ from cluster.records import Claim, InstanceStatus
 from cluster.records.shares import Amounts, Hold, charge_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
+from journal.lazy import dataclass
 from schedulers.job.pending import PendingRequest
 from schedulers.placement import Plan, place
 

@@ -12,7 +12,7 @@ An allocator outside the round would race with it for all room that becomes free
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain, groupby, islice
 
 from cluster import offers
@@ -23,6 +23,7 @@ from cluster.offers.shares import exclusively
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import TASKS, Amounts, Hold
 from cluster.state import ClusterState, InstanceView
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.job.appetite import GPU, PACE_S, SMALLEST, claim_of, covers, free_room
 from schedulers.job.frameworks import FrameworkDraft

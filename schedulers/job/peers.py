@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from cluster.records.shares import Amounts, charge_of
 from cluster.state import ClusterState, JobView, TaskView
+from journal.lazy import dataclass
 from schedulers.job.outcomes import PREEMPTIONS_MAX
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from math import inf
 
 from cluster import offers
@@ -15,6 +15,7 @@ from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, 
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 from journal.offers import Offer, Put
 from schedulers.placement import Plan, Request
 

@@ -11,14 +11,13 @@ ordinary records, so logs, secrets and stops need no second path, and no agent c
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from cluster import offers
 from cluster.fit.demands import JOB_DIRECTORIES, RELAYS
 from cluster.records import NetworkMode, TaskDefinition
 from cluster.records.jobs import Attempt, Outcome, Step
 from cluster.records.tasks import RELAY_S, RELAY_TASKS_MAX
 from cluster.state import ClusterState, TaskView
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.job import outcomes
 from schedulers.job.pending import PendingRequest

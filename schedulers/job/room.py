@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import cached_property
 from itertools import islice
 
@@ -17,6 +17,7 @@ from cluster.query import QueryInvalid
 from cluster.records import Capacity, Claim
 from cluster.records.shares import UNLIMITED, Amounts, Quota, charge_of
 from cluster.state import ClusterState, InstanceView, TaskView
+from journal.lazy import dataclass
 from schedulers.job.peers import Peers
 from schedulers.job.pending import PendingRequest
 

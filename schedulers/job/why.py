@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass
 from functools import cache, partial
 from itertools import chain
 from typing import Any
@@ -18,6 +17,7 @@ from cluster.query import QueryInvalid
 from cluster.state import ClusterState, JobView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import named
+from journal.lazy import dataclass
 from schedulers.job.backlog import Backlog
 from schedulers.job.draft import RETRYING_MAX, JobDraft
 from schedulers.job.holds import HOLD_AFTER_S

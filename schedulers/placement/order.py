@@ -21,10 +21,10 @@ from __future__ import annotations
 import heapq
 import random
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.records import Claim
+from journal.lazy import dataclass
 
 
 class LevelKind(StrEnum):

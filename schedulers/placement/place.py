@@ -18,7 +18,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 
 from cluster.fit.feasible import MEMBER_OF, NETWORK, POOL, QUOTA, Judge, Need, Refusal, allowance, over_quota
@@ -27,6 +27,7 @@ from cluster.records import InstanceStatus, PlacementStrategy, StrategyType, Tas
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.volumes import named
+from journal.lazy import dataclass
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.placement.draw import Draw

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
 from functools import cached_property
 from math import inf
 
@@ -20,6 +19,7 @@ from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, 
 from cluster.state import ClusterState, InstanceView, TaskView
 from cluster.status.lifecycle import wanted_count
 from cluster.storage.volumes import SHOWN
+from journal.lazy import dataclass
 from schedulers.losses import recovery_s
 from schedulers.service.view import goal_of
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Set
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from cluster.fit.feasible import Judge, Need, allowance, need_of_service
 from cluster.query import QueryInvalid
 from cluster.records import StrategyType
 from cluster.state import TaskView
 from cluster.storage.volumes import as_service_runs
+from journal.lazy import dataclass
 from schedulers.job.pending import Unplaceable, definition_of, need_of_run
 from schedulers.pools.members import Census, Member, Pool, counted
 from schedulers.pools.packing import Packing, Tally

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from cluster.fit.feasible import Judge, Need, allowance
 from cluster.fit.strategies import ANY_MACHINE, Origin, strategy_in
@@ -21,6 +21,7 @@ from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
+from journal.lazy import dataclass
 from schedulers.job.pending import PendingRequest
 from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch

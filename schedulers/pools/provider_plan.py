@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Set
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from cluster.fit.strategies import FARGATE
@@ -12,6 +11,7 @@ from cluster.pools import pool_names
 from cluster.pools.fargate import could_use_pool
 from cluster.records.pools import Machine, MachineState
 from cluster.state import At, ClusterState
+from journal.lazy import dataclass
 
 ANY_POOL: Final = "*"
 START, STOP = "start", "stop"

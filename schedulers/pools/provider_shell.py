@@ -11,7 +11,7 @@ import random
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 
 import trio
@@ -30,6 +30,7 @@ from cluster.state import At, ClusterState
 from cluster.update import change
 from journal.client.router import Backoff
 from journal.errors import InvalidRequest, JournalError, PermissionDenied
+from journal.lazy import dataclass
 from journal.offers import Delete, Offer, Put
 from schedulers.pools import provider_tokens as tokens
 from schedulers.pools.changes import MACHINES_PER_OFFER_MAX

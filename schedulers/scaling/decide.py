@@ -7,13 +7,14 @@ count and the largest wins, so tasks are removed only if all agree.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from math import inf
 from typing import Any, NamedTuple
 
 from cluster.keys import uuid_of
 from cluster.records.scaling import ACTIVITIES_MAX, Activity, NotScaled, Scaling, ScalingStatus, Tracking
 from journal.clocks import is_future
+from journal.lazy import dataclass
 from schedulers.scaling import causes, steps, timetable, tracking
 from schedulers.scaling.steps import Breach
 from schedulers.scaling.tracking import Sample, Trend

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
 from cluster.autoscaling import alarms
@@ -15,6 +15,7 @@ from cluster.records.scaling import Measure, Steps, Tracking
 from cluster.state import ClusterState, Phase
 from cluster.status.health import State, tasks_health
 from cluster.status.lifecycle import progress_of
+from journal.lazy import dataclass
 from schedulers.scaling import quota
 from schedulers.scaling.causes import WAKE_TARGET
 from schedulers.scaling.decide import Facts

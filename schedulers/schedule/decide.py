@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache, partial
 from itertools import takewhile
@@ -23,6 +23,7 @@ from cluster.records.jobs import Cancellation, Job, JobState
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, ScheduleView
 from journal.clocks import is_future
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.job.runs import ID_DIGITS, job_of_run
 from schedulers.job.triggers import CannotStart, startable

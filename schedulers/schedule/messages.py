@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Set
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from datetime import UTC, datetime
 
 from cluster import keys
@@ -17,6 +17,7 @@ from cluster.messages.records import Attribute, Message, Queue, body_key
 from cluster.records.events import PUBLISHED_TO, Entry, Published
 from cluster.records.schedules import ScheduledMessage
 from cluster.state import ScheduleView
+from journal.lazy import dataclass
 from journal.offers import Offer, Put
 
 SCHEDULED_TIME = "<aws.scheduler.scheduled-time>"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from cluster.fit.feasible import FILLED
 from cluster.fit.strategies import ANY_MACHINE, placed_of
@@ -17,6 +17,7 @@ from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.status.lifecycle import is_unstartable
 from cluster.storage.image_volumes import keeping_project
 from cluster.storage.volumes import as_service_runs, replaced_volumes, volumes_of_service
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.service import events, images, placing
 from schedulers.service.rolling import Goal, Member, Phase, keeps

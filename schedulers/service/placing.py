@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from cluster.fit.feasible import Judge, Need, need_of_service, over_quota
 from cluster.fit.strategies import NONE, Placed, Strategy, strategy_in
@@ -14,6 +14,7 @@ from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.state.planned import PlannedState
 from cluster.storage.volumes import SHOWN
+from journal.lazy import dataclass
 from journal.offers import Offer
 from schedulers.placement import ZONE_SPREAD, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds

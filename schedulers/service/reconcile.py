@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from cluster.deployments.service_warnings import warnings_of
@@ -30,6 +30,7 @@ from cluster.state.planned import PlannedState
 from cluster.state.stages import is_apart
 from cluster.status.lifecycle import WAITS, awaited, ran_last
 from cluster.storage.volumes import Whereabouts, volumes_of_service
+from journal.lazy import dataclass
 from journal.offers import Mutation, Offer
 from journal.types import Revision
 from schedulers.service import alarms, before, events, images, placing, preparing, staging

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.fit.strategies import NONE, Strategy
+from journal.lazy import dataclass
 
 STOPS_MAX = 50
 """Tasks that one step stops for one reason at most: the rest follows in the next. The journal limits the

@@ -6,7 +6,7 @@ How long a task runs is told by the records: by the clocks of the machine it is 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from cluster.autoscaling.scaling import scaled
 from cluster.deployments.fallback import worth_keeping
@@ -27,6 +27,7 @@ from cluster.records import (
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.storage.volumes import volumes_of_task
 from journal.clocks import is_future
+from journal.lazy import dataclass
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.service.bounds import (
     HEALTHY_AFTER_S_DEFAULT,

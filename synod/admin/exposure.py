@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Iterable, Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import TypeVar
 
@@ -18,6 +17,7 @@ from cluster.keys import Kind
 from cluster.records import ContainerInstance, InstanceStatus, LastStatus, TaskStatus
 from journal.client import Journal
 from journal.endpoints import host_of
+from journal.lazy import dataclass
 from journal.offers import prefix_range
 
 R = TypeVar("R", bound=Record)

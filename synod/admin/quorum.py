@@ -8,10 +8,11 @@ to 2, which hears it; only where 2 does not answer, 1 is asked whether its pings
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain, combinations
 from typing import Any
 
+from journal.lazy import dataclass
 from journal.repair.old_copies import OLD_COPY
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.client.reach import AgentAway
 from agent.client.volumes import AgentFailed, Inspected, VolumeClient
@@ -34,6 +34,7 @@ from cluster.storage.volumes import (
     volumes_of_task,
 )
 from journal.client import Journal, OfferRejected
+from journal.lazy import dataclass
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 

@@ -11,7 +11,7 @@ import difflib
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from api.apply.steps import Service, name_of, settled
@@ -27,6 +27,7 @@ from api.files.read import read
 from api.files.shape import Unfit, as_map, integer, join, said, structure, text, unknown
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
+from journal.lazy import dataclass
 from journal.text import printable
 from synod.apply.projects import ComposeFile
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from api.apply.steps import PlanInvalid, Step, definition_step, revision_of, service_step
+from journal.lazy import dataclass
 from synod.apply.files import Described
 
 

@@ -43,7 +43,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent import futures
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +55,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import connect
 from journal.commits import Commit
 from journal.errors import JournalError
+from journal.lazy import dataclass
 from synod.chaos import network
 from synod.chaos.jobs import JobLoad, problems, unplanned_ends
 from synod.chaos.kills import (

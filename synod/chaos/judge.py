@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
+from journal.lazy import dataclass
 from synod.history import HistoryInvalid, check, load
 from synod.history.invariants import Invariants
 from synod.history.report import Rule

@@ -16,7 +16,7 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 import trio
@@ -25,6 +25,7 @@ from rich.live import Live as Screen
 from rich.table import Table
 from rich.text import Text
 
+from journal.lazy import dataclass
 from journal.offers import prefix_range
 from journal.program.process import leaves
 from synod.chaos import faults

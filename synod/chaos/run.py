@@ -16,13 +16,14 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from journal.lazy import dataclass
 from synod.chaos import faults
 from synod.chaos.arena import FAILURES, Arena, ChaosCluster
 from synod.chaos.disk import SmallDisk

@@ -15,8 +15,10 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
+
+from journal.lazy import dataclass
 
 LEADER = 0
 """The rank of who leads; 1, 2, … are the others in the order of their numbers."""

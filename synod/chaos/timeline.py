@@ -9,10 +9,12 @@ import json
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+
+from journal.lazy import dataclass
 
 BUCKETS_MAX = 400
 PARTS = re.compile(r"-(setup|tail|direct).*")

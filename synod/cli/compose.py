@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from api.compose.project import FEATURES, ProjectSpec
 from api.compose.translate.volumes import NOT_COPIED
 from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
+from journal.lazy import dataclass
 from journal.text import printable
 from synod.apply.projects import ComposeFile, by_project
 from synod.cli.api_client import KeyTarget

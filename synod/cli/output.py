@@ -7,11 +7,11 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 import click
 
+from journal.lazy import dataclass
 from journal.text import printable
 from synod.cli.terminal import TerminalText, screen
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from agent.decide.firewall import Block
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 
+from journal.lazy import dataclass
 from synod.doctor.facts import Disk, Facts, Program
 
 SYNC_MS_SLOW = 10.0

@@ -8,9 +8,10 @@ than that, no port is given out twice, and no task is on two instances.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
+from journal.lazy import dataclass
 from synod.history.format import Commit
 from synod.history.model import decode
 

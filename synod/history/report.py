@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum
 
+from journal.lazy import dataclass
 from synod.history.format import (
     Accepted,
     Commit,

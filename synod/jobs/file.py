@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from graphlib import CycleError
 from typing import Any
@@ -16,6 +16,7 @@ from api.files.read import lines_of, read, text_of
 from api.files.shape import Unfit, as_map, flag, join, said
 from cluster.batch.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
+from journal.lazy import dataclass
 from journal.text import printable
 from synod.jobs import definition, slurm, step, values
 from synod.jobs.launch import Script

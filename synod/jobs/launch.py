@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from journal.lazy import dataclass
 
 SHELL = ("/bin/sh", "-c")
 _OUTLAST = (

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
+from journal.lazy import dataclass
 from synod.local.balancers import balancer_plan, stop_proxies
 from synod.local.cluster import LocalCluster
 from synod.local.state import LocalClusterError

@@ -14,9 +14,10 @@ import os
 import socket
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, field
 from pathlib import Path
 
+from journal.lazy import dataclass
 from synod.local.kinds import KINDS
 from synod.local.processes import ProcessRef
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
 
+from journal.lazy import dataclass
 from journal.status import NodeStatus, is_stalled
 from synod.local.processes import ProcessRef
 from synod.local.state import NodePlan

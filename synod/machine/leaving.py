@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from balancer.haproxy import Haproxy
@@ -15,6 +14,7 @@ from cluster.ops import machine_name, near
 from cluster.state import InstanceView
 from cluster.status.health import Health, State, instance_health, process_health
 from journal.client import Journal
+from journal.lazy import dataclass
 from journal.offers import Delete, Offer
 from journal.once import statuses
 from journal.paxos.changes import Remove

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
+
+from journal.lazy import dataclass
 
 ADMIN, TEAM, READ_ONLY = "admin", "team", "read-only"
 READY = (ADMIN, READ_ONLY)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from random import Random
 from typing import Any, NamedTuple, Protocol
@@ -29,6 +28,7 @@ from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.iam.reduction import NOTHING
 from cluster.secrets.task_keys import USERS, role_secret_key
 from cluster.state import ClusterState
+from journal.lazy import dataclass
 
 KEYS_MAX = 2
 """Of one user, as in IAM: a new one beside the old one, until nobody uses that any more."""

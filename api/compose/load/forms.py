@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Hashable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from api.compose.load.source import Reading
 from api.files.read import Tagged
 from api.files.shape import Unfit, as_map, join, said, unknown
+from journal.lazy import dataclass
 
 RESET, OVERRIDE = TAGS = ("!reset", "!override")
 

@@ -6,7 +6,6 @@ import posixpath
 import re
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from api.compose.load.consistency import check, check_resource, references
@@ -16,6 +15,7 @@ from api.compose.load.schema import FILE, RESOURCES
 from api.compose.load.source import File, Reading, Source, naming
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit, join, said, text
+from journal.lazy import dataclass
 
 
 @dataclass(frozen=True, slots=True)

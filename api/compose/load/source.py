@@ -5,13 +5,14 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, NamedTuple
 
 from api.compose.load.variables import Interpolation
 from api.files.json_text import InputInvalid
 from api.files.read import CHARACTERS_MAX, text_of
 from api.files.shape import Unfit
+from journal.lazy import dataclass
 from journal.text import printable
 
 FILES_MAX = 200

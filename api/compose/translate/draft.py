@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any
 
 from api.compose.translate.section import Section
 from api.files.shape import said
 from cluster.records.container_options import NO_OPTIONS, ContainerOptions
+from journal.lazy import dataclass
 
 
 def container_name(service: str) -> str:

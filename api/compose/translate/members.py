@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
@@ -21,6 +20,7 @@ from cluster.deployments.projects import service_name
 from cluster.records import TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.services import Condition, Dependency
+from journal.lazy import dataclass
 from journal.text import printable
 
 SERVICES_MAX = 100

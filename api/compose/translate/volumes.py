@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from api.compose.translate.draft import Draft, Drafts
@@ -26,6 +26,7 @@ from cluster.records.pins import (
     host_paths_name,
     path_name,
 )
+from journal.lazy import dataclass
 
 TMPFS_MIB = 64
 """Of a tmpfs without a size: a definition needs one."""

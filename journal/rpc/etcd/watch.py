@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from journal.commits import Commit
 from journal.errors import RevisionCompacted
+from journal.lazy import dataclass
 from journal.node.watches import Watch
 from journal.rpc.etcd.backend import LARGE_BYTES, Backend
 from journal.rpc.etcd.errors import Error

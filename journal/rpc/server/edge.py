@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import grpc.aio
@@ -27,6 +27,7 @@ from journal.errors import (
     Unavailable,
     WrongCluster,
 )
+from journal.lazy import dataclass
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb

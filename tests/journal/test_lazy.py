@@ -1,0 +1,76 @@
+"""A lazy dataclass behaves as a standard one."""
+
+import copy
+import dataclasses
+import inspect
+import itertools
+from abc import ABC
+
+import pytest
+
+from journal import lazy
+
+NAMES = ("frozen", "slots", "kw_only", "eq", "repr")
+OPTIONS = [dict(zip(NAMES, values, strict=True)) for values in itertools.product((False, True), repeat=5)]
+
+
+def behaviour(dataclass, options):
+    calls = []
+
+    @dataclass(**options)
+    class Base(ABC):
+        number: int
+        notes: list = dataclasses.field(default_factory=list, compare=False, repr=False)
+        fixed: int = dataclasses.field(default=3, init=False)
+
+        def __post_init__(self):
+            calls.append(self.number)
+
+    @dataclass(**options)
+    class Child(Base):
+        name: str = "a"
+
+    @dataclasses.dataclass(**options)
+    class UsersChild(Base):
+        size: int = 0
+
+    class Plain(Base):
+        pass
+
+    @dataclass(**options)
+    class OwnMethods(Base):
+        def __hash__(self):
+            return 7
+
+    for cls, use in itertools.product(
+        (Plain, Child, UsersChild, OwnMethods, Base),
+        (
+            lambda cls: (str(inspect.signature(cls)), cls.__match_args__, repr(cls.__dataclass_params__)),
+            lambda cls: cls().number,
+            lambda cls: repr(cls(1)).partition(" at 0x")[0],
+            lambda cls: (cls(number=1) == cls(number=1, notes=[1]), cls(number=1) != cls(number=2)),
+            lambda cls: (len({cls(number=1), cls(number=1)}), hash(cls(number=1)) == 7),
+            lambda cls: setattr(cls(number=1), "number", 2),
+            lambda cls: dataclasses.asdict(copy.deepcopy(dataclasses.replace(cls(number=1), number=2))),
+        ),
+    ):
+        try:
+            yield use(cls)
+        except (TypeError, AttributeError) as error:
+            yield repr(error)
+    yield calls
+
+
+@pytest.mark.parametrize("options", [*OPTIONS, {}, {"order": True}, {"init": False}], ids=str)
+def test_it_behaves_as_the_standard_decorator(options):
+    assert list(behaviour(lazy.dataclass, options)) == list(behaviour(dataclasses.dataclass, options))
+
+
+def test_only_a_method_that_is_used_is_compiled():
+    @lazy.dataclass
+    class Point:
+        x: int
+
+    assert Point(1).x == 1
+    methods = ("__init__", "__repr__", "__eq__")
+    assert [inspect.isfunction(vars(Point)[name]) for name in methods] == [True, False, False]
