@@ -1,4 +1,4 @@
-"""The operations of ``synod service create`` and ``update``: a service from an image, without a file.
+"""The operations of ``synod service create`` and ``update``: a service from options, without a file.
 
 They are made of ECS's own calls, which check permissions and tenants' limits. What can be known to fail is
 refused before the first of them.
@@ -23,7 +23,8 @@ from api.commands.tasks import placement_of, pools_of, require_docker
 from api.ecs import present
 from api.ecs.amended import is_deployed, update_amended, with_digests
 from api.ecs.balancing import following
-from api.ecs.definitions import checked_definition
+from api.ecs.definitions import checked_definition, register
+from api.ecs.rights import RIGHTS
 from api.ecs.services import COUNT_MAX
 from api.ecs.staging import check_stageable, has_old_release, share_of
 from cluster import offers
@@ -55,7 +56,7 @@ async def create_service(
     *,
     cluster: str,
     name: str,
-    image: str,
+    image: str | None = None,
     command: tuple[str, ...] = (),
     ports: tuple[int, ...] = (),
     expose: Annotated[int | None, PORTS] = None,
@@ -73,7 +74,7 @@ async def create_service(
     team: str = "",
     wait: bool = False,
 ) -> Json:
-    """Run an image as a service, with the balancers' port ``expose`` routed to the first of ``ports``.
+    """Run an image or a command as a service, and route the balancers' port ``expose`` to the first port.
 
     ``edits``: the rest of its container. Returns as ``services.outcome``, with the routes' ``urls``
     and the first of them as ``url``.
@@ -98,7 +99,8 @@ async def create_service(
     await session.permissions.require("ecs:CreateService", f"service/{cluster}/{name}", cluster)
     session.find_cluster(state, cluster)
     _require_free(state.service(cluster, name))
-    require_docker(state, cluster)
+    if image:
+        require_docker(state, cluster)
     strategy = present.maps(pools_of(state, cluster, pools))
     definition = await _checked(session, params)
     payer.check(definition)
@@ -279,7 +281,7 @@ def _require_free(view: ServiceView | None) -> None:
 
 
 async def _checked(session: Session, params: Json) -> TaskDefinition:
-    return checked_definition(replace(await session.context(), params=params))
+    return checked_definition(replace(await session.context(), params=params), needs_images=False)
 
 
 async def _require_secrets(session: Session, edits: Edits) -> None:
@@ -298,6 +300,10 @@ async def require_secret(session: Session, value_from: str, place: str) -> None:
 
 
 async def _register(session: Session, params: Json) -> str:
+    if not all(container.get("image") for container in params["containerDefinitions"]):  # ECS refuses that
+        call = replace(await session.context(), operation="RegisterTaskDefinition", params=params)
+        await session.permissions.require_all(RIGHTS[call.operation](call))
+        return (await register(call, await _checked(session, params))).name
     registered = (await session.call("ecs", "RegisterTaskDefinition", params))["taskDefinition"]
     return f"{registered['family']}:{registered['revision']}"
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.commands.session import Json, Misused, validating
 from cluster.codec import Record, RecordInvalid, empty_map
@@ -19,6 +19,7 @@ from cluster.records import container_hooks as hooks
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
 from cluster.syntax.networks import NETWORK_MODES, NETWORKS_LABEL, is_network, names_in, networks_label
+from journal.lazy import dataclass
 
 IMAGE_CHARACTERS_MAX = 512
 HEALTH_INTERVAL_S = 5
@@ -104,7 +105,9 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
     for name, words in (("command", edits.command), ("entryPoint", edits.entry_point)):
         if words is not None:
             container[name] = list(words)
-    if edits.entry_point is not None:
+    if not container.get("image"):
+        _check_process(container, edits)
+    elif edits.entry_point is not None:
         _set_no_entrypoint(container, not edits.entry_point)
     if edits.ports:
         _set_ports(container, edits.ports)
@@ -127,6 +130,13 @@ def _container(definition: Json, name: str | None) -> Json:
     if name not in containers:
         raise Misused(f"choose a container with --container: {', '.join(containers)}")
     return containers[name]
+
+
+def _check_process(container: Json, edits: Edits) -> None:
+    if not (container.get("command") or container.get("entryPoint")):
+        raise Misused("a service needs a COMMAND after --, or --image")
+    if edits.networks:
+        raise Misused("--network needs --image")
 
 
 def _set_ports(container: Json, ports: Iterable[int]) -> None:

@@ -86,21 +86,23 @@ _MOUNT_OPTIONS = """volumes(
 )
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""
-    first = checked_definition(call)
+    record = await register(call, checked_definition(call))
+    return {"taskDefinition": present.definition(call, record), "tags": present.tags(record.tags) or None}
 
+
+async def register(call: Call, first: TaskDefinition) -> TaskDefinition:
     def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
         record = replace(first, revision=state.next_revision(first.family))
         return offers.register_task_definition(record, at=state.revision), record
 
-    record = await call.change(decide)
-    return {"taskDefinition": present.definition(call, record), "tags": present.tags(record.tags) or None}
+    return await call.change(decide)
 
 
-def checked_definition(call: Call) -> TaskDefinition:
+def checked_definition(call: Call, *, needs_images: bool = True) -> TaskDefinition:
     """Return what a call of RegisterTaskDefinition describes, as revision 1. Raises ``ApiError``."""
     with translate(NameInvalid, client, "Invalid family: {}"):
         check_name(call.get("family", ""), "family")
-    fields, tags = _fields(call), tags_of(call)
+    fields, tags = _fields(call, needs_images), tags_of(call)
     first = _record({**fields, "revision": 1}, tags)
     check_definition(first)
     check_log_options(first)
@@ -110,7 +112,7 @@ def checked_definition(call: Call) -> TaskDefinition:
     return replace(first, extra={**first.extra, present.ASKED: changes}) if changes else first
 
 
-def _fields(call: Call) -> dict[str, Any]:
+def _fields(call: Call, needs_images: bool) -> dict[str, Any]:
     """Return the record's fields of what is registered. Raises ``ApiError``."""
     fields = with_amounts({**call.params, "tags": None})
     containers = call.get("containerDefinitions", [])
@@ -120,7 +122,7 @@ def _fields(call: Call) -> dict[str, Any]:
         raise client(f"Too many containers: at most {CONTAINERS_MAX} are allowed.")
     fields["containerDefinitions"] = [without_nulls(container) for container in containers]
     for container in containers:
-        for name in ("name", "image"):
+        for name in ("name", "image") if needs_images else ("name",):
             if not container.get(name):
                 raise client(f"Container.{name} should not be null or empty.")
         if call.get("memory") is None and not (container.get("memory") or container.get("memoryReservation")):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import itemgetter
+from pathlib import Path
 from typing import Any
 
 import click
@@ -52,20 +53,28 @@ service.add_command(autoscale.autoscale)
         "synod service create db --image postgres:17 -p 5432:5432 -v pgdata:/var/lib/postgresql/data \\",
         "    --secret POSTGRES_PASSWORD=db-password --health-cmd pg_isready",
         "synod service create worker --image shop:7 --env QUEUE=mail -- ./worker --verbose",
+        "synod service create clock --count 3 -- sh -c 'while date; do sleep 5; done'",
     )
 )
 @click.argument("name")
 @click.argument("command", nargs=-1)
-@option("--image", required=True, help="Container image, such as nginx:1.27.")
+@option("--image", help="Container image, such as nginx:1.27.")
 @service_options.creating
 @service_options.common
 @workload_options
 def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **given: Any) -> None:
-    """Run an image as a service.
+    """Run an image or a command as a service.
 
-    COMMAND replaces the image's. Waits until all tasks are healthy, and prints the URL of each route.
-    Exit code 1 if they keep failing; the service stays, so that you can read its logs and update it.
+    COMMAND replaces the image's. Without --image it runs as a plain process, which for --port 80 must listen
+    at $SYNOD_PORT_80.
+
+    Waits until all tasks are healthy, and prints the URL of each route. Exit code 1 if they keep failing;
+    the service stays, so that you can read its logs and update it.
     """
+    if given["image"] is None and not (given["command"] or given["entrypoint"]):
+        raise misuse("Missing argument 'COMMAND...', or --image")
+    if given["image"] is None and given["workdir"]:
+        given["workdir"] = str(Path(given["workdir"]).absolute())
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}
     early: Json = {}
     result = call(target, "synod", "CreateService", params, waits=not detach, on_part=early.update)

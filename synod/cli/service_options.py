@@ -106,7 +106,7 @@ common = options(
     option(
         "--entrypoint", type=words, metavar="COMMAND", help="Replace the image's entry point; '' clears it."
     ),
-    option("--workdir", "-w", metavar="PATH", help="Working directory in the container."),
+    option("--workdir", "-w", metavar="PATH", help="Working directory of each task."),
     option("--user", "-u", metavar="USER[:GROUP]", help="User in the container."),
     option("--health-cmd", metavar="COMMAND", help="Shell command that succeeds in a healthy container."),
     _time("--health-interval", help="Time between two runs of --health-cmd; at first 5s."),

@@ -129,6 +129,25 @@ def serve(people: People, name: str, tmp_path) -> None:
     assert done.code == 0, done
 
 
+def test_a_service_needs_no_image(people):
+    def page():
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+            return response.read()
+
+    [port] = free_ports(1)
+    url, name = f"http://127.0.0.1:{port}/", "default-plain"
+    server = ("--", "sh", "-c", "echo $WORD >index.html; exec busybox httpd -f -p $SYNOD_PORT_80")
+    assert refused(people.member("service", "create", "db-plain", *server)), "the family is another team's"
+    until(lambda: people.operator("lb", "list", "--json").json["balancers"], "the balancer")
+    options = f"--count 2 --port 80 --expose {port} -e WORD=one".split()
+    done = people.member("service", "create", name, *options, *server)
+    assert (done.out, page()) == (f"service {name}: 2 of 2 tasks run {name}:1\n{url}\n", b"one\n"), done
+    done = people.operator("service", "update", name, "-e", "WORD=two", "--count", "1")
+    assert (done.code, page()) == (0, b"two\n"), done
+    assert "needs a COMMAND" in people.member("service", "update", name, "--args", "").err
+    assert people.member("service", "rm", name, "--force", "--wait").code == 0
+
+
 def test_tasks_are_run_listed_and_stopped(people, monkeypatch):
     ran = people.member("run", "--wait", "--json", "--", "sh", "-c", "exit 3")
     assert ran.code == 1 and ran.json["tasks"][0]["exit_code"] == 3, ran
