@@ -10,7 +10,7 @@ Reading and writing:
 
 * ``state``: ``ClusterState``, folded from commits. ``workload``: what nodes need to know of these records.
 * ``feed``: keeps a state up to date. ``query``: the query language. ``offers``: every change as one offer.
-* ``update``: the two ways to read, modify and write a record.
+* ``excerpt``: reads a part of a state once. ``update``: the two ways to read, modify and write a record.
 
 The rules of each subject:
 

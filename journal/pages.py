@@ -83,6 +83,10 @@ class Page(Sequence[tuple[bytes, Record]]):
 
     # -- as columns ---------------------------------------------------------------
 
+    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
+        """Return each key with its value, without making records."""
+        return zip(self._keys, self._values, strict=True)
+
     def size(self) -> int:
         """Return how many bytes keys and values are."""
         if self._size is None:

@@ -9,11 +9,12 @@ import trio
 
 from agent.directories.model import Source, checkpoints, outputs, place_of, without_failed
 from cluster import keys
-from cluster.batch.jobs import ended_attempts
+from cluster.batch.jobs import decoded_attempts, ended_attempts
 from cluster.kinds import Kind
-from cluster.records.jobs import StepProgress, When, recent_job
+from cluster.records.jobs import Attempt, StepProgress, When, recent_job
 from cluster.records.tasks import JobTask
 from journal.client import Journal
+from journal.offers import prefix_range
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -97,6 +98,18 @@ async def step_outputs(journal: Journal, cluster: str, job: str, step: str, inde
         page = indexes[start : start + PAGE_TASKS]
         sources += outputs(job, await ended_attempts(journal, cluster, job, step, page))
     return sources
+
+
+async def job_outputs(journal: Journal, cluster: str, job: str) -> dict[str, list[Source]]:
+    """Return the outputs of each step. Raises ``JournalError``."""
+    attempts: dict[str, list[Attempt]] = {}
+    start: bytes | None
+    start, end = prefix_range(Kind.ATTEMPT.key(cluster, job))
+    while start is not None:
+        _, page, start = await journal.scan_page(start, end, limit_keys=PAGE_TASKS)
+        for attempt in decoded_attempts(record.value for _, record in page):
+            attempts.setdefault(attempt.step, []).append(attempt)
+    return {step: outputs(job, of_step) for step, of_step in attempts.items()}
 
 
 def _own(task: JobTask) -> range:

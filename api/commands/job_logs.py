@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Annotated
 
 import trio
@@ -27,6 +27,7 @@ from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step
 from cluster.state import At, ClusterState, JobView, TaskView
 from cluster.syntax import index_sets
 from journal.errors import Unavailable
+from journal.lazy import dataclass
 from journal.types import Revision
 
 LAST_LINES, LINE_CHARACTERS_MAX = 10, 500
@@ -101,7 +102,7 @@ async def get_job_logs(
 
 async def last_lines(session: Session, view: JobView, attempts: Sequence[Attempt]) -> list[Json]:
     """Return the last ``lines`` of each attempt, or the ``log_trouble`` that keeps them from being read."""
-    feed, deletions = await session.feed(), Deletions(session.journal)
+    feed, deletions = await session.shown(), Deletions(session.journal)
     results: list[Json] = [{"lines": [], "log_trouble": "its agent does not answer"} for _ in attempts]
 
     async def read(reader: LogReader, attempt: Attempt, result: Json) -> None:

@@ -19,7 +19,7 @@ SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
 
 async def visible_job(session: Session, cluster: str, text: str, action: str = SEE) -> JobView:
     """Return the job with this id or name, among those on which the caller may take an action."""
-    state = (await session.feed()).state
+    state = (await session.shown()).state
     try:
         await session.permissions.require_own_work(action, cluster)
         await session.require_cluster(cluster)
@@ -31,6 +31,12 @@ async def visible_job(session: Session, cluster: str, text: str, action: str = S
         if isinstance(error, ApiError):
             raise ApiError(error.code, f"{error.message.rstrip('.')}; {where}", status=error.status) from None
         raise jobs.JobNotFound(f"cluster {cluster} has no job {text}; {where}") from None
+
+
+async def shown_job(session: Session, cluster: str, text: str) -> JobView:
+    """Return the ``visible_job`` for an operation that neither changes nor follows it."""
+    await session.narrow(cluster, lambda excerpt: excerpt.add_job(text))
+    return await visible_job(session, cluster, text)
 
 
 def _other_cluster(session: Session, state: ClusterState, cluster: str, text: str) -> str:

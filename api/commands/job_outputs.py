@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain, islice
 from typing import Annotated
 
 from agent.client.reach import AgentAway
 from agent.directories.client import download
 from agent.directories.model import Source, batches, place_of
-from agent.directories.sources import step_outputs
-from api.commands.job_lookup import require_reading, selected, visible_job
+from agent.directories.sources import job_outputs, step_outputs
+from api.commands.job_lookup import require_reading, selected, shown_job
 from api.commands.session import Json, Misused, Session
 from cluster.fit.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
 from cluster.storage.bundles import results_name, results_of
 from cluster.syntax import index_sets
+from journal.lazy import dataclass
 
 PART_BYTES = 192 * 1024
 LISTED_AT_ONCE = 500
+SCANS_MAX = 20
+"""More steps are read in one pass over the job's attempts."""
 STAND_INS_MAX = 2
 """Agents with the shared file system that are asked for what another one has saved."""
 
@@ -42,17 +45,26 @@ async def get_job_outputs(
     With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place.
     ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.syntax.index_sets``.
     """
-    view, state = await visible_job(session, cluster, job), (await session.feed()).state
+    view = await shown_job(session, cluster, job)
+    await session.narrow(cluster, lambda excerpt: excerpt.add_results(view.id))
+    state = (await session.shown()).state
     result, chosen = {"job": view.id, "state": str(view.state)}, []
     steps = selected(view, step, index, *more_index)
     await require_reading(session, state, view, (each for each, _ in steps))
+    # Read first: then the newest success of each of these tasks is the one that counts.
+    succeeded = {each.name: view.progress(each.name).succeeded for each, _ in steps}
+    by_step = await job_outputs(session.journal, cluster, view.id) if len(steps) > SCANS_MAX else None
     for each, indexes in steps:
-        # Read first: then the newest success of each of these tasks is the one that counts.
-        wanted = index_sets.unpacked(view.progress(each.name).succeeded)
+        wanted = index_sets.unpacked(succeeded[each.name])
         if problem := index_sets.problem(skip=(skipped := (skip or {}).get(each.name, ""))):
             raise Misused(problem)
         wanted &= ~index_sets.unpacked(skipped)
-        sources = await step_outputs(session.journal, cluster, view.id, each.name, indexes)
+        if by_step is None:
+            sources = await step_outputs(session.journal, cluster, view.id, each.name, indexes)
+        else:
+            sources = [
+                source for source in by_step.get(each.name, ()) if source.archive.task_index in indexes
+            ]
         chosen.append((each, [it for it in sources if wanted >> it.archive.task_index & 1]))
     if only_list:
         places = (

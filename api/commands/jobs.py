@@ -16,7 +16,7 @@ import trio
 from api.auth.policy.charging import check_backlog
 from api.auth.policy.needs import Need
 from api.commands import REPEATS_MAX
-from api.commands.job_lookup import SEE, current, may, selected, visible_job
+from api.commands.job_lookup import SEE, current, may, selected, shown_job, visible_job
 from api.commands.session import Json, Misused, Session
 from api.console import job_rows
 from cluster.batch import jobs
@@ -93,7 +93,7 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
             revision, began = state.revision, time.monotonic()
             view = current(state, cluster, job_id)
             summary = job_rows.job_row(view)
-            steps = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall()))
+            steps = _step_rows(session, state, view)
             pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
             if changed := [row for row in steps if sent.get(row["step"]) != row]:
                 sent |= {row["step"]: row for row in changed}
@@ -108,6 +108,7 @@ async def list_jobs(
 ) -> Json:
     """Send the jobs in pages, oldest first; at least one page."""
     await session.permissions.require_own_work(SEE, cluster)
+    await session.narrow(cluster, lambda excerpt: excerpt.add_jobs(active=active))
     state = await session.require_cluster(cluster)
     ids = [view.id for view in jobs.all_jobs(state, cluster) if {team, *more_team} & {"", view.job.team}]
     for start in range(0, len(ids) or 1, PAGE_ROWS):
@@ -119,7 +120,7 @@ async def list_jobs(
 
 async def describe_job(session: Session, *, cluster: str, job: str) -> Json:
     """Return a job with its steps, some running attempts, and some failures with their last lines."""
-    return await _description(session, await visible_job(session, cluster, job))
+    return await _description(session, await shown_job(session, cluster, job))
 
 
 async def list_attempts(
@@ -132,7 +133,7 @@ async def list_attempts(
     more_index: tuple[int, ...] = (),
 ) -> Json:
     """Send the ``steps``' names; then pages of the placed attempts, by step, index and number."""
-    view, feed = await visible_job(session, cluster, job), await session.feed()
+    view, feed = await shown_job(session, cluster, job), await session.shown()
     steps, rows = selected(view, step, index, *more_index), list[Json]()
     await session.send({"job": view.id, "attempts": [], "steps": [each.name for each, _ in steps]})
     for each, indexes in steps:
@@ -160,19 +161,34 @@ async def report_change(session: Session, cluster: str, job_id: str, *, wait: bo
 
 
 async def _description(session: Session, view: JobView) -> Json:
-    state, cluster = (await session.feed()).state, view.cluster
+    if _has_waiting_tasks(view):
+        await session.narrow(view.cluster, lambda excerpt: excerpt.add_backlog(view))
+    state, cluster = (await session.shown()).state, view.cluster
     view = state.job(cluster, view.id) or view
     document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
-    document["steps"] = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall()))
+    document["steps"] = _step_rows(session, state, view)
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, it, view.job.step(it.step)) for it in failed]
     if failed:
         from api.commands.job_logs import last_lines
 
+        names = [step.run.task_definition for attempt in failed if (step := view.job.step(attempt.step))]
+        await session.narrow(cluster, lambda excerpt: excerpt.add_definitions(names))
+        await session.narrow(cluster, lambda excerpt: excerpt.add_tasks(failed))
+        state = (await session.shown()).state
         for row, more in zip(document["failures"], await last_lines(session, view, failed), strict=True):
             row.update(more, command=_command_of(session, state, view.job.step(row["step"])))
     return document
+
+
+def _has_waiting_tasks(view: JobView) -> bool:
+    return not view.state.has_ended and any(tally.waiting for tally in view.tallies().values())
+
+
+def _step_rows(session: Session, state: ClusterState, view: JobView) -> list[Json]:
+    waiting = job_rows.waiting_of(state, view, session.wall()) if _has_waiting_tasks(view) else []
+    return job_rows.step_rows(state, view, waiting)
 
 
 def _command_of(session: Session, state: ClusterState, step: Step | None) -> str | None:

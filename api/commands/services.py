@@ -14,6 +14,7 @@ from cluster.deployments import steering
 from cluster.deployments.projects import why_rolled_back
 from cluster.deployments.rollback import NothingEarlier, as_it_ran, previous_release
 from cluster.deployments.service_warnings import missing_roles
+from cluster.excerpt import Excerpt
 from cluster.ops import find_definition, find_service
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.records.services import BY_USER
@@ -30,7 +31,8 @@ from schedulers.service.placing import desired_count
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
     await session.permissions.require_own_work("ecs:ListServices", cluster)
-    state = (await session.feed()).state
+    await session.narrow(cluster, Excerpt.add_live)
+    state = (await session.shown()).state
     session.find_cluster(state, cluster)
     is_visible = session.permissions.visible("services", cluster)
     views = [it for it in state.services(cluster) if include_inactive or not is_inactive(it)]

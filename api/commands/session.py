@@ -6,7 +6,7 @@ import inspect
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import MISSING, make_dataclass
 from functools import cache
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from agent.client.logs import LogReader
     from api.core.calls import Call
     from api.stream.hub import Hub
+    from cluster.excerpt import Excerpt
     from cluster.feed import Feed
     from cluster.state import ClusterState
     from journal.security.access import Access
@@ -124,6 +125,13 @@ class Session(ABC):
     async def feed(self) -> Feed:
         """Return the cluster's state, which includes every commit from before the call."""
 
+    async def narrow(self, cluster: str, read: Callable[[Excerpt], Awaitable[object]]) -> None:  # noqa: B027
+        """Say which part of the state ``shown`` must have. A process that has all of it ignores this."""
+
+    async def shown(self) -> Feed | Excerpt:
+        """Return what the calls of ``narrow`` have read, or else the feed."""
+        return await self.feed()
+
     @abstractmethod
     async def context(self) -> Call[Any]:
         """Return what the helper functions of the AWS services take."""
@@ -170,11 +178,11 @@ class Session(ABC):
     async def warn_unknown_cluster(self, name: str) -> None:
         """An empty list must not pass for an idle cluster. ``default`` is created by its first agent."""
         if name != DEFAULT_CLUSTER and self.permissions.may("ecs:ListClusters"):
-            self.warn_unknown("cluster", name, list((await self.feed()).state.clusters))
+            self.warn_unknown("cluster", name, list((await self.shown()).state.clusters))
 
     async def require_cluster(self, name: str) -> ClusterState:
         """The same as an error, ``ClusterNotFound``: for commands that were not released with the warning."""
-        state = (await self.feed()).state
+        state = (await self.shown()).state
         if name != DEFAULT_CLUSTER and not state.jobs(name):
             self.find_cluster(state, name)
         return state

@@ -16,6 +16,7 @@ from api.commands.waiting import wait_showing
 from cluster import ops
 from cluster.containers.runtimes import no_docker
 from cluster.containers.sandbox import limits_of
+from cluster.excerpt import Excerpt
 from cluster.fit.feasible import POOL
 from cluster.fit.strategies import Item, placed_of, problem_in, read_items
 from cluster.keys import check_name
@@ -39,8 +40,10 @@ _ROW = [field.name for field in fields(ops.TaskRow)]
 async def list_tasks(session: Session, *, cluster: str, include_stopped: bool = False) -> Json:
     """Send the tasks in pages, oldest first; at least one page."""
     await session.permissions.require_own_work("ecs:ListTasks", cluster)
+    if not include_stopped:
+        await session.narrow(cluster, Excerpt.add_live)
     await session.warn_unknown_cluster(cluster)
-    state, is_visible = (await session.feed()).state, session.permissions.visible("tasks", cluster)
+    state, is_visible = (await session.shown()).state, session.permissions.visible("tasks", cluster)
     revision, views = state.revision, [it for it in state.tasks(cluster) if include_stopped or not it.stopped]
     for start in range(0, len(views) or 1, PAGE_ROWS):
         page = [view for view in views[start : start + PAGE_ROWS] if is_visible(view.id)]

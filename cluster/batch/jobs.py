@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from cluster import keys
 from cluster.codec import RecordInvalid
+from cluster.excerpt import Excerpt
 from cluster.feed import Feed
 from cluster.ops import ClusterError, near
 from cluster.records.bundles import FilesUse
@@ -82,7 +83,7 @@ async def ended_attempts(
 
 
 async def attempt_pages(
-    journal: Journal, feed: Feed, cluster: str, job_id: str, step: str, indexes: range
+    journal: Journal, feed: Feed | Excerpt, cluster: str, job_id: str, step: str, indexes: range
 ) -> AsyncGenerator[list[Attempt], None]:
     """Yield the attempts of some tasks that were placed, ended or not, by index and number."""
     for start in range(indexes.start, indexes.stop, PAGE_TASKS):

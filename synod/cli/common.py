@@ -248,16 +248,19 @@ async def wait_idle(seconds: float) -> None:
 
 @contextlib.asynccontextmanager
 async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFeed]:
-    """Open the cluster's state within the target's timeout."""
+    """Open the cluster's state. The target's timeout applies to each page of it."""
     import trio
 
-    from cluster.feed import follow
+    from cluster.feed import ClusterFeed
+    from cluster.keys import PREFIXES
 
-    async with contextlib.AsyncExitStack() as stack:
-        with trio.move_on_after(target.timeout_s) as scope:
-            feed = await stack.enter_async_context(follow(journal))
-        if scope.cancelled_caught:
-            raise unavailable(f"the journal did not respond within {target.timeout_s:g} s")
+    async with journal.tail(None, PREFIXES, snapshot=True) as tail:
+        feed = ClusterFeed(tail, lazy=True)
+        while not feed.loaded:
+            with trio.move_on_after(target.timeout_s) as scope:
+                await feed.step()
+            if scope.cancelled_caught:
+                raise unavailable(f"the journal did not respond within {target.timeout_s:g} s")
         yield feed
 
 

@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -18,8 +18,11 @@ import trio
 
 from api.aws.errors import ApiError
 from api.commands.session import Json, Session
+from cluster.excerpt import Excerpt, WholeStateNeeded
 from cluster.feed import ClusterFeed
 from journal.client import Journal
+from journal.errors import RevisionCompacted
+from journal.lazy import dataclass
 from synod.cli.common import Target, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 from synod.cli.output import warn
@@ -78,12 +81,27 @@ class _Local(Session):
     nursery: trio.Nursery
     stack: AsyncExitStack
     _feed: ClusterFeed | None = None
+    _excerpt: Excerpt | None = None
     _call: Call[Any] | None = None
 
     async def feed(self) -> ClusterFeed:
         if self._feed is None:
             self._feed = await self.stack.enter_async_context(open_feed(self.journal, self.target))
         return self._feed
+
+    async def narrow(self, cluster: str, read: Callable[[Excerpt], Awaitable[object]]) -> None:
+        if self._feed is not None:
+            return
+        try:
+            if self._excerpt is None:
+                self._excerpt = Excerpt(self.journal, cluster)
+                await self._excerpt.open()
+            await read(self._excerpt)
+        except (WholeStateNeeded, RevisionCompacted):
+            await self.feed()
+
+    async def shown(self) -> ClusterFeed | Excerpt:
+        return self._feed or self._excerpt or await self.feed()
 
     async def context(self) -> Call[Any]:
         from api.core.calls import Api, Call

@@ -10,6 +10,7 @@ import click
 
 from api.commands.session import Session
 from api.commands.waiting import wait_showing
+from cluster.excerpt import Excerpt
 from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
 from cluster.status.health import State
@@ -18,7 +19,7 @@ from cluster.status.volume_rows import cannot_leave, is_drained, volume_rows
 from journal.text import printable
 from schedulers.service.placing import desired_count
 from synod.cli.client import show_progress
-from synod.cli.common import Target, cluster_options, load_local, load_state
+from synod.cli.common import Target, cluster_options, load_local
 from synod.cli.failures import rejected
 from synod.cli.in_process import with_session
 from synod.cli.options import examples, option, wait_option
@@ -45,7 +46,12 @@ def instance() -> None:
 @option("--all", "-a", "everything", is_flag=True, help="Include removed instances.")
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
     """List instances, with their status and free capacity."""
-    state = load_state(target)
+
+    async def read(session: Session) -> ClusterState:
+        await session.narrow(cluster_name, Excerpt.add_live)
+        return (await session.shown()).state
+
+    state = with_session(target, read)
     find_cluster(state, cluster_name)
     views = [view for view in state.instances(cluster_name) if everything or view.status != "INACTIVE"]
     _show(state, cluster_name, views, target.as_json)

@@ -244,7 +244,14 @@ def fetch_outputs(
     given = {"cluster": cluster_name, "job": name, "step": step, **repeated(index=index)}
     outputs: dict[str, int] = {}
     listing = {**given, "only_list": True}
-    found = call(target, "synod", "GetJobOutputs", listing, on_part=lambda it: outputs.update(it["outputs"]))
+    found = call(
+        target,
+        "synod",
+        "GetJobOutputs",
+        listing,
+        on_part=lambda part: outputs.update(part["outputs"]),
+        prints=True,
+    )
     job_id, state = checked(found["job"]), found["state"]
     with closing(Download(directory or Path(job_id), job_id, step, index)) as download:
         given |= {"job": job_id, "skip": download.begin(outputs)}

@@ -111,11 +111,11 @@ class World(VirtualCluster):
         after = tuple(Dependency(step=each) if isinstance(each, str) else each for each in after)
         return Step(name=name, run=tasks, after=after, **fields)
 
-    def submit(self, name, *steps, **fields):
+    def submit(self, name, *steps, job_id="", **fields):
         self.now += 0.001
         job = Job(name=name, steps=steps, submitted_at=self.now, **fields)
         assert job.problem() is None, job.problem()
-        self.must(offers.submit_job(C, name, job))
+        self.must(offers.submit_job(C, job_id or name, job))
 
     def cancel(self, name, **fields):
         self.must(offers.cancel_job(self.job(name), Cancellation(reason="Cancelled by a test", **fields)))
