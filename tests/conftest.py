@@ -18,6 +18,7 @@ from typing import Any
 
 import psutil
 import pytest
+import trio
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
@@ -44,7 +45,9 @@ _left_running: list[str] = []
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:
-    """pytest-trio uses a clock only if the test itself takes it. Otherwise the test waits in real time."""
+    # trio shuffles the tasks that are ready. With a seed, a test on virtual time always runs the same way.
+    trio._core._run._r.seed(item.nodeid)
+    # pytest-trio uses a clock only if the test itself takes it. Otherwise the test waits in real time.
     if inspect.iscoroutinefunction(item.function):
         clocks = {"autojump_clock", "mock_clock"}.intersection(item.fixturenames)
         for clock in clocks.difference(inspect.signature(item.function).parameters):

@@ -1,4 +1,4 @@
-"""The two sets of tests. A test is in ``user`` unless it is marked ``system`` or ``slow``."""
+"""The sets of tests. A test is in ``user`` unless it is marked ``long``, ``system`` or ``slow``."""
 
 import pytest
 
@@ -7,12 +7,12 @@ SYSTEM_FIXTURES = {"docker"}
 
 
 def pytest_addoption(parser):
-    parser.addoption("--set", choices=("user", "system"), help="Run the tests of `make test` or test-system.")
+    parser.addoption("--set", choices=("user", "system", "long"), help="Run only the tests of this set.")
 
 
 def set_of(item):
-    is_marked = any(mark.name in ("system", "slow") for mark in item.iter_markers())
-    return "system" if is_marked else "user"
+    marks = {mark.name for mark in item.iter_markers()}
+    return "long" if "long" in marks else "system" if marks & {"system", "slow"} else "user"
 
 
 def pytest_itemcollected(item):

@@ -1,8 +1,19 @@
-"""With ``--times FILE``: print the time of each file and worker, and write that of each test to FILE."""
+"""With ``--times FILE``: print where the CPU time went, and write each test's times to FILE."""
 
 import json
-from collections import Counter
+import os
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
 from pathlib import Path
+
+import pytest
+
+from tests.harness import reaper
+
+FILES_SHOWN = 10
+MEASURED_EVERY_S = 0.5
+"""Reading ``/proc`` costs more than most tests. So a quick test's CPU time may go to the next of its file."""
 
 
 def pytest_addoption(parser):
@@ -10,9 +21,54 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    if (path := config.getoption("--times")) and not hasattr(config, "workerinput"):
-        path.unlink(missing_ok=True)
-        config.pluginmanager.register(Times(path))
+    if path := config.getoption("--times"):
+        config.pluginmanager.register(Meter())
+        if not hasattr(config, "workerinput"):
+            path.unlink(missing_ok=True)
+            config.pluginmanager.register(Times(path))
+
+
+def tree_cpu_s(root):
+    """Return the CPU time of a process and its descendants, whether they run or have been collected."""
+    children, ticks = defaultdict(list), {}
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208
+        with suppress(OSError):
+            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+            children[int(fields[1])].append(pid)
+            ticks[pid] = sum(map(int, fields[11:15]))
+    tree = [root]
+    for pid in tree:
+        tree += children[pid]
+    return sum(ticks[pid] for pid in tree) / os.sysconf("SC_CLK_TCK")
+
+
+class Meter:
+    """Adds ``cpu_s`` to reports, in the process that runs the tests."""
+
+    def __init__(self):
+        self.root = os.getppid() if os.environ.get(reaper.VARIABLE) == str(os.getppid()) else os.getpid()
+        self.measured_at = None
+
+    def measure(self):
+        before, self.cpu_s, self.measured_at = (
+            getattr(self, "cpu_s", 0),
+            tree_cpu_s(self.root),
+            time.monotonic(),
+        )
+        return max(self.cpu_s - before, 0)  # the processes of a killed PID namespace take their time along
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_protocol(self, item, nextitem):
+        self.ends_file = nextitem is None or nextitem.path != item.path
+        if self.measured_at is None:
+            self.measure()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_logreport(self, report):
+        if self.measured_at is None or report.when != "teardown":
+            return
+        if self.ends_file or time.monotonic() > self.measured_at + MEASURED_EVERY_S:
+            report.cpu_s = self.measure()
 
 
 class Times:
@@ -20,18 +76,34 @@ class Times:
 
     def __init__(self, path):
         self.path = path
-        self.tests, self.files, self.workers = Counter(), Counter(), Counter()
+        self.tests = defaultdict(Counter)
 
     def pytest_runtest_logreport(self, report):
-        self.tests[report.nodeid] += report.duration
-        self.files[report.nodeid.partition("::")[0]] += report.duration
-        self.workers[getattr(report, "worker_id", "main")] += report.duration
+        setup_s = 0 if report.when == "call" else report.duration
+        times = {"cpu_s": getattr(report, "cpu_s", 0), "elapsed_s": report.duration, "setup_s": setup_s}
+        self.tests[report.nodeid].update(times)
+
+    def totals(self, group_of):
+        totals = defaultdict(Counter)
+        for test, times in self.tests.items():
+            totals[group_of(Path(test.partition("::")[0]))].update(times)
+        return sorted(totals.items(), key=lambda row: -row[1]["cpu_s"])
 
     def pytest_terminal_summary(self, terminalreporter):
-        for subject, times in (("file", self.files), ("worker", self.workers)):
-            terminalreporter.section(f"seconds of each {subject}")
-            for name, seconds in reversed(times.most_common()):  # the longest stay on the screen
-                terminalreporter.line(f"{seconds:7.1f}  {name}")
+        tables = {
+            "by directory": self.totals(lambda file: Path(*file.parent.parts[:3]))
+            + self.totals(lambda _: "all"),
+            "of the dearest files": self.totals(str)[:FILES_SHOWN],
+        }
+        for title, rows in tables.items():
+            terminalreporter.section(f"seconds {title}")
+            terminalreporter.line("    CPU  elapsed  in fixtures")
+            for name, times in rows:
+                terminalreporter.line(
+                    "{cpu_s:7.1f} {elapsed_s:8.1f} {setup_s:12.1f}  {}".format(name, **times)
+                )
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        rounded = {test: round(seconds, 3) for test, seconds in self.tests.most_common()}
+        rounded = {
+            test: {name: round(s, 3) for name, s in times.items()} for test, times in self.tests.items()
+        }
         self.path.write_text(json.dumps(rounded, indent=0))
