@@ -3,11 +3,12 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo needs-root test test-quick test-system test-providers conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo needs-root test test-quick test-system test-long test-providers conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.synod-setup
+RUNTIME := $(VENV)/.synod-runtime
 DIR ?= .synod
 NODES ?= 3
 AGENTS ?= 2
@@ -21,23 +22,27 @@ WORKERS ?= 4
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
+setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
 
-$(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
-	@sh scripts/setup $(VENV)
+$(RUNTIME): requirements.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
+	@sh scripts/setup $(VENV) runtime
+	@touch $@
+
+$(STAMP): $(RUNTIME) requirements-dev.lock
+	@sh scripts/setup $(VENV) tools
 	@touch $@
 
 .PHONY: dist
 dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
 	@$(BIN)/python scripts/dist.py dist
 
-up: $(STAMP) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod
+up: $(RUNTIME) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod
 	@$(BIN)/synod up --nodes $(NODES) --agents $(AGENTS) --dir $(DIR) $(ARGS)
 
-down: $(STAMP) ## Stop the cluster of DIR
+down: $(RUNTIME) ## Stop the cluster of DIR
 	@$(BIN)/synod down --dir $(DIR)
 
-status: $(STAMP) ## Show the nodes of DIR's cluster
+status: $(RUNTIME) ## Show the nodes of DIR's cluster
 	@$(BIN)/synod status --dir $(DIR)
 
 demo: $(STAMP) ## Services, traffic and two teams' jobs, with processes killed on the way: does every promise hold?
@@ -49,37 +54,41 @@ demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and 
 	@sh tests/worker $(BIN)/python -m scripts.demo_shared $(ARGS)
 
 setup-tests: ## Install what test-system needs: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
-	@sh scripts/setup-tests $(STAMP)
+	@sh scripts/setup-tests $(RUNTIME)
 
 needs-root:
 	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) needs root, for Docker, FUSE and network namespaces." \
 	  "make test does not." >&2; exit 1; }
 
 PYTEST = $(BIN)/pytest --times=build/$@.json --dist loadgroup --no-loadscope-reorder \
-  --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python'
+  --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python -S tests/harness/reaper.py'
 
 test: $(STAMP) ## Run the tests that need only Python, as any user: WORKERS=4 ARGS=tests/journal
 	@$(PYTEST) --set=user $(ARGS)
 
 test-quick: test
 
-test-system: needs-root setup-tests ## Run the other tests, as root: Docker, namespaces, FUSE, a browser, long runs
+test-system: needs-root setup-tests ## Run the other tests, as root: Docker, namespaces, FUSE, a browser
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@$(PYTEST) --set=system $(ARGS)
+
+test-long: needs-root setup-tests ## Run the further seeds, sizes and variants that CI leaves out, as root
+	@$(MAKE) -s --no-print-directory $(STAMP)
+	@$(PYTEST) --set=long $(ARGS)
 
 test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of namespaces, with and without a provider
 	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)
 
 .PHONY: test-hosts
 test-hosts: needs-root ## Run the tests of whole machines, which are too slow for CI, as root; SYSTEMD=unstable
-	@sh scripts/setup-tests $(STAMP) hosts
+	@sh scripts/setup-tests $(RUNTIME) hosts
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@$(BIN)/python -m tests.hosts.debian.images
 	@$(BIN)/python -m tests.hosts.pythons
 	@sh tests/worker $(BIN)/python -m pytest -v -o testpaths=tests/hosts $(ARGS)
 
 conformance: needs-root ## Run third-party clients against Synod, as root; writes the table in docs/guides/integrations.md
-	@sh scripts/setup-tests $(STAMP) conformance
+	@sh scripts/setup-tests $(RUNTIME) conformance
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
 	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api \
@@ -96,7 +105,7 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 model: ## Check the Promela model of elections, the fence, a lease and a removal (needs spin and gcc)
 	@sh tests/model/check $(ARGS)
 
-chaos: $(STAMP) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
+chaos: $(RUNTIME) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
 chaos-control: $(STAMP) ## Kill the control plane under load; as root, also harm whole machines: MINUTES=5 SEED=
@@ -153,7 +162,7 @@ reference: $(STAMP) ## Write the generated pages of docs/reference again, from t
 	@$(BIN)/python scripts/reference
 
 # MkDocs has an environment of its own, so that `make up` and the tests do not install it.
-$(VENV)/docs/bin/mkdocs: requirements-docs.lock | $(STAMP)
+$(VENV)/docs/bin/mkdocs: requirements-docs.lock | $(RUNTIME)
 	@$(BIN)/python -m venv --clear --without-pip $(VENV)/docs
 	@$(BIN)/python -m pip --python $(VENV)/docs/bin/python install --quiet --disable-pip-version-check \
 	  --require-hashes -r $< || { rm -f $@; exit 1; }
@@ -176,6 +185,10 @@ bench-fleet: $(STAMP) ## Measure 30 to 5,000 machines, idle and through faults (
 bench-tasks: $(STAMP) ## Measure short tasks beside HyperQueue, Nomad and xargs (as root); CASE=one measures one row
 	@sh scripts/setup-bench-tasks $(abspath $(VENV))/peers $(BIN)/python
 	@$(BIN)/python -m scripts.bench.tasks --peers $(VENV)/peers $(CASE) $(ARGS)
+
+.PHONY: bench-commands
+bench-commands: $(STAMP) ## Measure commands beside Python's own start, before and after 10,000 tasks have ended
+	@$(BIN)/python -m scripts.bench.commands $(ARGS)
 
 catch-up: $(STAMP) ## Measure what a node a million revisions behind, and compaction, cost the cluster
 	@$(BIN)/python -m scripts.bench.catch_up $(ARGS)

@@ -37,7 +37,11 @@ def locked_files() -> Iterator[tuple[Path, str]]:
         wanted = Requirement(line)
         if wanted.marker is not None and not wanted.marker.evaluate():
             continue
-        found = metadata.distribution(wanted.name)
+        try:
+            found = metadata.distribution(wanted.name)
+        except metadata.PackageNotFoundError:  # setup has unpacked the distribution's plyvel
+            remedy = "apt-get install g++ python3-dev libleveldb-dev, then make clean dist"
+            sys.exit(f"dist: {wanted} is not installed here: {remedy}")
         if found.version not in wanted.specifier:
             sys.exit(f"dist: {found.name} is {found.version} here, but {wanted} is locked: make clean setup")
         for file in found.files or ():

@@ -26,7 +26,7 @@ def block(language: str) -> str:
 def recipe(target: str, venv: str = sys.prefix) -> list[str]:
     """Return the command that the README's ``make TARGET`` runs, in that virtual environment."""
     [words] = [command.split() for command, _ in STEPS if command.split()[:2] == ["make", target]]
-    options = ["--dry-run", f"VENV={venv}", "STAMP="]
+    options = ["--dry-run", f"VENV={venv}", "STAMP=", "RUNTIME="]
     # The variables of a make that runs these tests, such as ARGS, must not reach this one.
     environment = {"PATH": os.environ["PATH"]}
     return shlex.split(subprocess.check_output([*words, *options], cwd=ROOT, env=environment, text=True))
