@@ -42,6 +42,12 @@ class Ballast:
             self.target_bytes = 0
             self._resize(size)
 
+    def shrink(self, size: int) -> None:
+        """Give back what exceeds ``size``. Takes nothing, even if another thread has just given back more."""
+        with self._lock:
+            self.target_bytes = 0
+            self._resize(min(size, self.size))
+
     def grow(self) -> None:
         """Take one more piece of ``target_bytes``. Gives up the target if the disk allows no more."""
         with self._lock:

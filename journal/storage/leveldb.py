@@ -108,7 +108,7 @@ class LevelDBStorage(_Reads):
         self._path = Path(path)
         self._failed: str | None = None
         self._write_lock = threading.Lock()
-        self._is_full = self._is_merging = self._has_writer_come = False
+        self._is_full = self._is_merging = self._is_writer_waiting = False
         self._live_bytes_when_tidy = -1
         self._ballast = Ballast(self._path)
         most = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
@@ -176,8 +176,9 @@ class LevelDBStorage(_Reads):
         if self._is_merging:
             with self._failing():
                 self._let_merge_catch_up()  # without the lock, which the merge needs
-        self._has_writer_come = True
+        self._is_writer_waiting = True
         with self._write_lock, self._failing():
+            self._is_writer_waiting = False
             if self._ballast.target_bytes and not self._is_merging:
                 self._ballast.grow()
             batch = self._db.write_batch(sync=sync)
@@ -314,7 +315,7 @@ class LevelDBStorage(_Reads):
             if size > had:
                 self._grow_ballast(size)
             else:
-                self._ballast.resize(size)
+                self._ballast.shrink(size)
         return max(0, free + had - wanted)
 
     def _grow_ballast(self, size: int) -> None:
@@ -323,12 +324,12 @@ class LevelDBStorage(_Reads):
         A slow sync must not delay the watch on free space, nor a slow growth the writer. So this goes on only
         while the storage is idle, and each write adds one piece of the rest.
         """
-        self._ballast.target_bytes, self._has_writer_come = size, False
+        self._ballast.target_bytes = size
         if not self._write_lock.acquire(blocking=False):
             return
         try:
             while self._ballast.target_bytes and not (
-                self._has_writer_come or self._is_merging or self._failed
+                self._is_writer_waiting or self._is_merging or self._failed
             ):
                 self._ballast.grow()
         finally:
@@ -384,7 +385,7 @@ class LevelDBStorage(_Reads):
             # Further down a step rewrites live records, also of the neighbours of an empty range.
             needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
             if free < needed:
-                self._ballast.resize(max(0, had - (needed - free)))
+                self._ballast.shrink(max(0, had - (needed - free)))
         self._db.compact_range(start=start, stop=stop)
         return True
 

@@ -171,7 +171,7 @@ def test_a_growing_ballast_gives_way_to_the_writer(tmp_path, monkeypatch):
     def allocate_while_a_write_waits(*piece):
         monkeypatch.undo()
         writes.append(threads.submit(storage.write_now, [(b"key", b"")], sync=True))
-        until(lambda: storage._has_writer_come, "the write begins")
+        until(lambda: storage._is_writer_waiting, "the write begins")
         os.posix_fallocate(*piece)
 
     writes = []
@@ -182,6 +182,14 @@ def test_a_growing_ballast_gives_way_to_the_writer(tmp_path, monkeypatch):
         assert Ballast(tmp_path).size == 2 * MIB
         storage.tend_ballast(0)
         assert Ballast(tmp_path).size == ballast_bytes(storage.capacity_bytes(), 0)
+
+
+def test_a_late_shrink_does_not_take_back_what_a_merge_was_given(tmp_path):
+    ballast = Ballast(tmp_path)
+    ballast.resize(3 * MIB)
+    ballast.shrink(MIB)
+    ballast.shrink(2 * MIB)
+    assert ballast.size == MIB
 
 
 def test_a_ballast_that_cannot_grow_stops_trying(tmp_path, monkeypatch):
