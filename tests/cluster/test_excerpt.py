@@ -14,6 +14,7 @@ from journal.errors import RevisionCompacted, Unavailable
 from journal.offers import Offer, Put
 from journal.pages import Page
 from synod.cli.in_process import _Local
+from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
 from tests.support.schedulers.storm import disturb, stormy_world, submit
 
@@ -85,7 +86,7 @@ def world():
     return world
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", in_ci(1, range(12)))
 async def test_an_excerpt_shows_what_the_whole_state_does(seed):
     world = stormy_world(seed)
     world.must(offers.create_cluster(C))

@@ -48,10 +48,11 @@ from journal.types import Revision
 from journal.versions import Record
 from schedulers.main import controllers
 from tests.cluster.examples import BALANCER, INSTANCE, NOW, RECORDS, REGISTRY, RUN, SERVING, C
+from tests.harness.sets import long
 from tests.support.cluster.mutations import mutations
 from tests.support.controllers import concerned, offers_of
 
-MUTATIONS_MAX = 50
+MUTATIONS_MAX, MUTATIONS_IN_CI = 50, 5
 """Of one record; a seeded sample of them if there are more."""
 READ_BY_CONTROLLERS = (
     Kind.SECRET,
@@ -179,12 +180,15 @@ def test_the_examples_are_valid_and_of_every_kind() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [*REPLICATED, *READ_BY_CONTROLLERS])
-def test_no_record_ends_a_process_or_stops_traffic(kind: Kind) -> None:
+@pytest.mark.parametrize(
+    "part", [slice(MUTATIONS_IN_CI), long(slice(MUTATIONS_IN_CI, None))], ids=["first", "rest"]
+)
+def test_no_record_ends_a_process_or_stops_traffic(kind: Kind, part: slice) -> None:
     before, _ = run_balancer(state_of({}), Wanted((), {}, {}, ()))
     for key in keys_of(kind):
         values = list(mutations(RECORDS[key]))
         assert check(key, b"hello", before) is kind.declared.replicated
-        for value in random.Random(key).sample(values, min(len(values), MUTATIONS_MAX)):
+        for value in random.Random(key).sample(values, min(len(values), MUTATIONS_MAX))[part]:
             try:
                 check(key, msgpack.packb(value), before)
             except Exception as error:

@@ -6,6 +6,16 @@ SYSTEM_FIXTURES = {"docker"}
 """A test that uses one of these needs no mark."""
 
 
+def long(*values):
+    """Return a case of ``parametrize`` that only ``make test-long`` runs."""
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+def in_ci(count, values):
+    """Return the cases of one parameter, of which CI runs the first ``count``."""
+    return [value if number < count else long(value) for number, value in enumerate(values)]
+
+
 def pytest_addoption(parser):
     parser.addoption("--set", choices=("user", "system", "long"), help="Run only the tests of this set.")
 
