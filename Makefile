@@ -24,11 +24,11 @@ help: ## Show this list
 
 setup: $(STAMP) ## Add the tools for tests and checks to .venv, pinned and checked by hash (runs by itself)
 
-$(RUNTIME): requirements.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
+$(RUNTIME): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/moved.py journal/space/plain.py journal/space/plain.pxd
 	@sh scripts/setup $(VENV) runtime
 	@touch $@
 
-$(STAMP): $(RUNTIME) requirements-dev.lock
+$(STAMP): $(RUNTIME)
 	@sh scripts/setup $(VENV) tools
 	@touch $@
 

@@ -114,15 +114,17 @@ class Excerpt:
         steps = [step for job in active for step in job.job.steps]
         awaited = {other.job for step in steps for other in step.after} - state.jobs(cluster).keys()
         await self._add_job_records(filter(NAME.fullmatch, awaited))
-        await self.add_results(*(job.id for job in active if job.steps))
+        [results] = await self._scan(prefix_range(Kind.RESULTS.key(cluster)))
+        ids = {job.id.encode() for job in active}
+        self._add(results, [n for n, (key, _) in enumerate(results.pairs()) if key.split(b"/")[3] in ids])
         await self.add_tasks(at.record for job in active for at in job.open.values())
         await self.add_definitions(step.run.task_definition for step in steps)
         definitions = filter(None, (state.definition(step.run.task_definition) for step in view.job.steps))
         if any(at.record.volumes for at in definitions):
             raise WholeStateNeeded  # stopped tasks can tell where a volume is
 
-    async def add_results(self, *job_ids: str) -> None:
-        await self._add_prefixes(Kind.RESULTS.key(self._cluster, job_id) for job_id in job_ids)
+    async def add_results(self, job_id: str) -> None:
+        await self._add_prefixes([Kind.RESULTS.key(self._cluster, job_id)])
 
     async def add_tasks(self, attempts: Iterable[Attempt]) -> None:
         """Add the tasks of attempts, those whose claims they use, and their definitions."""

@@ -7,6 +7,7 @@ of them: hence this module's ``dataclass``.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
@@ -72,5 +73,7 @@ def _dataclass(cls: Any = None, /, **options: bool) -> Any:
 
 if TYPE_CHECKING:
     from dataclasses import dataclass as dataclass
+elif sys.version_info[:3] == (3, 14, 1):  # that release cannot combine ``slots`` with ``init=False``
+    from dataclasses import dataclass
 else:
     dataclass = _dataclass

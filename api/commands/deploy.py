@@ -13,7 +13,7 @@ from typing import Annotated
 
 from api.apply.before import definition_before
 from api.auth.policy.charging import stored_payer
-from api.aws import model
+from api.aws import model, shapes
 from api.commands.expose import PORTS
 from api.commands.new_route import NewRoute, RouteOptions
 from api.commands.service_edits import Edits, edited, empty_definition
@@ -281,6 +281,7 @@ def _require_free(view: ServiceView | None) -> None:
 
 
 async def _checked(session: Session, params: Json) -> TaskDefinition:
+    shapes.check(model.load("ecs").operations["RegisterTaskDefinition"].input, params)
     return checked_definition(replace(await session.context(), params=params), needs_images=False)
 
 

@@ -24,7 +24,7 @@ from journal.lazy import dataclass
 PART_BYTES = 192 * 1024
 LISTED_AT_ONCE = 500
 SCANS_MAX = 20
-"""More steps are read in one pass over the job's attempts."""
+"""More steps are read in one pass over the job's attempts, if most of those are wanted."""
 STAND_INS_MAX = 2
 """Agents with the shared file system that are asked for what another one has saved."""
 
@@ -53,7 +53,10 @@ async def get_job_outputs(
     await require_reading(session, state, view, (each for each, _ in steps))
     # Read first: then the newest success of each of these tasks is the one that counts.
     succeeded = {each.name: view.progress(each.name).succeeded for each, _ in steps}
-    by_step = await job_outputs(session.journal, cluster, view.id) if len(steps) > SCANS_MAX else None
+    is_most = 2 * sum(len(indexes) for _, indexes in steps) >= sum(each.count for each in view.job.steps)
+    by_step = (
+        await job_outputs(session.journal, cluster, view.id) if is_most and len(steps) > SCANS_MAX else None
+    )
     for each, indexes in steps:
         wanted = index_sets.unpacked(succeeded[each.name])
         if problem := index_sets.problem(skip=(skipped := (skip or {}).get(each.name, ""))):

@@ -137,6 +137,10 @@ def _check_process(container: Json, edits: Edits) -> None:
         raise Misused("a service needs a COMMAND after --, or --image")
     if edits.networks:
         raise Misused("--network needs --image")
+    if edits.volumes:
+        raise Misused("--volume needs --image: nothing can be mounted for a plain process")
+    if edits.working_directory and not edits.working_directory.startswith("/"):
+        raise Misused(f"--workdir: expected an absolute path, got {edits.working_directory[:100]!r}")
 
 
 def _set_ports(container: Json, ports: Iterable[int]) -> None:

@@ -144,6 +144,7 @@ def test_a_service_needs_no_image(people):
     assert (done.out, page()) == (f"service {name}: 2 of 2 tasks run {name}:1\n{url}\n", b"one\n"), done
     done = people.operator("service", "update", name, "-e", "WORD=two", "--count", "1")
     assert (done.code, page()) == (0, b"two\n"), done
+    assert "an absolute path" in people.member("service", "update", name, "--workdir", "html").err
     assert "needs a COMMAND" in people.member("service", "update", name, "--args", "").err
     assert people.member("service", "rm", name, "--force", "--wait").code == 0
 
