@@ -153,7 +153,10 @@ def _unfrozen(cls: type[Record]) -> Any:
         (it.name, it.type, field(default=it.default, default_factory=it.default_factory))
         for it in fields(cls)
     ]
-    plain: Any = make_dataclass(cls.__name__, same, kw_only=True, repr=False, eq=False)
+    # Without a docstring, one would be made from the signature, slowly.
+    plain: Any = make_dataclass(
+        cls.__name__, same, namespace={"__doc__": "-"}, kw_only=True, repr=False, eq=False
+    )
     assigning = {"__setattr__": object.__setattr__, "__delattr__": object.__delattr__}
     return type(cls.__name__, (cls,), {"__slots__": (), "__init__": plain.__init__, **assigning})
 

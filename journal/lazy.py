@@ -1,8 +1,8 @@
 """Work that is put off from import to first use, so that programs start quickly. PURE.
 
 Importing any module runs its package's ``__init__``, but commands use a few small modules of large packages:
-hence ``lazy_exports``. The standard ``dataclass`` compiles each method at import, though a process calls few
-of them: hence this module's ``dataclass``.
+hence ``lazy_exports``. The standard ``dataclass`` compiles each method at import, though a process uses few
+of our classes: hence this module's ``dataclass``.
 """
 
 from __future__ import annotations
@@ -11,11 +11,24 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+_USUAL_OPTIONS = frozenset(("slots", "frozen", "kw_only"))
 _NO_METHODS = {"init": False, "repr": False, "eq": False}
-_OPTION_OF = {"__init__": "init", "__repr__": "repr", "__eq__": "eq", "__hash__": "unsafe_hash"}
-"""The option that makes the standard ``dataclass`` generate each method."""
+_GENERATED_WITH: dict[str, dict[str, bool]] = {
+    "__init__": {"repr": False, "eq": False},
+    "__repr__": _NO_METHODS | {"frozen": False, "slots": False, "repr": True},
+    "__eq__": _NO_METHODS | {"frozen": False, "slots": False, "eq": True},
+    "__hash__": _NO_METHODS | {"frozen": False, "slots": False, "unsafe_hash": True},
+    "__dataclass_fields__": _NO_METHODS | {"frozen": False, "slots": False},
+    "__match_args__": _NO_METHODS | {"frozen": False, "slots": False},
+    **{name: {} for name in ("__dataclass_params__", "__getstate__", "__setstate__")},
+    **({"__replace__": {}} if sys.version_info >= (3, 13) else {}),
+}
+"""What the standard ``dataclass`` adds to a class, with the options that spare it all other work."""
+_OWN_METHODS = frozenset((*_GENERATED_WITH, "__setattr__", "__delattr__", "__slots__"))
+_NO_FIELDS = ("ClassVar", "InitVar", "KW_ONLY")
 
 
 def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> Callable[[str], object]:
@@ -30,50 +43,80 @@ def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> 
     return export
 
 
-class _DeferredMethod:
-    """A descriptor that replaces itself with the method that the standard ``dataclass`` generates."""
+class _Deferred:
+    """A descriptor that replaces itself with what the standard ``dataclass`` generates for a stand-in."""
 
-    __slots__ = ("cls", "name", "options")
+    __slots__ = ("body", "cls", "name", "options")
 
-    def __init__(self, cls: Any, name: str, options: Mapping[str, bool]) -> None:
-        self.cls, self.name, self.options = cls, name, options
+    def __init__(self, body: Mapping[str, Any], options: Mapping[str, bool]) -> None:
+        self.body, self.options = body, options
+
+    def __set_name__(self, cls: Any, name: str) -> None:
+        self.cls, self.name = cls, name
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         import dataclasses
 
-        # A stand-in inherits the fields. A real subclass would run ``__init_subclass__``, and be listed.
-        cls, inherited = self.cls, ("__dataclass_fields__", "__dataclass_params__", "__post_init__")
-        base = type("Fields", (), {name: getattr(cls, name) for name in inherited if hasattr(cls, name)})
-        base.__annotations__ = {name: field.type for name, field in cls.__dataclass_fields__.items()}
-        names = {name: getattr(cls, name) for name in ("__module__", "__qualname__", "__doc__")}
-        generate = dataclasses.dataclass(**{**self.options, **_NO_METHODS, _OPTION_OF[self.name]: True})
-        method = vars(generate(type(cls.__name__, (base,), names)))[self.name]
-        setattr(cls, self.name, method)
-        return method.__get__(instance, owner)
+        cls, options, inherited = self.cls, {**self.options, **_GENERATED_WITH[self.name]}, dict[str, Any]()
+        for parent in reversed(cls.__mro__[1:]):
+            inherited |= getattr(parent, "__dataclass_fields__", {})
+        # Not the real bases: they would run ``__init_subclass__``, and list the stand-in as a subclass.
+        base = {
+            "__annotations__": {name: field.type for name, field in inherited.items()},
+            "__dataclass_fields__": inherited,
+            "__dataclass_params__": SimpleNamespace(frozen=options.get("frozen", False)),
+        }
+        copied = ("__module__", "__qualname__", "__doc__", "__post_init__")
+        body = {**self.body, **{name: getattr(cls, name) for name in copied if hasattr(cls, name)}}
+        stand_in = type(cls.__name__, (type("Inherited", (), base),), body)
+        value = vars(dataclasses.dataclass(**options)(stand_in))[self.name]
+        setattr(cls, self.name, value)
+        return value.__get__(instance, owner) if callable(value) else value
+
+
+def _change_frozen(self: Any, name: str, *value: object) -> None:
+    """Set or delete an attribute that a plain subclass has besides the fields."""
+    from dataclasses import FrozenInstanceError
+
+    if name in self.__dataclass_fields__ or not hasattr(self, "__dict__"):
+        raise FrozenInstanceError(f"cannot {'assign to' if value else 'delete'} field {name!r}")
+    if value:
+        object.__setattr__(self, name, *value)
+    else:
+        object.__delattr__(self, name)
 
 
 def _dataclass(cls: Any = None, /, **options: bool) -> Any:
-    """Make a standard dataclass whose methods are compiled when they are first used."""
-    import dataclasses
-
+    """Make a dataclass. Of the usual kind, only the slots are made now."""
     if cls is None:
         return partial(_dataclass, **options)
-    if options.get("order") or options.get("unsafe_hash") or not _OPTION_OF.keys().isdisjoint(vars(cls)):
-        return dataclasses.dataclass(**options)(cls)  # rare, and with rules of their own
-    cls.__doc__ = cls.__doc__ or f"{cls.__name__}(...)"  # or it would be made from the signature, slowly
-    cls = dataclasses.dataclass(**options | _NO_METHODS)(cls)
-    for option in _NO_METHODS:
-        if options.get(option, True):
-            setattr(cls.__dataclass_params__, option, True)
-            setattr(cls, f"__{option}__", _DeferredMethod(cls, f"__{option}__", options))
-    if options.get("eq", True):
-        cls.__hash__ = _DeferredMethod(cls, "__hash__", options) if options.get("frozen") else None
-    return cls
+    namespace, annotations = dict(vars(cls)), cls.__annotations__
+    is_usual = (
+        options.get("slots") and _USUAL_OPTIONS.issuperset(options) and _OWN_METHODS.isdisjoint(namespace)
+    )
+    has_slotted_bases = all("__slots__" in vars(base) or not base.__dictoffset__ for base in cls.__mro__[1:])
+    if not (is_usual and has_slotted_bases) or any(word in str(annotations) for word in _NO_FIELDS):
+        import dataclasses
+
+        return dataclasses.dataclass(**options)(cls)
+    body = {name: getattr(cls, name) for name in annotations if hasattr(cls, name)}
+    body["__annotations__"] = annotations
+    for name in (*annotations, "__dict__", "__weakref__"):
+        namespace.pop(name, None)
+    namespace |= {name: _Deferred(body, options) for name in _GENERATED_WITH}
+    if options.get("frozen"):
+        namespace["__setattr__"] = namespace["__delattr__"] = _change_frozen
+    else:
+        namespace["__hash__"] = None
+        del namespace["__getstate__"], namespace["__setstate__"]
+    inherited = {slot for base in cls.__mro__[1:] for slot in vars(base).get("__slots__", ())}
+    namespace["__slots__"] = tuple(name for name in annotations if name not in inherited)
+    namespace["__qualname__"] = cls.__qualname__
+    namespace["__doc__"] = cls.__doc__ or f"{cls.__name__}(...)"  # the standard one is slow to make
+    return type(cls)(cls.__name__, cls.__bases__, namespace)
 
 
 if TYPE_CHECKING:
     from dataclasses import dataclass as dataclass
-elif sys.version_info[:3] == (3, 14, 1):  # that release cannot combine ``slots`` with ``init=False``
-    from dataclasses import dataclass
 else:
     dataclass = _dataclass

@@ -280,5 +280,7 @@ def _declared(function: Any) -> tuple[type[Record], dict[str, tuple[range, ...]]
     _session, *parameters = inspect.signature(function).parameters.values()
     defaults = {each.name: MISSING if each.default is each.empty else each.default for each in parameters}
     fields = [(name, types[name], on_wire(name, default=default)) for name, default in defaults.items()]
-    record = make_dataclass("Parameters", fields, bases=(Record,), frozen=True, kw_only=True)
+    record = make_dataclass(
+        "Parameters", fields, bases=(Record,), frozen=True, kw_only=True, repr=False, eq=False
+    )
     return record, {name: getattr(annotated[name], "__metadata__", ()) for name in defaults}

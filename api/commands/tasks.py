@@ -10,14 +10,12 @@ from functools import partial
 from itertools import filterfalse, groupby
 from typing import TYPE_CHECKING, Annotated, Any
 
-from api.commands.service_edits import check_image, check_networks
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from cluster import ops
 from cluster.containers.runtimes import no_docker
 from cluster.containers.sandbox import limits_of
 from cluster.excerpt import Excerpt
-from cluster.fit.feasible import POOL
 from cluster.fit.strategies import Item, placed_of, problem_in, read_items
 from cluster.keys import check_name
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
@@ -87,6 +85,7 @@ async def run_command(
     Sends the placements batch by batch, and equal failures once, with their ``count``.
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
+    from api.commands.service_edits import check_image, check_networks
     from schedulers import run_task
 
     if (interactive or terminal) and (not image or count > 1 or queue or wait or sandbox is not None):
@@ -210,6 +209,8 @@ async def _in_batches(
     session: Session, cluster: str, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
 ) -> list[str]:
     """Place ``count`` tasks; return the ids of those that were placed. After a failure no more are tried."""
+    from cluster.fit.feasible import POOL
+
     placed: list[str] = []
     conflicts, by_pool = 0, Counter[str]()
     while count:

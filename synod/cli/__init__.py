@@ -17,15 +17,20 @@ import sys
 
 from journal.collector import load_calmly
 
+_OBJECTS_OF_COMMAND = 250_000
+"""More than a short command creates, so that it ends before the first collection of cycles."""
+
 
 def main() -> None:
     """Run the command line and exit. The console script's entry point."""
     load_calmly()
-    from synod.cli.app import run
+    from synod.cli.app import SECTIONS, run
     from synod.cli.lean import import_libraries
     from synod.cli.terminal import guard
 
     guard()
+    if SECTIONS["Workloads"].keys() & sys.argv[1:2]:
+        gc.set_threshold(_OBJECTS_OF_COMMAND)
     import_libraries(sys.argv[1:])
     code = run()
     gc.freeze()  # the process ends: nothing is looked through for what could be freed

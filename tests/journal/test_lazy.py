@@ -5,6 +5,8 @@ import dataclasses
 import inspect
 import itertools
 from abc import ABC
+from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -29,6 +31,7 @@ def behaviour(dataclass, options):
     @dataclass(**options)
     class Child(Base):
         name: str = "a"
+        fixed: int = 4
 
     @dataclasses.dataclass(**options)
     class UsersChild(Base):
@@ -51,6 +54,8 @@ def behaviour(dataclass, options):
             lambda cls: (cls(number=1) == cls(number=1, notes=[1]), cls(number=1) != cls(number=2)),
             lambda cls: (len({cls(number=1), cls(number=1)}), hash(cls(number=1)) == 7),
             lambda cls: setattr(cls(number=1), "number", 2),
+            lambda cls: delattr(cls(number=1), "number"),
+            lambda cls: (vars(cls).get("__slots__"), hasattr(cls(number=1), "__dict__")),
             lambda cls: dataclasses.asdict(copy.deepcopy(dataclasses.replace(cls(number=1), number=2))),
         ),
     ):
@@ -67,10 +72,27 @@ def test_it_behaves_as_the_standard_decorator(options):
 
 
 def test_only_a_method_that_is_used_is_compiled():
-    @lazy.dataclass
+    @lazy.dataclass(slots=True)
     class Point:
         x: int
 
     assert Point(1).x == 1
     methods = ("__init__", "__repr__", "__eq__")
     assert [inspect.isfunction(vars(Point)[name]) for name in methods] == [True, False, False]
+
+
+@pytest.mark.slow
+def test_every_dataclass_of_ours_can_be_generated():
+    """A wrong definition raises at its first use, not at import."""
+    root = Path(lazy.__file__).parents[1]
+    packages = ("journal", "cluster", "schedulers", "agent", "balancer", "api", "synod")
+    files = [file for package in packages for file in (root / package).rglob("*.py")]
+    users = [file for file in files if "from journal.lazy import dataclass" in file.read_text()]
+    assert len(users) > 300
+    for file in users:
+        module = import_module(
+            ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        )
+        for cls in vars(module).values():
+            if isinstance(cls, type) and dataclasses.is_dataclass(cls):
+                assert inspect.isfunction(cls.__init__), cls
