@@ -13,11 +13,11 @@ import os
 import stat
 import zipfile
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from agent.host.tars import Readable, TarReader
-from journal.lazy import dataclass
 
 TARS = (".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz2", ".tar.xz", ".txz")
 PIECE_BYTES = 1 << 16

@@ -14,11 +14,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
-
-from journal.lazy import dataclass
 
 FORMAT = "synod-history"
 VERSION = 1

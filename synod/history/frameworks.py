@@ -12,11 +12,10 @@ Like ``placements``, it reads the commits alone and shares no code with the sche
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
-from journal.lazy import dataclass
 from synod.history.format import Commit
 from synod.history.model import decode
 

@@ -11,10 +11,9 @@ before. A fault that both the journal and the replay took for right would still 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
 
-from journal.lazy import dataclass
 from synod.history.format import Change, Commit
 from synod.history.model import decode
 

@@ -14,10 +14,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
 
-from journal.lazy import dataclass
 from synod.history.format import Commit
 from synod.history.model import decode
 from synod.history.placements import claim_of

@@ -26,6 +26,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import msgpack
@@ -35,7 +36,6 @@ from journal import recipes
 from journal.client import Journal
 from journal.connection import LINEARIZABLE, LOCAL, Consistency, NotSent, at_least
 from journal.errors import JournalError
-from journal.lazy import dataclass
 from journal.offers import Adjust, Delete, LeaseGrant, LeaseRevoke, Mutation, Offer, Put, SetAdd, SetRemove
 from journal.versions import Record
 from synod.history.client import RecordedJournal, RecordingClient

@@ -16,7 +16,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +26,6 @@ import trio
 from journal.client import Journal, TailMessage, connect
 from journal.client.journal import DEFAULT, Timeout
 from journal.endpoints import parse_endpoints
-from journal.lazy import dataclass
 from journal.offers import (
     Adjust,
     Delete,

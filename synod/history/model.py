@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgpack
 
-from journal.lazy import dataclass
 from synod.history.format import Change, HistoryInvalid, OfferAsked, Record
 
 INT_MIN, INT_MAX = -(2**63), 2**63 - 1

@@ -8,10 +8,9 @@ than that, no port is given out twice, and no task is on two instances.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
 
-from journal.lazy import dataclass
 from synod.history.format import Commit
 from synod.history.model import decode
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum
 
-from journal.lazy import dataclass
 from synod.history.format import (
     Accepted,
     Commit,
