@@ -282,7 +282,10 @@ def _require_free(view: ServiceView | None) -> None:
 
 async def _checked(session: Session, params: Json) -> TaskDefinition:
     shapes.check(model.load("ecs").operations["RegisterTaskDefinition"].input, params)
-    return checked_definition(replace(await session.context(), params=params), needs_images=False)
+    definition = checked_definition(replace(await session.context(), params=params), needs_images=False)
+    if not all(container.image or container.argv for container in definition.container_definitions):
+        raise Misused("a service needs a COMMAND after --, or --image")
+    return definition
 
 
 async def _require_secrets(session: Session, edits: Edits) -> None:

@@ -106,7 +106,7 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
         if words is not None:
             container[name] = list(words)
     if not container.get("image"):
-        _check_process(container, edits)
+        _check_process(edits)
     elif edits.entry_point is not None:
         _set_no_entrypoint(container, not edits.entry_point)
     if edits.ports:
@@ -132,9 +132,7 @@ def _container(definition: Json, name: str | None) -> Json:
     return containers[name]
 
 
-def _check_process(container: Json, edits: Edits) -> None:
-    if not (container.get("command") or container.get("entryPoint")):
-        raise Misused("a service needs a COMMAND after --, or --image")
+def _check_process(edits: Edits) -> None:
     if edits.networks:
         raise Misused("--network needs --image")
     if edits.volumes:
