@@ -25,7 +25,9 @@ from structlog.dev import ConsoleRenderer, plain_traceback
 
 from tests.dockerd import Dockerd, dockerd
 
-pytest_plugins = [f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks")]
+pytest_plugins = [
+    f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks", "authorities")
+]
 pytest.register_assert_rewrite("tests.support")
 
 # Property tests draw the same examples every time, and do not fail because the machine is busy.

@@ -13,6 +13,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
@@ -98,7 +99,10 @@ class DockerApi(trio.abc.AsyncResource):
     def __init__(self, socket: Path = SOCKET_DEFAULT) -> None:
         self.socket = socket
         limits = httpx.Limits(max_connections=CONNECTIONS_MAX, max_keepalive_connections=IDLE_CONNECTIONS_MAX)
-        transport = httpx.AsyncHTTPTransport(uds=str(socket), limits=limits)
+        # The socket has no TLS, and httpx's own context would take 0.1 s to load the public authorities.
+        transport = httpx.AsyncHTTPTransport(
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), uds=str(socket), limits=limits
+        )
         self._http = httpx.AsyncClient(transport=transport, base_url="http://docker", timeout=CALL_S_MAX)
         self._prefix: str | None = None
 

@@ -63,4 +63,7 @@ if __name__ == "__main__":
     import_libraries(sys.argv[2:3])
     for module in sys.argv[3:]:
         import_module(module)
+    if sys.argv[2] == "api":
+        for service in import_module("api.services").SERVICES:
+            import_module("api.aws.model").load(service.name, service.version)
     runpy.run_module(serve(), run_name="__main__", alter_sys=True)

@@ -27,10 +27,11 @@ IMPORTS = {
     "node": f"{_PROGRAM} cluster.access.policy journal.program.node journal.program.node_metrics",
     "agent": f"{_PROGRAM} agent.main {_CLIENT}",
     "scheduler": f"{_PROGRAM} schedulers.main {_CLIENT}",
-    "api": f"{_PROGRAM} api.main {_CLIENT}",
+    "api": f"{_PROGRAM} api.main api.services {_CLIENT}",
     "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
     "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs api.core.calls {_CLIENT}"
-    " cluster.ops botocore.session httpcore",
+    " api.commands.jobs api.commands.services api.commands.tasks journal.rpc.client.secure"
+    " synod.cli.job synod.cli.service botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""
 MODULES = {"synod": None, "tests.agent.mortal": "agent", "synod.history.load": "command"}

@@ -12,7 +12,7 @@ import pytest
 from tests.harness import reaper
 
 FILES_SHOWN = 10
-MEASURED_EVERY_S = 0.5
+MEASURED_EVERY_S = 1.0
 """Reading ``/proc`` costs more than most tests. So a quick test's CPU time may go to the next of its file."""
 
 
@@ -30,16 +30,14 @@ def pytest_configure(config):
 
 def tree_cpu_s(root):
     """Return the CPU time of a process and its descendants, whether they run or have been collected."""
-    children, ticks = defaultdict(list), {}
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208
-        with suppress(OSError):
-            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-            children[int(fields[1])].append(pid)
-            ticks[pid] = sum(map(int, fields[11:15]))
-    tree = [root]
+    tree, ticks = [root], 0
     for pid in tree:
-        tree += children[pid]
-    return sum(ticks[pid] for pid in tree) / os.sysconf("SC_CLK_TCK")
+        with suppress(OSError):
+            ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:15]))
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with suppress(OSError):
+                    tree += (thread / "children").read_text().split()
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 class Meter:

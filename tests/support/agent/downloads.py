@@ -52,8 +52,10 @@ def serving(files: Mapping[str, bytes], tls: ssl.SSLContext | None = None) -> It
         if tls is not None:
             made.socket = tls.wrap_socket(made.socket, server_side=True)
         threading.Thread(target=made.serve_forever, args=(0.01,), daemon=True).start()
-        yield made
-        made.shutdown()
+        try:
+            yield made
+        finally:
+            made.shutdown()  # or its thread would spin on the closed socket
 
 
 async def happened(event: threading.Event) -> None:
