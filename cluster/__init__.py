@@ -9,8 +9,9 @@ From the bottom up (``pyproject.toml`` enforces the order). Records:
 Reading and writing:
 
 * ``state``: ``ClusterState``, folded from commits. ``workload``: what nodes need to know of these records.
+* ``excerpt``: reads a part of a state once.
 * ``feed``: keeps a state up to date. ``query``: the query language. ``offers``: every change as one offer.
-* ``excerpt``: reads a part of a state once. ``update``: the two ways to read, modify and write a record.
+* ``update``: the two ways to read, modify and write a record.
 
 The rules of each subject:
 
