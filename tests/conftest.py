@@ -18,12 +18,12 @@ from typing import Any
 
 import psutil
 import pytest
-import trio
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
 
 from tests.dockerd import Dockerd, dockerd
+from tests.sim.determinism import cancelled_in_order, seed_scheduler
 
 pytest_plugins = [
     f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks", "authorities")
@@ -47,13 +47,19 @@ _left_running: list[str] = []
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:
-    # trio shuffles the tasks that are ready. With a seed, a test on virtual time always runs the same way.
-    trio._core._run._r.seed(item.nodeid)
-    # pytest-trio uses a clock only if the test itself takes it. Otherwise the test waits in real time.
+    """pytest-trio uses a clock only if the test itself takes it. Otherwise the test waits in real time."""
     if inspect.iscoroutinefunction(item.function):
         clocks = {"autojump_clock", "mock_clock"}.intersection(item.fixturenames)
         for clock in clocks.difference(inspect.signature(item.function).parameters):
             pytest.fail(f"{clock} has no effect unless it is an argument of the test", pytrace=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Function) -> Iterator[None]:
+    """trio runs and cancels tasks in a random order. A test on virtual time always gets the same one."""
+    seed_scheduler(item.nodeid)
+    with cancelled_in_order():
+        return (yield)
 
 
 def pytest_collectstart() -> None:

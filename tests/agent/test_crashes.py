@@ -22,6 +22,7 @@ from cluster.ops import stop_task
 from cluster.records import ContainerDefinition
 from journal.errors import JournalError
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.harness.sets import in_ci
 
 
 class Crash(Exception):
@@ -132,7 +133,7 @@ async def test_the_crashes_above_reach_the_end_of_the_story(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", in_ci(2, range(10)))
 async def test_many_crashes_in_a_row_lose_and_double_nothing(
     tmp_path: Path, autojump_clock: MockClock, seed: int
 ) -> None:

@@ -25,6 +25,7 @@ from agent.supervision.redo import RedoLog
 from agent.supervisor import Log
 from cluster.records.logs import DAY_MS, GroupRules
 from tests.dockerd import Dockerd
+from tests.harness.sets import in_ci
 from tests.support.agent.docker import ended, host, started
 from tests.support.agent.log_keeper import Machine, Spooled, awslogs, no_room, process
 from tests.support.agent.processes import local_task
@@ -208,7 +209,7 @@ class Engine:
         return found
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_timestamps_out_of_order_lose_and_repeat_nothing(seed: int) -> None:
     rng, log = random.Random(seed), Engine()
     expected, found, clocks, begun = list[str](), list[str](), [10**6, 10**6], ["", ""]

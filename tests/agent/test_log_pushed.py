@@ -11,6 +11,7 @@ from agent.logs.pushed import Parts, Push
 from agent.logs.retention import Limits, Retention
 from agent.logs.store import DROPPED, About, Store
 from cluster.records.logs import DAY_MS, GroupRules
+from tests.harness.sets import in_ci
 from tests.support.agent.log_keeper import process
 
 PART = "a" * 32 + "-1"
@@ -30,7 +31,7 @@ def paged(parts, wanted):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 def test_pages_agree_with_a_sorted_list_after_a_restart(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(pushed, "ZONE_BYTES", 500)
     monkeypatch.setattr("agent.logs.lines.BYTES_MAX", 1500)

@@ -20,6 +20,7 @@ from agent.process.spec import LogLimits
 from cluster.peers import address_towards
 from cluster.records import LogConfiguration
 from journal.http import HttpServer
+from tests.harness.sets import in_ci
 from tests.support.agent.log_files import LOG, Wrote
 
 
@@ -96,7 +97,7 @@ def backward(wrote: Wrote, rng: random.Random, before: int | None = None, **time
     return found
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", in_ci(3, range(12)))
 def test_long_lines_are_paged_alike_in_both_directions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

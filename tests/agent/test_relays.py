@@ -25,6 +25,7 @@ from synod.history.format import parse_commit
 from synod.history.jobs import JobHistory
 from synod.history.placements import Placements
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.harness.sets import in_ci
 from tests.support.controllers import run_controllers
 
 SLOT, SHORT_S, GRACE_S = 100, 0.02, 20.0
@@ -277,7 +278,7 @@ async def test_a_restarted_agent_starts_no_follower_and_keeps_the_claim_lent(tmp
     assert made.most["a"] == 1
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("STORM_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "2")))))
 async def test_storm(tmp_path, autojump_clock, seed):
     rng = random.Random(seed)
     async with array(tmp_path, schedulers=2) as made:

@@ -71,6 +71,7 @@ from schedulers.main import controllers
 from schedulers.service.secrets import FOLLOWS
 from tests.agent.world import world
 from tests.api.virtual import api_process
+from tests.harness.sets import in_ci
 from tests.support.alarms import alarm
 from tests.support.controllers import count, run_controllers
 
@@ -258,7 +259,7 @@ async def every_controller(path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["denied", "raises", "conflicts"])
+@pytest.mark.parametrize("fault", in_ci(1, ["denied", "raises", "conflicts"]))
 @pytest.mark.parametrize("name", WITHIN_S)
 async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
     name, fault, tmp_path, autojump_clock, monkeypatch

@@ -1,6 +1,6 @@
-"""Fail if a test ran in neither set: ``python -m tests.harness.complete COLLECTED TIMES...``.
+"""Fail if a test ran in neither set of CI: ``python -m tests.harness.complete TIMES...``.
 
-COLLECTED is the output of ``pytest --collect-only -q``, and TIMES are the files that the runs wrote.
+TIMES are the files that the runs wrote. Beside each, a ``.sets`` file has the set of every test.
 """
 
 import json
@@ -26,13 +26,16 @@ def not_run(root, collected, ran):
     return sorted((set(collected) - set(ran)) | (set(defined(root)) - functions))
 
 
-def main(listing, *times):
-    collected = [line for line in Path(listing).read_text().split("\n") if "::" in line]
+def main(*times):
+    sets = {}
+    for file in times:
+        sets |= json.loads(Path(file).with_suffix(".sets").read_text())
     ran = [test for file in times for test in json.loads(Path(file).read_text())]
-    missing = not_run(Path.cwd(), collected, ran)
+    long = [test for test, name in sets.items() if name == "long"]
+    missing = not_run(Path.cwd(), sets, [*ran, *long])
     for test in missing:
         print(f"ran in neither `make test` nor `make test-system`: {test}")
-    print(f"{len(ran)} tests ran, {len(missing)} did not")
+    print(f"{len(ran)} tests ran, {len(missing)} did not, {len(long)} are for `make test-long`")
     return 1 if missing else 0
 
 

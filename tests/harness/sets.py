@@ -1,5 +1,7 @@
 """The sets of tests. A test is in ``user`` unless it is marked ``long``, ``system`` or ``slow``."""
 
+import json
+
 import pytest
 
 SYSTEM_FIXTURES = {"docker"}
@@ -11,9 +13,10 @@ def long(*values):
     return pytest.param(*values, marks=pytest.mark.long)
 
 
-def in_ci(count, values):
-    """Return the cases of one parameter, of which CI runs the first ``count``."""
-    return [value if number < count else long(value) for number, value in enumerate(values)]
+def in_ci(count, cases):
+    """Return cases of ``parametrize``; CI runs the first ``count``. A tuple fills several names."""
+    rows = [case if type(case) is tuple else (case,) for case in cases]
+    return [*(pytest.param(*row) for row in rows[:count]), *(long(*row) for row in rows[count:])]
 
 
 def pytest_addoption(parser):
@@ -30,7 +33,12 @@ def pytest_itemcollected(item):
         item.add_marker(pytest.mark.system)
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
+    is_first_worker = getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0"
+    if is_first_worker and (times := config.getoption("--times")):
+        times.parent.mkdir(parents=True, exist_ok=True)
+        times.with_suffix(".sets").write_text(json.dumps({item.nodeid: set_of(item) for item in items}))
     if chosen := config.getoption("--set"):
         config.hook.pytest_deselected(items=[item for item in items if set_of(item) != chosen])
         items[:] = [item for item in items if set_of(item) == chosen]

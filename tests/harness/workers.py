@@ -1,6 +1,10 @@
 """What lets several workers run tests side by side."""
 
-from collections import defaultdict
+import json
+import random
+import sys
+from collections import Counter, defaultdict
+from pathlib import Path
 
 import pytest
 
@@ -8,11 +12,9 @@ from synod.local import state
 
 FIXED_PORTS = "tests/released/"
 """The addresses of a released cluster are part of its data, so one worker runs all of these."""
-LONG = (
-    *("tests/agent/enclosed/", "tests/api/console/", "tests/cluster/test_mutated_records.py", "tests/sim/"),
-    *("tests/synod/chaos/", "tests/synod/fuse/", "tests/synod/machine/"),
-)
-"""Files here take minutes. Started last, one would keep the other workers waiting."""
+DURATIONS = Path(__file__).with_name("durations.json")
+"""Seconds of the longer files. ``python -m tests.harness.workers build/test*.json`` writes it."""
+DURATION_S_MIN = 15
 NEIGHBOURS_MAX = 10
 """So many consecutive ports of a worker stay clear of the next worker's."""
 
@@ -27,6 +29,12 @@ def first_ports(worker, workers):
     width = 100 // workers
     own = range(worker * width, worker * width + max(1, width - NEIGHBOURS_MAX))
     return [hundred + port for hundred in range(15_000, 30_000, 100) for port in own]
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--shuffle", type=int, metavar="SEED", help="Run files, and their tests, in a random order."
+    )
 
 
 def pytest_configure(config):
@@ -47,6 +55,9 @@ def _shared_cluster(item):
 def pytest_collection_modifyitems(config, items):
     """One worker runs a whole file, and all files that share a cluster. Long groups start first, so that the
     workers end together."""
+    if (seed := config.getoption("--shuffle")) is not None:
+        random.Random(seed).shuffle(items)
+        items.sort(key=lambda item: [random.Random(f"{seed} {part}").random() for part in item.path.parts])
     if not hasattr(config, "workerinput"):
         return
     clusters = {item.path: directory for item in items if (directory := _shared_cluster(item))}
@@ -56,7 +67,22 @@ def pytest_collection_modifyitems(config, items):
         item.add_marker(pytest.mark.xdist_group(name))
         groups[name].append(item)
 
-    def is_short(group):
-        return group[0].path not in clusters and not group[0].nodeid.startswith(LONG)
+    durations = json.loads(DURATIONS.read_text()) if seed is None else {}
 
-    items[:] = [item for group in sorted(groups.values(), key=is_short) for item in group]
+    def seconds(group):
+        return sum(durations.get(file, 0) for file in {item.nodeid.partition("::")[0] for item in group})
+
+    items[:] = [item for group in sorted(groups.values(), key=seconds, reverse=True) for item in group]
+
+
+def keep_durations(*times_files):
+    seconds = Counter()
+    for file in times_files:
+        for test, times in json.loads(Path(file).read_text()).items():
+            seconds[test.partition("::")[0]] += times["elapsed_s"]
+    longer = {file: round(total) for file, total in seconds.most_common() if total >= DURATION_S_MIN}
+    DURATIONS.write_text(json.dumps(longer, indent=0) + "\n")
+
+
+if __name__ == "__main__":
+    keep_durations(*sys.argv[1:])

@@ -18,12 +18,8 @@ SAFETY = (ROOT / "docs/concepts/safety.md").read_text()
 
 
 def _names(path: Path) -> set[str]:
-    """The functions and constants that a test file has."""
-    found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            found.add(node.name)
-    return found
+    """The functions that a test file has."""
+    return set(re.findall(r"^ *(?:async )?def (\w+)", path.read_text(), re.MULTILINE))
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -14,6 +15,7 @@ import pytest
 
 from synod.cli.common import LOCAL_FOLDER
 from synod.local.state import DIRECT_PORT_ABOVE, HTTP_PORT_ABOVE
+from tests.harness import reaper
 from tests.harness.complete import not_run
 from tests.harness.workers import NEIGHBOURS_MAX, first_ports
 
@@ -54,10 +56,13 @@ def test_skips_leftovers_and_unused_clocks_are_failures(run_planted, source, wor
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("chosen", "names"), [("user", {"new"}), ("system", {"slow", "root", "engine"})])
+@pytest.mark.parametrize(
+    ("chosen", "names"), [("user", {"new"}), ("system", {"slow", "root", "engine"}), ("long", {"more"})]
+)
 def test_a_test_is_in_one_set_and_its_time_is_reported(run_planted, tmp_path, chosen, names):
     source = (
         "def test_new(): pass\n"
+        "@pytest.mark.long\n@pytest.mark.system\ndef test_more(): pass\n"
         "@pytest.mark.slow\ndef test_slow(): pass\n"
         "@pytest.mark.system\ndef test_root(): pass\n"
         "@pytest.fixture\ndef docker(): pass\ndef test_engine(docker): pass"
@@ -66,6 +71,20 @@ def test_a_test_is_in_one_set_and_its_time_is_reported(run_planted, tmp_path, ch
     assert done.returncode == 0 and "  test_planted.py\n" in done.stdout, done.stdout
     ran = json.loads((tmp_path / "times.json").read_text())
     assert ran.keys() == {f"test_planted.py::test_{name}" for name in names}
+    assert len(json.loads((tmp_path / "times.sets").read_text())) == 5
+
+
+def test_the_cpu_time_of_an_orphan_counts():
+    program = """if True:
+        import os, subprocess, sys
+        from tests.harness.timing import tree_cpu_s
+        from tests.support.waiting import until
+        before, spin = tree_cpu_s(os.getppid()), "import time\\nwhile time.process_time() < 0.3: pass"
+        orphan = int(subprocess.check_output(["sh", "-c", '"$0" -c "$1" & echo $!', sys.executable, spin]))
+        until(lambda: not os.path.exists(f"/proc/{orphan}"))
+        print(tree_cpu_s(os.getppid()) - before)
+    """
+    assert float(subprocess.check_output([sys.executable, reaper.__file__, "-c", program], cwd=ROOT)) > 0.25
 
 
 @pytest.mark.system
@@ -133,3 +152,19 @@ def test_a_fork_is_a_child_and_is_not_used_with_other_settings(variables, pytest
 
 def test_commands_look_for_a_cluster_outside_the_checkout(pytestconfig):
     assert not LOCAL_FOLDER.resolve().is_relative_to(pytestconfig.rootpath)
+
+
+@pytest.mark.slow
+def test_trio_runs_a_tests_tasks_in_the_same_order_every_time(run_planted):
+    source = """import trio
+async def test_it(autojump_clock):
+    async def count(name):
+        for _ in range(20):
+            await trio.sleep(1)
+            print("ran", name)
+    async with trio.open_nursery() as nursery:
+        for name in "abc":
+            nursery.start_soon(count, name)
+"""
+    first, second = (re.findall("ran .", run_planted(source, "-s").stdout) for _ in range(2))
+    assert first == second and len(first) == 60

@@ -11,6 +11,7 @@ from journal.rpc.etcd.checks import REQUEST_BYTES_MAX
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.types import NodeId
 from synod.local.state import HTTP_PORT_ABOVE
+from tests.harness.sets import in_ci
 from tests.released.conftest import READY_S
 from tests.support.journal.etcd import Client
 from tests.support.metrics import families, fetch, value
@@ -25,7 +26,7 @@ def first_slot(cluster, node):
     return value(families(fetch(f"{host}:{port + HTTP_PORT_ABOVE}", "/metrics")[1]), "synod_log_first_slot")
 
 
-@pytest.mark.parametrize("release", ["released", "second", "third"])
+@pytest.mark.parametrize("release", in_ci(1, ["released", "second", "third"]))
 def test_an_old_node_folds_the_largest_put_and_receives_it_in_a_snapshot(release, request, tmp_path):
     cluster = Mixed.create(tmp_path / "mixed", nodes=3, node_args=("--log-slots-retained", "1"))
     cluster.source, cluster.old = request.getfixturevalue(release).source(), {"node-2", "node-3"}

@@ -17,6 +17,7 @@ from scripts.replay.__main__ import main
 from scripts.replay.naive import Fifo, Twin
 from scripts.replay.scenario import scenario_of
 from scripts.replay.simulation import Simulation
+from tests.harness.sets import in_ci
 
 HEADER = "submit_s,job,user,priority,class,cpu,memory,distinct,outcome,duration_s,count\n"
 
@@ -102,7 +103,7 @@ def in_order(simulation, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", in_ci(3, range(12)))
 def test_the_scheduler_and_its_twin_give_the_same_turns(path, seed):
     assert starts(path, seed, in_order) == starts(path, seed, Twin) != starts(path, seed, Fifo)
 

@@ -25,6 +25,7 @@ from cluster.records import (
 from journal.types import Revision
 from schedulers.placement import Refusal, Request, StrategyInvalid, levels_of, place, strategy_of
 from schedulers.placement.draw import Draw
+from tests.harness.sets import in_ci
 from tests.support.schedulers.placement import GROUP, plan, request, state_of
 from tests.support.work import calls_during
 
@@ -536,13 +537,16 @@ class ComparedInPython(random.Random):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
-    [
-        "random",
-        "spread:attribute:zone binpack:memory",
-        "spread:attribute:zone spread:attribute:rack spread:instanceId",
-        "spread:attribute:host",
-        "binpack:cpu spread:attribute:zone",
-    ],
+    in_ci(
+        2,
+        [
+            "random",
+            "spread:attribute:zone binpack:memory",
+            "spread:attribute:zone spread:attribute:rack spread:instanceId",
+            "spread:attribute:host",
+            "binpack:cpu spread:attribute:zone",
+        ],
+    ),
 )
 def test_a_thousand_tasks_on_5000_instances_cost_little_more_than_one(strategy: str) -> None:
     """Seconds are the machine's; that a task costs next to nothing once all were looked at is ours."""

@@ -27,6 +27,7 @@ from cluster.status.lifecycle import awaited, job_before
 from cluster.status.preparations import preparing
 from journal.offers import Delete, Offer, Put
 from schedulers.service.preparing import abandoned_answers
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 OLD, NEW = "sha256:old", "sha256:new"
@@ -72,7 +73,7 @@ def ids(world):
     return {task.id for task in world.running()}
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", in_ci(2, range(6)))
 def test_the_old_task_runs_until_its_machine_is_ready_and_the_new_one_starts_there(seed):
     world = running(seed=seed)
     [old] = world.running()

@@ -10,6 +10,7 @@ import pytest
 from cluster.records import LastStatus
 from schedulers.service.images import WAIT_S_MAX
 from schedulers.service.reconcile import reconcile
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import GRACE_S, ServiceWorld
 
 DOCKER = {"com.amazonaws.ecs.capability.docker-remote-api.1.41": ""}
@@ -36,7 +37,7 @@ def first_starts(here: ServiceWorld) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 @pytest.mark.parametrize("daemon", [False, True])
 def test_all_tasks_run_the_first_digest_until_a_new_deployment(daemon: bool, seed: int) -> None:
     here = moving_tag(seed)

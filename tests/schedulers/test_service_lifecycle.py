@@ -10,6 +10,7 @@ from cluster.records.services import Condition, Dependency, Restart
 from cluster.status.health import State, service_health
 from cluster.status.lifecycle import awaited
 from schedulers.job.services import ServiceDraft
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 NEVER, ON_FAILURE = Restart(retries=0), Restart(retries=None)
@@ -44,7 +45,7 @@ def lacks_room(world, name="web"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", in_ci(2, range(5)))
 def test_each_replica_runs_once_although_schedulers_lag_and_crash(seed):
     world = world_where({"web:1": (3, [0] * 99)}, seed, copies=3)
     world.create(desired=5, restart=NEVER)

@@ -13,6 +13,7 @@ from cluster.records import Action, ForwardTo, Listener, RolloutState
 from cluster.records.staging import WHOLE, Pause, Shift, Stage, Staging
 from cluster.state.stages import present_step, shifted_to, steps_of
 from schedulers.service.staging import is_clearly_worse
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 
@@ -43,7 +44,7 @@ def until_share(world, share):
     return world.now
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 def test_a_linear_release_takes_its_time_at_each_step_and_the_old_tasks_stay_for_the_bake(seed):
     world, old, new = staged(seed, shares=(400, 800), step_s=100.0, bake_s=200.0)
     first, second, last = (until_share(world, share) for share in (400, 800, WHOLE))

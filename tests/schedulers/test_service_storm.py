@@ -24,6 +24,7 @@ from schedulers.service.reconcile import Step
 from schedulers.service.rolling import Goal, Member, Phase
 from schedulers.service.rollout import Progress
 from schedulers.service.view import tasks_of
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 STORM_S = 150.0
@@ -118,7 +119,7 @@ def _act(here: ServiceWorld, rng: random.Random, checked: bool) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int) -> None:
     here = storm(seed)
     assert here.steps

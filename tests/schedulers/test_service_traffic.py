@@ -11,6 +11,7 @@ from agent.decide.traffic import Traffic
 from api.stream.actions import action
 from balancer.holds import Holds, releases
 from cluster.records import InstanceStatus, LastStatus, RolloutState
+from tests.harness.sets import in_ci
 from tests.schedulers.balanced_world import ARN, DELAY_S
 from tests.support.schedulers.traffic import settled
 
@@ -45,7 +46,7 @@ def told(here, what):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", in_ci(2, range(5)))
 def test_nothing_is_lost_in_a_storm_and_calm_leaves_only_what_runs(seed):
     here = storm(seed)
     for name, proxy in here.proxies.items():

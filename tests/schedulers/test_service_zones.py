@@ -9,6 +9,7 @@ from cluster import offers
 from cluster.records import PlacementStrategy, StrategyType
 from cluster.records.services import Restart
 from schedulers.service import zones
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, ServiceWorld, within_bounds
 
 
@@ -119,7 +120,7 @@ def test_busy_tasks_move_only_once_they_are_idle():
     assert spread(world) == {"a": 1, "b": 1} and busy in {view.id for view in world.tasks()}
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 def test_a_scale_in_during_a_move_is_no_failure_of_the_zone(seed):
     world = crowded(seed)
     world.report = lambda _task, _last: None

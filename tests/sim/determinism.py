@@ -89,7 +89,7 @@ class _InOrder(dict[Any, None]):
 
 
 @contextmanager
-def _cancelled_in_order() -> Iterator[None]:
+def cancelled_in_order() -> Iterator[None]:
     original = trio_run.CancelStatus.__attrs_post_init__
 
     def in_order(self: Any) -> None:
@@ -125,17 +125,21 @@ def _watchdog() -> Iterator[None]:
         signal.signal(signal.SIGVTALRM, was)
 
 
+def seed_scheduler(seed: int | str) -> None:
+    trio_run._r.seed(seed)
+
+
 def run(seed: int, main: Callable[[], Awaitable[T]]) -> T:
     """Run ``main`` on virtual time that jumps whenever nobody can go on. Same seed, same run."""
     was = trio_run._ALLOW_DETERMINISTIC_SCHEDULING
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
-    trio_run._r.seed(seed)
+    seed_scheduler(seed)
     # When cycles are collected must not depend on what ran before in this process; a run makes
     # few of them, so none are collected while it lasts.
     collects = gc.isenabled()
     gc.disable()
     try:
-        with _watchdog(), _cancelled_in_order():
+        with _watchdog(), cancelled_in_order():
             return trio.run(main, clock=_clock())
     finally:
         trio_run._ALLOW_DETERMINISTIC_SCHEDULING = was  # type: ignore[misc]

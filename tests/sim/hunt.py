@@ -5,7 +5,7 @@ production code (or of what it stands on); ``hunt`` runs seed after seed until a
 planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around
 them. They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
 
-``witnesses.json`` has a cheap seed that catches each one. ``confirm`` tries it first, so that CI checks every
+``witnesses.json`` has a cheap seed that catches each one. ``confirm`` tries it first, so tests check every
 mutant at the cost of about one run each, and searches only where a change has made that seed miss.
 """
 

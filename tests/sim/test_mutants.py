@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from tests.harness.sets import long
 from tests.sim.hunt import MUTANTS, Mutant, confirm, witnesses
 from tests.sim.mutants import main
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(MUTANTS))
+@pytest.mark.parametrize(
+    "name", [long(name) if number % 4 else name for number, name in enumerate(sorted(MUTANTS))]
+)
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = confirm(name)
     assert caught.seed, f"{name} got away within {MUTANTS[name].seeds} seeds: {caught.rule} {caught.text}"

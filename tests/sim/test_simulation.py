@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sets import in_ci
 from tests.sim.cli import main, replay_command
 from tests.sim.options import KINDS, Options, draw, only_full_disks
 from tests.sim.report import columns, failure
@@ -30,7 +31,7 @@ FOUND = {
 as what is drawn does not change, so each bug has a directed test of its own, too."""
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", in_ci(4, SEEDS))
 def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
     settings = ["storm_s=3"]  # a run that costs little
     result = simulate(draw(seed).with_settings(settings))
@@ -38,7 +39,7 @@ def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", FOUND)
+@pytest.mark.parametrize("seed", in_ci(1, FOUND))
 def test_a_seed_that_found_a_bug_holds(seed: int) -> None:
     result = simulate(draw(seed))
     assert result.ok, failure(result, replay=replay_command(result.options, []))

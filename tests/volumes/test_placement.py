@@ -36,6 +36,7 @@ from schedulers.job.controller import JobController
 from schedulers.placement import Request, place
 from schedulers.service.reconcile import reconcile
 from tests.cluster.naive import NaiveChange, NaiveCommit
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
 from tests.support.controllers import offers_of
 from tests.support.volumes import DATA, KEPT, definition
@@ -101,7 +102,7 @@ class World(ServiceWorld):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 @pytest.mark.parametrize("port", [0, 80])
 def test_releases_stay_with_the_volume_and_never_overlap(seed: int, port: int) -> None:
     world = World(seed, copies=3)
@@ -422,7 +423,7 @@ def with_own_volume(seed: int = 0, old: str = "") -> tuple[World, str]:
     return world, earlier
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 def test_an_anonymous_volume_goes_where_its_predecessor_ran_and_stays_through_a_rollback(seed: int) -> None:
     world, earlier = with_own_volume(seed)
     for name in (world.register(definition(name="kept", labels=KEPT)), earlier):

@@ -20,12 +20,10 @@ from agent.sessions.beside import words_beside
 from agent.sessions.command import CannotRun
 from cluster.containers.sandbox import UNAVAILABLE
 from cluster.records import KeyValue, Secret
+from tests.harness.sets import long
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system
-
-
-RUNS = 1_000
 
 
 async def test_it_sees_only_the_system_s_programs(processes, monkeypatch):
@@ -116,7 +114,8 @@ async def test_an_agent_that_cannot_provide_one_says_why(processes, tmp_path, mo
 
 
 @pytest.mark.timeout(900)
-async def test_nothing_is_left_behind(processes):
+@pytest.mark.parametrize("runs", [40, long(1_000)])
+async def test_nothing_is_left_behind(processes, runs):
     """Most leave a process and a file, and some hit a limit."""
     scripts = [("setsid sleep 1000 & echo x >/tmp/left-behind", 0)] * 18
     scripts += [("yes", 137), ("while :; do sleep 1000 & done", 137)]
@@ -136,7 +135,7 @@ async def test_nothing_is_left_behind(processes):
             assert state.exit_code == code, state
 
     await processes.run("true")
-    before, files, numbers = mounted(), open_files(), iter(range(RUNS))
+    before, files, numbers = mounted(), open_files(), iter(range(runs))
     async with trio.open_nursery() as nursery:
         for _ in range(4):
             nursery.start_soon(work, numbers)

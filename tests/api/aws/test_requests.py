@@ -13,6 +13,7 @@ from api.aws.model import load
 from api.aws.requests import Credential
 from api.aws.shapes import check
 from journal.http import Request
+from tests.harness.sets import in_ci
 
 MODELS = [load(name) for name in ("ecs", "sts", "logs", "elbv2", "elb", "batch", "route53", "ec2")]
 TARGET = "AmazonEC2ContainerServiceV20141113"
@@ -191,7 +192,7 @@ PIECES = (
 )
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(2, range(4)))
 def test_whatever_comes_is_read_or_refused(seed: int) -> None:
     """Pieces of all protocols in any order: an error of the call's, and nothing else."""
     rng = random.Random(seed)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from api.ecs.asked import as_asked, difference
+from tests.harness.sets import in_ci
 
 EMPTY: tuple[Any, ...] = ("", [], {})
 
@@ -46,7 +47,7 @@ def expected(sent: Any) -> Any:
     return {**{key: expected(item) for key, item in sent.items() if item is not None}, "protocol": "tcp"}
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_what_is_shown_is_what_was_sent(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(50):

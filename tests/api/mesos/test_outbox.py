@@ -23,6 +23,7 @@ from cluster.records.tasks import TAKEN_IN
 from cluster.storage.mesos_paths import marathon_id
 from journal.offers import Delete, Offer
 from tests.api.mesos.world import C, F, World
+from tests.harness.sets import in_ci
 from tests.support.api.mesos import executor_info, states, statuses, task_info, value
 
 OF_TASKS = Kind.LAUNCHED_TASK, Kind.LAUNCH, Kind.EXECUTOR_EVENT, Kind.FRAMEWORK_MESSAGE
@@ -394,7 +395,7 @@ def test_a_commit_costs_what_it_touched(monkeypatch):
     assert states(world.events()) == [("t7", "TASK_RUNNING")] and looked_at == ["t7"]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", in_ci(2, range(10)))
 def test_whatever_is_lost_on_the_way_every_task_is_told_running_and_then_its_one_end(seed):
     world, rng, names = World(), random.Random(seed), [f"t{n}" for n in range(12)]
     world.launch(*map(task_info, names))

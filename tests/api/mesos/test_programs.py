@@ -13,6 +13,7 @@ from cluster.kinds import Kind
 from cluster.records import NetworkMode
 from cluster.state import ClusterState
 from tests.api.mesos.world import C, World
+from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, executor_info, resources, task_info, value
 
 DOCKER = {
@@ -184,7 +185,7 @@ def mutated(message, rng):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 def test_a_damaged_task_is_launched_or_refused_and_nothing_else(seed):
     rng, launched = random.Random(seed), 0
     others = (

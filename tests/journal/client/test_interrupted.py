@@ -20,6 +20,7 @@ from cluster.records import Cluster
 from journal import recipes
 from journal.client import Lease, LeaseLost, OfferUnknown, SnapshotPage, Unavailable
 from journal.offers import Delete, LeaseRevoke, Offer, Put
+from tests.harness.sets import in_ci
 from tests.sim import determinism
 
 from .fake import FakeCluster, FakeConnection, Fate, client
@@ -300,7 +301,9 @@ def run(scenario, step, pause_s):
     return harm.steps_left < 0
 
 
-@pytest.mark.parametrize("pause_s", [CANCEL, SHORT, LONG], ids=["cancel", "short pause", "long pause"])
+@pytest.mark.parametrize(
+    "pause_s", in_ci(1, [CANCEL, SHORT, LONG]), ids=["cancel", "short pause", "long pause"]
+)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_at_every_step(scenario, pause_s):
     steps = next(step for step in itertools.count() if not run(scenario, step, pause_s))

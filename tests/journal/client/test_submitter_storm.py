@@ -13,6 +13,7 @@ from journal.client import OfferRejected, OfferUnknown
 from journal.client import submitter as submitter_module
 from journal.errors import Overloaded, Unavailable
 from journal.offers import Offer, Put, pack_batch
+from tests.harness.sets import in_ci
 
 from .fake import FakeCluster, Faults, client
 
@@ -86,7 +87,7 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", in_ci(7, range(30)))
 async def test_storm(autojump_clock: object, seed: int) -> None:
     _cluster, tally = await storm(seed * 1000)
     assert tally["accepted"] > 50, tally

@@ -28,6 +28,7 @@ from journal.offers import (
 )
 from journal.space import MISSING, Space
 from journal.types import Revision, Slot
+from tests.harness.sets import in_ci
 from tests.journal.node.cluster import running, submit
 
 KB = 1_000
@@ -210,7 +211,7 @@ def test_an_id_keeps_its_verdict_whatever_the_value_becomes():
     assert leader.decide(adding(11), client=b"accepted") == [3]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_no_accepted_offer_records_more_than_the_limit(seed):
     rng, most = random.Random(seed), 20 * KB
     leader = Leader(Limits(offer_result_bytes_max=most, entry_work_max=1))  # an entry for each offer

@@ -201,7 +201,8 @@ class Cluster:
         return found
 
     def leader_now(self) -> Node | None:
-        leaders = [node for node in self.nodes.values() if node.status().role == "leader"]
+        elected = (node for node in self.nodes.values() if node.parts.core.role is Role.LEADER)
+        leaders = [node for node in elected if node.status().role == "leader"]  # a status is dear
         return max(leaders, key=lambda node: node.parts.core.ballot) if leaders else None
 
     async def leader(self, *, other_than: int = 0) -> Node:

@@ -34,6 +34,7 @@ from journal.storage.log import LogStore, trimmed_slot
 from journal.storage.memory import MemoryStorage
 from journal.storage.records import ACCEPTED, PROMISED, SPACE_FAMILIES, STAGED, TRANSFER, family_end
 from journal.types import Ballot, NodeId, Revision, Slot
+from tests.harness.sets import in_ci
 
 from .cluster import Cluster, barrier, put, running, submit, submit_somewhere
 from .test_node import SlowDisk, call
@@ -529,7 +530,7 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("power", [False, True], ids=["killed", "power lost"])
+@pytest.mark.parametrize("power", in_ci(1, [True, False]), ids=["power lost", "killed"])
 async def test_the_receiver_may_crash_at_every_step(autojump_clock: MockClock, power: bool) -> None:
     """Before each batch of the whole course it crashes once; each time it goes on, in the end it is there."""
     async with one_behind(count=60) as (cluster, _revisions):

@@ -21,6 +21,7 @@ from journal.paxos.messages import (
     Promise,
 )
 from journal.types import Ballot, NodeId, Slot
+from tests.harness.sets import in_ci
 from tests.journal.paxos.harness import NOTHING, Cluster, Disk, Host, members
 from tests.journal.paxos.storm import Storm
 
@@ -264,7 +265,7 @@ class SnapshotStorm(Storm):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", in_ci(12, range(60)))
 @pytest.mark.parametrize("memberships", [False, True], ids=["fixed", "changing"])
 def test_storms_with_snapshots(seed: int, memberships: bool) -> None:
     storm = SnapshotStorm(seed, nodes=3 + seed % 3, memberships=memberships, disk_class=TrimmedDisk)

@@ -19,6 +19,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
+from tests.harness.sets import long
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +61,7 @@ def leak(process: psutil.Process, leaked: ExitStack) -> None:
 
 
 @pytest.mark.usefixtures("many_files")
-@pytest.mark.parametrize("tls", ["off", "local"])
+@pytest.mark.parametrize("tls", [long("off"), "local"])
 def test_leaked_connections_end_no_process_and_lock_nobody_out(tls: str, tmp_path: Path) -> None:
     cluster = Limited.create(tmp_path, 3, 1, schedulers=1, api_port=free_ports(1)[0], tls=tls)
     cluster.set_extra(*balancer_plan(tmp_path))

@@ -18,6 +18,7 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
+from tests.harness.sets import in_ci
 from tests.journal.space.world import World, batch, entry
 
 MAP = b"\x82\xa3cpu\x04\xa5ports\x90"  # {"cpu": 4, "ports": []}
@@ -73,7 +74,7 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 def test_restart_at_every_point(seed: int) -> None:
     """Fold some, write a prefix of the batches, die, load, fold again: the chain is the same."""
     entries = history(seed, 30)

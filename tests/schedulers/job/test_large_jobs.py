@@ -13,6 +13,7 @@ from cluster.codec import RecordInvalid
 from cluster.records import QueuedRun
 from cluster.records.jobs import PLAIN_STEPS_MAX, Dependency, Job, Step, When
 from schedulers.job import collect, frontier, progress
+from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
 
 
@@ -49,7 +50,7 @@ def shrink(monkeypatch):
     return shrink
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", in_ci(2, range(6)))
 def test_the_same_tasks_run_and_the_same_are_skipped(shrink, seed):
     whole = outcomes(seed)
     shrink()

@@ -15,6 +15,7 @@ from schedulers.job.why import why_job_waits
 from schedulers.placement import Request, need_of, place
 from schedulers.schedule.controller import ScheduleController
 from scripts.replay.virtual import GRACE_S
+from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
 
 
@@ -94,7 +95,7 @@ def test_a_task_that_is_placed_on_a_dead_machine_goes_elsewhere_after_the_grace_
     assert Counter(world.outcomes("run")) == {"SUCCEEDED": 4, "LOST": 1}
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", in_ci(2, range(5)))
 @pytest.mark.parametrize("one_is_stored", [False, True])
 def test_three_owners_share_a_machine_that_empties(seed, one_is_stored):
     world = World(1, seed=seed)

@@ -8,6 +8,7 @@ import pytest
 from cluster.records.jobs import Outcome, When
 from cluster.syntax.index_sets import below
 from schedulers.job.outcomes import FAILURES, PREEMPTIONS_MAX
+from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, Copy
 from tests.support.schedulers.storm import TEAMS, disturb, stormy_world, submit
 
@@ -26,7 +27,7 @@ def check_starts(world, since):
         assert not step.sequential or tallies[step.name].succeeded & below(link.index) == below(link.index)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("STORM_SEEDS", "4"))))
+@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "4")))))
 def test_every_attempt_has_one_outcome_and_everything_is_given_back(seed):
     world = stormy_world(seed)
     stale = []

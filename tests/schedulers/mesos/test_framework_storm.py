@@ -10,13 +10,14 @@ from math import inf
 import pytest
 
 from schedulers.service.controller import ServiceController
+from tests.harness.sets import in_ci
 from tests.support.schedulers.frameworks import MesosWorld, serve
 from tests.support.schedulers.jobs import SLOT, C
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("STORM_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "2")))))
 def test_nobody_starves_weights_count_and_everything_is_given_back(seed):
     world = MesosWorld(4, 4, 4, 4, 4, seed=seed, copies=2)
     rng, world.stop_s, world.others = world.rng, 1, lambda: [ServiceController()]

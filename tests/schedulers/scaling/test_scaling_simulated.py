@@ -14,6 +14,7 @@ from scripts.scaling import __main__ as comparison
 from scripts.scaling.loads import PATTERNS, TICK_S, Pattern
 from scripts.scaling.scalers import CPU, Ecs, Synod
 from scripts.scaling.simulation import simulate
+from tests.harness.sets import in_ci
 
 
 class Restarted(Synod):
@@ -32,7 +33,7 @@ def policy(rng):
     return replace(CPU, target=rng.uniform(20, 94), scale_in_after_s=rng.choice((10, 30, 120)))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_the_count_keeps_to_its_bounds_and_never_falls_soon_after_it_rose(seed):
     rng = random.Random(seed)
     tracking, levels = policy(rng), [2, *(rng.choice((0, 1, 3, 10, 30)) for _ in range(30))]
@@ -43,7 +44,7 @@ def test_the_count_keeps_to_its_bounds_and_never_falls_soon_after_it_rose(seed):
         assert not (first > 0 > second and fell_at - rose_at < tracking.scale_in_after_s)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", in_ci(10, range(40)))
 def test_under_a_steady_load_no_task_that_was_removed_is_added_again(seed):
     rng = random.Random(seed)
     tracking, level = policy(rng), rng.uniform(0.1, 12)

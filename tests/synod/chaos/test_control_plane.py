@@ -18,6 +18,7 @@ from schedulers.service import zones
 from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, Report, check_history, check_requests
 from synod.chaos.traffic import Outcome, Route
 from synod.chaos.zones import REASON, ZONE
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 
 HARM_S = 25.0
@@ -133,7 +134,7 @@ def test_moves_between_zones_pass_and_are_counted() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", in_ci(3, range(12)))
 def test_a_move_passes_whatever_the_chaos_does_meanwhile(seed: int) -> None:
     (here, _), rng = moving(seed), random.Random(seed)
     for _ in range(4):

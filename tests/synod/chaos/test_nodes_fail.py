@@ -8,9 +8,6 @@ from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.unforked
-
-
 Chaos = Any  # tests/synod/chaos/conftest.py
 
 
@@ -88,6 +85,7 @@ def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
+@pytest.mark.unforked
 def test_whole_cluster_is_killed_at_once(chaos: Callable[[int], Chaos]) -> None:
     """As a loss of power would, but for the disks' caches. Nothing acknowledged is lost."""
     c = chaos(3)

@@ -22,6 +22,7 @@ from journal import sync
 from journal.rpc.pb import etcd_pb2 as pb
 from synod.local import LocalCluster
 from synod.local.state import free_ports
+from tests.harness.sets import in_ci
 from tests.support.journal.etcd import Client, txn
 from tests.support.waiting import until
 
@@ -233,7 +234,7 @@ def pair(tmp_path_factory):
         yield Pair(etcd, nodes, stack.enter_context(sync.connect(cluster.endpoints)))
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("ETCD_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("ETCD_SEEDS", "2")))))
 def test_responses_are_those_of_etcd(pair, seed):
     pair.call(pb.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
     for lease in LEASES:

@@ -18,6 +18,7 @@ from journal.paxos.messages import (
 )
 from journal.rpc.peers.send_queue import PARCEL_BYTES_MAX, SendQueue
 from journal.types import Ballot
+from tests.harness.sets import in_ci
 
 OLD, NEW = Ballot(1, 1), Ballot(2, 2)
 LARGE = bytes(3 * PARCEL_BYTES_MAX)
@@ -98,7 +99,7 @@ def test_a_queue_full_of_entries_takes_control_messages():
     assert queue.bytes <= 10_000
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_ci(5, range(20)))
 def test_the_queue_empties_after_any_mix_of_calls(seed):
     rng, queue = random.Random(seed), SendQueue(1 << 21)
     for _ in range(300):

@@ -51,6 +51,7 @@ from journal.security.records import (
 from journal.security.tokens import parse_token
 from synod.admin.enrolment import found, issue
 from synod.admin.identities import revoke
+from tests.harness.sets import in_ci
 from tests.journal.rpc.harness import CLUSTER, Log, guest, served
 from tests.journal.rpc.secure import made
 from tests.support.journal.direct_port import listener_of
@@ -222,7 +223,7 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
         assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", in_ci(2, range(10)))
 def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_path, monkeypatch):
     own = made(tmp_path, Authority.new(CLUSTER), life=timedelta(minutes=30))
     life, clock, shares = own.life, MockClock(autojump_threshold=0), []
