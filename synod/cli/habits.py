@@ -6,7 +6,7 @@ import click
 
 _SYNONYMS = {"ls": "list", "inspect": "show", "remove": "rm"}
 _SERVICE = "A service has ports and volumes: see `synod help service create`."
-_CREATE = "Write: synod service create NAME --image IMAGE"
+_CREATE = "Write: synod service create NAME --image IMAGE, or for a plain process: NAME -- COMMAND"
 _CPU = "--cpu counts in 1024ths of a core: 512 is half a core."
 _EXPOSE = "Routes are added and removed with `synod expose`; --port changes the container's port."
 _HINTS = {
@@ -35,6 +35,19 @@ class Synonyms(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return super().get_command(ctx, _SYNONYMS.get(cmd_name, cmd_name))
+
+
+class ImageOrCommand(click.Command):
+    """A command that needs ``--image``, or a command after ``--``. To Docker, a bare word is an image."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        has_command = "--" in args[:-1]
+        rest = super().parse_args(ctx, args)
+        if ctx.params.get("image") is None and not has_command and not ctx.resilient_parsing:
+            raise click.MissingParameter(
+                ctx=ctx, param=next(param for param in self.params if param.name == "image")
+            )
+        return rest
 
 
 def hint_for(error: click.UsageError) -> str:

@@ -14,7 +14,7 @@ from synod.cli import autoscale, completing, service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
-from synod.cli.habits import Synonyms
+from synod.cli.habits import ImageOrCommand, Synonyms
 from synod.cli.options import examples, option, wait_option
 from synod.cli.output import clock, emit, emit_table, next_table, warn
 from synod.cli.tasks import SHOWN_TASK, dated
@@ -48,13 +48,14 @@ service.add_command(autoscale.autoscale)
 
 
 @service.command(
+    cls=ImageOrCommand,
     epilog=examples(
         "synod service create web --image nginx --port 80 --expose 8080 --count 3",
         "synod service create db --image postgres:17 -p 5432:5432 -v pgdata:/var/lib/postgresql/data \\",
         "    --secret POSTGRES_PASSWORD=db-password --health-cmd pg_isready",
         "synod service create worker --image shop:7 --env QUEUE=mail -- ./worker --verbose",
         "synod service create clock --count 3 -- sh -c 'while date; do sleep 5; done'",
-    )
+    ),
 )
 @click.argument("name")
 @click.argument("command", nargs=-1)
@@ -71,8 +72,6 @@ def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
     Waits until all tasks are healthy, and prints the URL of each route. Exit code 1 if they keep failing;
     the service stays, so that you can read its logs and update it.
     """
-    if given["image"] is None and not (given["command"] or given["entrypoint"]):
-        raise misuse("Missing argument 'COMMAND...', or --image")
     if given["image"] is None and given["workdir"]:
         given["workdir"] = str(Path(given["workdir"]).absolute())
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}

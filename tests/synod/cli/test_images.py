@@ -263,7 +263,7 @@ def test_what_cannot_work_is_refused_before_anything_is_stored(operator, tenant)
         (operator, ("second", "--image", IMAGE, "--expose", "80"), "--expose needs --port"),
         (operator, ("second", *web, "--host", "a.example", "--certificate", "nothing"), "HTTPS"),
         (operator, ("second", "--image", IMAGE, "--secret", "A=nothing"), "nothing"),
-        (operator, ("second",), "Missing argument 'COMMAND...', or --image"),
+        (operator, ("second",), "NAME -- COMMAND"),
         (operator, ("second", "--network", "back", "--", "true"), "--network needs --image"),
         (tenant, ("data-x", "-v", "/etc:/host", "--", "true"), "--volume needs --image"),
         (operator, ("second", "--cpu", "3000000000", "--", "true"), "cpu"),
