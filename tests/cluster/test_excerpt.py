@@ -8,6 +8,8 @@ import pytest
 from api.commands import job_logs, job_outputs
 from cluster import keys, offers
 from cluster.ops import ClusterError
+from cluster.records import Task
+from cluster.records.jobs import Dependency
 from cluster.state.tables import Tables
 from journal.connection import GetReply, ScanReply
 from journal.errors import RevisionCompacted, Unavailable
@@ -114,6 +116,30 @@ async def test_a_name_finds_the_newest_job_or_suggests_others(world, text):
     world.must(Offer((Put(keys.job(C, "a-6"), b"\xc1"),)))
     command = await compare(world, "DescribeJob", job=text)
     assert (command._feed is None) is (text in ("a", "a-1", "a-b", "a b"))
+
+
+async def test_a_job_that_has_ended_counts_for_one_that_waited_for_it(world):
+    run_job(world, "first", "1")
+    world.submit("second", world.step(slots=9, after=[Dependency(job="first-1", step="s")]))
+    assert (await compare(world, "DescribeJob", job="second"))._feed is None
+
+
+async def test_a_retried_job_is_active_before_the_scheduler_has_seen_that(world):
+    world.script = lambda _task: (1, 1)
+    run_job(world, "fails", "1")
+    world.must(offers.retry_job(world.job("fails-1")))
+    [page] = (await compare(world, "ListJobs", active=True)).parts
+    assert [row["job"] for row in page["jobs"]] == ["fails-1"]
+
+
+async def test_the_stopped_tasks_of_services_are_read(world):
+    for name, group in (("served", "service:web"), ("alone", "family:web")):
+        task = Task(task_definition=world.define(), cpu=0, memory=0, group=group)
+        records = {keys.task: task, keys.status: world.exit_status(task, 1)}
+        world.must(Offer(tuple(Put(key(C, "m0", name), record.pack()) for key, record in records.items())))
+    state = (await (await compare(world, "ListServices")).shown()).state
+    assert [view.id for view in state.tasks(C)] == ["served"]
+    assert state.definition(world.define())
 
 
 @pytest.mark.parametrize("cluster", ["prud", "default", "no/name"])

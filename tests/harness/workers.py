@@ -14,7 +14,7 @@ FIXED_PORTS = "tests/released/"
 """The addresses of a released cluster are part of its data, so one worker runs all of these."""
 DURATIONS = Path(__file__).with_name("durations.json")
 """Seconds of the longer files. ``python -m tests.harness.workers build/test*.json`` writes it."""
-DURATION_S_MIN = 15
+DURATION_S_MIN = 30
 NEIGHBOURS_MAX = 10
 """So many consecutive ports of a worker stay clear of the next worker's."""
 
