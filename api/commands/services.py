@@ -9,11 +9,9 @@ from typing import Any
 from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
-from cluster.autoscaling.scaling import scaled
 from cluster.deployments import steering
 from cluster.deployments.projects import why_rolled_back
 from cluster.deployments.rollback import NothingEarlier, as_it_ran, previous_release
-from cluster.deployments.service_warnings import missing_roles
 from cluster.excerpt import Excerpt
 from cluster.ops import find_definition, find_service
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
@@ -40,6 +38,9 @@ async def list_services(session: Session, *, cluster: str, include_inactive: boo
 
 
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
+    from cluster.autoscaling.scaling import scaled
+    from cluster.deployments.service_warnings import missing_roles
+
     view = await permitted_service(session, cluster, name, "DescribeServices")
     state = (await session.feed()).state
     if scaled(state, cluster, name):
@@ -57,6 +58,8 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
 
 def scaling_shown(state: ClusterState, cluster: str, name: str) -> Json | None:
     """Return how a service scales, and its latest activities; None if it does not."""
+    from cluster.autoscaling.scaling import scaled
+
     if (of := scaled(state, cluster, name)) is None:
         return None
     from schedulers.scaling.shown import shown

@@ -15,9 +15,7 @@ from cluster.ops import find_cluster, find_instance
 from cluster.state import ClusterState, InstanceView
 from cluster.status.health import State
 from cluster.status.progress import service_progress, tasks_progress
-from cluster.status.volume_rows import cannot_leave, is_drained, volume_rows
 from journal.text import printable
-from schedulers.service.placing import desired_count
 from synod.cli.client import show_progress
 from synod.cli.common import Target, cluster_options, load_local
 from synod.cli.failures import rejected
@@ -68,6 +66,7 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
     with pinned volumes stay until you run `synod volume move`; with --wait, exit code 2 when only those are
     left.
     """
+    from cluster.status.volume_rows import cannot_leave
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         await _set_status(session, cluster_name, ids, "DRAINING")
@@ -107,6 +106,7 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
     Their agents exit, and cannot restart with the same directories. Exit code 2 if one has tasks or pinned
     volumes.
     """
+    from cluster.status.volume_rows import volume_rows
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         for each in ids:
@@ -175,6 +175,8 @@ async def _set_status(session: Session, cluster: str, ids: Sequence[str], status
 
 async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
     """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
+    from cluster.status.volume_rows import is_drained
+
     state = await wait_showing(
         session,
         lambda now: all(is_drained(now, cluster, each) for each in ids),
@@ -187,6 +189,8 @@ async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> 
 
 
 def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
+    from schedulers.service.placing import desired_count
+
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
         yield f"instance {each[:SHOWN_INSTANCE]}: {tasks_progress(state, tasks) or 'no tasks'}"
