@@ -156,8 +156,7 @@ def test_commands_look_for_a_cluster_outside_the_checkout(pytestconfig):
 
 @pytest.mark.slow
 def test_trio_runs_a_tests_tasks_in_the_same_order_every_time(run_planted):
-    source = """import trio
-async def test_it(autojump_clock):
+    source = """import trio\nasync def test_it(autojump_clock):
     async def count(name):
         for _ in range(20):
             await trio.sleep(1)
