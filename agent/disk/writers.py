@@ -52,13 +52,25 @@ def open_files(pids: Collection[int], watched: Collection[int]) -> Iterator[Open
 
 def _local_mounts(pid: int, watched: Collection[int]) -> dict[str, bool]:
     """Return, by the ids of the mounts that may be looked at, whether each is an overlay."""
-    mounts = {}
+    mounts, has_root = {}, False
     for line in _mountinfo(pid).split("\n")[:-1]:
         before, _, after = line.partition(" - ")
-        (number, _, device, *_), kind = before.split(), after.partition(" ")[0]
+        (number, _, device, _, place, *_), kind = before.split(" "), after.partition(" ")[0]
+        has_root |= place == "/"
         if kind in LOCAL or os.makedev(*map(int, device.split(":"))) in watched:
             mounts[number] = kind == "overlay"
+    if not has_root:  # the kernel hides the mount that a chroot's directory lies in
+        mounts.setdefault(_own_root_mount(), False)
     return mounts
+
+
+def _own_root_mount() -> str:
+    root = os.open("/", os.O_PATH)
+    try:
+        mount = _MOUNT_ID.search(read_or_empty(f"/proc/self/fdinfo/{root}"))
+    finally:
+        os.close(root)
+    return mount[1] if mount else ""
 
 
 def _mountinfo(pid: int) -> str:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 from agent.decide.disk import BYTES, INODES, MIB
-from agent.disk import created, layers, places
+from agent.disk import created, layers, places, writers
 from agent.disk.meter import Meter, Subject, advance_all
 from agent.docker import storage
 from agent.docker.images import Pulled, removable
@@ -73,6 +73,17 @@ def test_open_files_count_if_they_are_deleted_or_grow_elsewhere(tmp_path):
     assert measured(meter, subject, device) == (3, 1, 2)
     elsewhere.unlink()
     assert measured(meter, subject, device) == (1, 1, 0)
+
+
+def test_open_files_are_looked_at_in_a_chroot_that_is_no_mount_point(monkeypatch):
+    roots = {
+        line.split()[0] for line in writers._mountinfo(os.getpid()).splitlines() if line.split()[4] == "/"
+    }
+    monkeypatch.setattr(writers, "_mountinfo", lambda _pid: "0 0 0:5 / /proc rw - proc proc rw\n")
+    [mount] = writers._local_mounts(1, ())
+    assert mount in roots if roots else mount.isdecimal()  # the tests may run in such a chroot
+    monkeypatch.setattr(writers, "_mountinfo", lambda _pid: f"{mount} 0 0:5 / / rw - nfs server:/ rw\n")
+    assert not writers._local_mounts(1, ())
 
 
 def start_time(directory):
