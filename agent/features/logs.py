@@ -75,7 +75,11 @@ class Logs(Feature):
     async def run(self) -> None:
         failed = partial(self.context.log.warning, "logs.not_pruned")
         self.context.nursery.start_soon(repeat, self._forget_jobs, JOBS_S, (JournalError, OSError), failed)
-        await self._intake.run(self.context.journal, self.context.log)
+        try:
+            await self._intake.run(self.context.journal, self.context.log)
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(self._of_jobs.close)
 
     async def _forget_jobs(self) -> None:
         """A job that has run has a status, which is much smaller than the job."""

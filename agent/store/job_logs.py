@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import sqlite3
 import threading
+import weakref
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -61,9 +62,20 @@ class JobLogs:
         self._links, self._blobs = folder / OF_JOBS / "linked", blobs
         self._file, self._bytes_max = folder / OF_JOBS / "logs.sqlite", bytes_max
         self._database: sqlite3.Connection | None = None
+        self._disconnect: Callable[[], None] | None = None
         self._held = Counter[str]()
         """Bytes by team."""
         self._lock = threading.Lock()
+
+    def close(self) -> None:
+        """Close the file. A later call of any method opens it again."""
+        with self._lock:
+            self._close()
+
+    def _close(self) -> None:
+        if self._disconnect is not None:
+            self._disconnect()
+        self._database = self._disconnect = None
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -73,14 +85,13 @@ class JobLogs:
                     self._file.parent.mkdir(0o700, exist_ok=True)  # not for this machine's tasks
                     self._links.mkdir(exist_ok=True)
                     self._database = sqlite3.connect(self._file, check_same_thread=False)
+                    self._disconnect = weakref.finalize(self, self._database.close)
                     self._database.executescript(_SCHEMA)
                     self._take_stock(self._database)
                 with self._database:
                     yield self._database
             except (sqlite3.Error, OSError) as error:
-                if self._database is not None:  # the counts may be wrong now
-                    self._database.close()
-                self._database = None
+                self._close()  # the counts may be wrong now
                 if getattr(error, "sqlite_errorcode", 0) & 0xFF in (
                     sqlite3.SQLITE_CORRUPT,
                     sqlite3.SQLITE_NOTADB,

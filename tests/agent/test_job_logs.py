@@ -1,6 +1,7 @@
 """What an agent keeps of the logs of a job's removed tasks."""
 
 import random
+import sqlite3
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -84,6 +85,16 @@ def test_a_container_may_have_the_longest_name(tmp_path):
     logs.put(Origin("0" * 32, "c" * 255, "j", "a", False, 0), parcel(random.Random(0).randbytes(1000)))
     put(logs, 1)
     assert texts(logs, 1)
+
+
+def test_the_file_is_closed_on_request_and_with_its_owner(tmp_path):
+    put(logs := job_logs(tmp_path, 3_000), 1)
+    logs.close()
+    assert not [*tmp_path.glob("job-logs/*-wal")] and texts(logs, 1)
+    database = logs._database
+    del logs
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        database.execute("SELECT 1")
 
 
 def test_a_damaged_file_is_begun_again(tmp_path):
