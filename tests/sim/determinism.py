@@ -43,6 +43,67 @@ def _clock() -> trio.testing.MockClock:
     return clock
 
 
+def jumping_clock() -> trio.testing.MockClock:
+    """Return a clock like pytest-trio's ``autojump_clock``, whose jumps cost the scheduler less."""
+    clock = trio.testing.MockClock(autojump_threshold=0)
+    running_time = clock.current_time
+
+    def now() -> float:
+        return running_time() if clock._rate else clock._virtual_base
+
+    def autojump() -> None:
+        deadlines = trio_run.GLOBAL_RUN_CONTEXT.runner.deadlines
+        if 0 < (seconds := deadlines.next_deadline() - now()) < math.inf:
+            clock._virtual_base += seconds
+            deadlines.expire(now())
+
+    clock._autojump, clock.current_time = autojump, now  # type: ignore[method-assign]
+    return clock
+
+
+class Alarm:
+    """Has trio's scheduler call a function at a deadline, outside any task.
+
+    A task that sleeps costs much more, in cancel scopes and exceptions. To the scheduler, this is a
+    cancel scope.
+    """
+
+    def __init__(self) -> None:
+        self._deadlines: Any = trio_run.GLOBAL_RUN_CONTEXT.runner.deadlines
+        self._registered_deadline = math.inf
+
+    def set(self, deadline: float, ring: Callable[[], object]) -> None:
+        """Replace what was set before."""
+        self._ring = ring
+        if deadline != self._registered_deadline:
+            self.clear()
+            self._registered_deadline = deadline
+            if deadline < math.inf:
+                self._deadlines.add(deadline, self)
+
+    def clear(self) -> None:
+        if self._registered_deadline < math.inf:
+            self._deadlines.remove(self._registered_deadline, self)
+            self._registered_deadline = math.inf
+
+    def _cancel(self, _reason: object) -> None:
+        self.clear()
+        self._ring()
+
+
+async def sleep(seconds: float) -> None:
+    """``trio.sleep`` by an ``Alarm``, for fixtures that sleep thousands of times."""
+    alarm, task = Alarm(), trio.lowlevel.current_task()
+
+    def abort(_raise_cancel: object) -> trio.lowlevel.Abort:
+        alarm.clear()
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    alarm.set(trio.current_time() + seconds, lambda: trio.lowlevel.reschedule(task))
+    await trio.lowlevel.wait_task_rescheduled(abort)
+    await trio.lowlevel.checkpoint_if_cancelled()  # by a deadline of the same moment
+
+
 class Timeline:
     """Lets one task move the clock from event to event, past trio's scheduler while no other task is due.
 

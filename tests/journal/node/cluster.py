@@ -19,6 +19,7 @@ from journal.entries import NOOP
 from journal.errors import JournalError, NotLeader
 from journal.limits import Limits
 from journal.node import Node, NodeConfig, TrioClock
+from journal.node.on_trio import TrioDriver
 from journal.offers import Offer, Put, Verdict, pack_batch, pack_offer
 from journal.paxos.config import PaxosConfig, Role
 from journal.paxos.membership import Member, Membership
@@ -27,6 +28,7 @@ from journal.program.logs import get_logger
 from journal.storage import Storage
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision
+from tests.sim.determinism import Alarm, sleep
 
 LATENCY_S = 0.001
 
@@ -59,35 +61,42 @@ class Network:
 
     def __init__(self) -> None:
         self.cut: set[tuple[int, int]] = set()
-        self._heap: list[tuple[float, int, Envelope]] = []
+        self._heap: list[tuple[float, int, Sequence[Envelope]]] = []
         self._order = itertools.count()
         self._deliver: dict[int, Callable[[Envelope], None]] = {}
-        self._more = trio.Event()
+        self._alarm = Alarm()
 
     def transport(self, node: int) -> NetworkTransport:
         return NetworkTransport(self, node)
 
-    async def run(self) -> None:
-        while True:
-            while not self._heap:
-                self._more = trio.Event()
-                await self._more.wait()
-            due = self._heap[0][0]
-            if due > trio.current_time():
-                with trio.move_on_at(due):
-                    self._more = trio.Event()
-                    await self._more.wait()
-                continue
-            _due, _order, envelope = heapq.heappop(self._heap)
-            deliver = self._deliver.get(envelope.to)
-            if deliver is not None and (envelope.sender, envelope.to) not in self.cut:
-                deliver(envelope)
-
     def post(self, envelopes: Sequence[Envelope]) -> None:
-        due = trio.current_time() + LATENCY_S
-        for envelope in envelopes:
-            heapq.heappush(self._heap, (due, next(self._order), envelope))
-        self._more.set()
+        self.post_in(LATENCY_S, envelopes)
+
+    def post_in(self, delay_s: float, envelopes: Sequence[Envelope]) -> None:
+        if envelopes:
+            heapq.heappush(self._heap, (trio.current_time() + delay_s, next(self._order), tuple(envelopes)))
+            self._alarm.set(self._heap[0][0], self._deliver_due)
+
+    def _deliver_due(self) -> None:
+        now = trio.current_time()
+        while self._heap and self._heap[0][0] <= now:
+            for envelope in heapq.heappop(self._heap)[2]:
+                deliver = self._deliver.get(envelope.to)
+                if deliver is not None and (envelope.sender, envelope.to) not in self.cut:
+                    deliver(envelope)
+        if self._heap:
+            self._alarm.set(self._heap[0][0], self._deliver_due)
+
+
+class AlarmDriver(TrioDriver):
+    """Ticks without a task that sleeps, which costs as much as the ticks do."""
+
+    def __init__(self, clock: TrioClock) -> None:
+        super().__init__(clock)
+        self._next_tick = Alarm()
+
+    def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
+        self._next_tick.set(trio.current_time() + delay_s, ring)
 
 
 class NetworkTransport:
@@ -151,12 +160,14 @@ class Cluster:
         )
 
     async def start(self, *which: int) -> None:
+        clock = TrioClock(lambda: int(trio.current_time() * 1000))
         for number in which or tuple(self.storages):
             node = Node(
                 self.config(number),
                 storage=self.storages[number],
                 transport=self.network.transport(number),
-                clock=TrioClock(lambda: int(trio.current_time() * 1000)),
+                clock=clock,
+                driver=AlarmDriver(clock),
                 rng=random.Random(number * 7919 + len(self.ended)),
                 log=get_logger(node=number),
                 membership=self.membership,
@@ -195,9 +206,12 @@ class Cluster:
         await self.ended[number].wait()
 
     async def until(self, condition: Callable[[], Any], within_s: float = 30.0) -> Any:
+        if found := condition():
+            return found
         with trio.fail_after(within_s):
-            while not (found := condition()):  # noqa: ASYNC110  # virtual time: nobody waits
-                await trio.sleep(0.01)
+            await sleep(0.01)
+            while not (found := condition()):
+                await sleep(0.01)
         return found
 
     def leader_now(self) -> Node | None:
@@ -207,6 +221,9 @@ class Cluster:
 
     async def leader(self, *, other_than: int = 0) -> Node:
         def found() -> Node | None:
+            cores = (node.parts.core for number, node in self.nodes.items() if number != other_than)
+            if not any(core.role is Role.LEADER and core.is_recovered for core in cores):
+                return None
             node = self.leader_now()
             is_ready = node is not None and node.parts.core.is_recovered
             return node if is_ready and node.config.node != other_than else None
@@ -273,7 +290,6 @@ async def running(count: int, limits: Limits | None = None, **settings: Any) -> 
     with trio.fail_after(300):
         async with trio.open_nursery() as nursery:
             cluster = Cluster(nursery, count, limits, **settings)
-            nursery.start_soon(cluster.network.run)
             await cluster.start()
             yield cluster
             nursery.cancel_scope.cancel()
@@ -283,5 +299,5 @@ async def until_members_are_proposed(leader: Node) -> None:
     """Return before any peer has received that entry."""
     in_flight = leader.parts.commands._inflight
     with trio.fail_after(5):
-        while all(command.value == NOOP for command in in_flight.values()):  # noqa: ASYNC110  # virtual time
-            await trio.sleep(0.0004)
+        while all(command.value == NOOP for command in in_flight.values()):
+            await sleep(0.0004)

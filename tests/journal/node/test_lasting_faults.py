@@ -17,6 +17,7 @@ from journal.storage.memory import MemoryStorage
 from synod.local.view import NodeView, what_is_missing
 from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
 from tests.journal.node.test_node import call
+from tests.sim.determinism import sleep
 
 
 class Disk(MemoryStorage):
@@ -24,8 +25,8 @@ class Disk(MemoryStorage):
 
     async def write(self, writes, *, sync):
         began = trio.current_time()
-        while sync and trio.current_time() < began + self.sync_s:  # noqa: ASYNC110  # it may be changed
-            await trio.sleep(0.1)
+        while sync and trio.current_time() < began + self.sync_s:  # it may be changed
+            await sleep(0.1)
         await super().write(writes, sync=sync)
 
 
@@ -46,7 +47,6 @@ async def led_by_1(count=3):
     async with trio.open_nursery() as nursery:
         cluster = Cluster(nursery, count)
         cluster.storages = {number: Disk() for number in cluster.storages}
-        nursery.start_soon(cluster.network.run)
         try:
             with trio.fail_after(120):
                 await cluster.start()

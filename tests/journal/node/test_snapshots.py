@@ -345,7 +345,7 @@ async def test_lost_and_repeated_messages_cost_time_only(autojump_clock: MockClo
             nonlocal count
             count += 1
             if count % 5 == 0:
-                cluster.network._heap.append((trio.current_time() + 3, -count, envelope))  # late, once more
+                cluster.network.post_in(3, [envelope])  # late, once more
             return count % 3 == 0
 
         lossy = Lossy(cluster, lose)
@@ -530,8 +530,12 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("power", in_ci(1, [True, False]), ids=["power lost", "killed"])
-async def test_the_receiver_may_crash_at_every_step(autojump_clock: MockClock, power: bool) -> None:
+@pytest.mark.parametrize(
+    ("power", "stride"), in_ci(1, [(True, 5), (True, 1), (False, 1)]), ids=["some", "power lost", "killed"]
+)
+async def test_the_receiver_may_crash_at_every_step(
+    autojump_clock: MockClock, power: bool, stride: int
+) -> None:
     """Before each batch of the whole course it crashes once; each time it goes on, in the end it is there."""
     async with one_behind(count=60) as (cluster, _revisions):
         before = cluster.storages[3]
@@ -555,7 +559,7 @@ async def test_the_receiver_may_crash_at_every_step(autojump_clock: MockClock, p
             await cluster.kill(3)
             if not crashed:
                 break
-            step += 1
+            step += stride
         assert step > 20
         assert phases >= {"INSTALLING", "CLEARING"}
         assert "FETCHING" in phases or power, "what is staged is not synced"
