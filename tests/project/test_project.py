@@ -188,3 +188,13 @@ def test_make_help_lists_the_targets() -> None:
     done = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, timeout=30, check=True)
     for target in ("setup", "up", "down", "demo", "test", "check", "proto", "bench", "chaos", "help"):
         assert re.search(rf"^  make {target} ", done.stdout, re.MULTILINE), target
+
+
+def test_the_source_uses_nothing_that_a_python_built_for_old_systems_lacks():
+    """Such as conda-forge's, whatever the kernel has. ``make test-hosts`` runs on that one."""
+    absent = re.compile(
+        r"\b(os\.(pidfd_open|P_PIDFD|memfd_create|copy_file_range|MFD_|RWF_)|signal\.pidfd_|fcntl\.F_\w*SEAL"
+        r"|socket\.(TCP_NOTSENT_LOWAT|SO_INCOMING_CPU|IPV6_DONTFRAG)|select\.EPOLLEXCLUSIVE|mmap\.MADV_FREE)"
+    )
+    files = (file for package in EVERYTHING for file in (ROOT / package).rglob("*.py"))
+    assert [file for file in files if absent.search(file.read_text())] == [ROOT / "journal/program/pidfd.py"]

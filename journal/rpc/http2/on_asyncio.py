@@ -17,6 +17,7 @@ UNWRITTEN_BYTES = 16 * 1024
 """While the kernel has not taken so much of what was sent, the connection is not ready for more."""
 UNSENT_BYTES = 32 * 1024
 """What the kernel may hold beyond the bytes in flight. By default, heartbeats wait behind megabytes."""
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # conda-forge's Python lacks Linux's number
 
 
 class Dialed(asyncio.Protocol):
@@ -99,7 +100,7 @@ class Dialed(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=UNWRITTEN_BYTES)
         connected = self._transport.get_extra_info("socket")
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        connected.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         notice_silence(connected)
         self.caller.begin()
 
