@@ -43,6 +43,7 @@ class Excerpt:
     def __init__(self, journal: Journal, cluster: str) -> None:
         self.state = ClusterState()
         self._journal, self._cluster = journal, cluster
+        self._jobs: Page | None = None
 
     async def open(self) -> None:
         """Read the cluster's own record, which fixes the revision."""
@@ -86,7 +87,7 @@ class Excerpt:
 
     async def add_jobs(self, *, active: bool = False) -> None:
         """Add all jobs, or those that have not ended, without their tasks."""
-        [page] = await self._scan(prefix_range(Kind.JOB.key(self._cluster)))
+        page = await self._all_jobs()
         ended = set(_ended_jobs(page)) if active else set()
         self._add(page, [n for n, (key, _) in enumerate(page.pairs()) if key.split(b"/")[3] not in ended])
 
@@ -95,9 +96,7 @@ class Excerpt:
         if NAME.fullmatch(text):
             await self._add_job_records([text])
         if (view := self.state.job(self._cluster, text)) is None:
-            # A job's id begins with its name.
-            [page] = await self._scan(prefix_range(keys.job(self._cluster, keys.job_id(text, ""))))
-            _, job_id = max(_jobs_named(page, text), default=(0.0, ""))
+            _, job_id = max(_jobs_named(await self._all_jobs(), text), default=(0.0, ""))
             await self._add_job_records(filter(NAME.fullmatch, [job_id]))
             if (view := self.state.job(self._cluster, job_id)) is None:
                 raise WholeStateNeeded
@@ -149,6 +148,11 @@ class Excerpt:
         except keys.NameInvalid:
             raise WholeStateNeeded from None
 
+    async def _all_jobs(self) -> Page:
+        if self._jobs is None:
+            [self._jobs] = await self._scan(prefix_range(Kind.JOB.key(self._cluster)))
+        return self._jobs
+
     async def _add_job_records(self, job_ids: Iterable[str]) -> None:
         job_keys = [keys.job(self._cluster, job_id) for job_id in job_ids]
         await self._add_keys(job_keys)
@@ -197,9 +201,10 @@ def _ranges_between(prefix: bytes, skipped: Iterable[bytes]) -> Iterator[tuple[b
 
 
 def _jobs_named(page: Page, name: str) -> Iterator[tuple[float, str]]:
-    """Yield the time of submission and the id of each."""
+    """Yield the time of submission and the id of each. A program may give a job any id."""
+    field = msgpack.packb("name") + msgpack.packb(name, unicode_errors="replace")
     for key, value in page.pairs():
-        if key.count(b"/") == 3 and (job := _peek(value)).get("name") == name:
+        if field in value and key.count(b"/") == 3 and (job := _peek(value)).get("name") == name:
             submitted_at = job.get("submittedAt")
             job_id = key.rpartition(b"/")[2].decode(errors="replace")
             yield submitted_at if isinstance(submitted_at, int | float) else 0.0, job_id

@@ -41,8 +41,9 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
     from cluster.autoscaling.scaling import scaled
     from cluster.deployments.service_warnings import missing_roles
 
+    await session.narrow(cluster, Excerpt.add_live)
     view = await permitted_service(session, cluster, name, "DescribeServices")
-    state = (await session.feed()).state
+    state = (await session.shown()).state
     if scaled(state, cluster, name):
         await session.warn_no_scheduler()  # or its policies would look live
     return {
@@ -146,7 +147,7 @@ async def promote_service(
 async def permitted_service(session: Session, cluster: str, name: str, action: str) -> ServiceView:
     """Return a service, once the caller is allowed an ECS action on it."""
     await session.permissions.require(f"ecs:{action}", f"service/{cluster}/{name}", cluster)
-    state = (await session.feed()).state
+    state = (await session.shown()).state
     session.find_cluster(state, cluster)
     with session.suggesting("ecs:ListServices", cluster):
         return find_service(state, cluster, name)

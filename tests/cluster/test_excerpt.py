@@ -8,7 +8,7 @@ import pytest
 from api.commands import job_logs, job_outputs
 from cluster import keys, offers
 from cluster.ops import ClusterError
-from cluster.records import Task
+from cluster.records import InstanceStatus, Task
 from cluster.records.jobs import Dependency
 from cluster.state.tables import Tables
 from journal.connection import GetReply, ScanReply
@@ -18,6 +18,7 @@ from journal.pages import Page
 from synod.cli.in_process import _Local
 from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C, World
+from tests.support.schedulers.pools import PoolWorld
 from tests.support.schedulers.storm import disturb, stormy_world, submit
 
 
@@ -118,6 +119,12 @@ async def test_a_name_finds_the_newest_job_or_suggests_others(world, text):
     assert (command._feed is None) is (text in ("a", "a-1", "a-b", "a b"))
 
 
+async def test_a_name_finds_a_job_whose_id_a_program_chose(world):
+    run_job(world, "nightly", "1")
+    world.submit("nightly", world.step(), job_id="chosen")
+    assert (await compare(world, "DescribeJob", job="nightly"))._feed is None
+
+
 async def test_a_job_that_has_ended_counts_for_one_that_waited_for_it(world):
     run_job(world, "first", "1")
     world.submit("second", world.step(slots=9, after=[Dependency(job="first-1", step="s")]))
@@ -142,6 +149,22 @@ async def test_the_stopped_tasks_of_services_are_read(world):
     assert state.definition(world.define())
 
 
+async def test_services_are_shown_alike_while_they_start_run_and_lose_a_machine():
+    world = PoolWorld()
+    world.offer(offers.create_cluster(C))
+    world.service("web", 3)
+    running = set()
+    for step in range(12):
+        if step == 9:
+            world.set_status(world.state.instances(C)[0].id, InstanceStatus.DRAINING)
+        world.run(20)
+        assert (await compare(world, "ListServices"))._feed is None
+        for name in ("web", "wob"):
+            assert (await compare(world, "DescribeService", name=name))._feed is None
+        running.add(world.state.counts(C).running)
+    assert {0, 3} <= running
+
+
 @pytest.mark.parametrize("cluster", ["prud", "default", "no/name"])
 async def test_an_unknown_cluster_is_compared_with_the_others(world, cluster):
     assert (await compare(world, "ListTasks", cluster=cluster))._feed
@@ -156,7 +179,8 @@ async def test_ended_work_is_not_decoded_and_one_job_is_read_alone(world, monkey
             await Command(world).shows("ListServices")
             await Command(world).shows("ListJobs", active=True)
             await Command(world).shows("DescribeJob", job="waits")
-            await (command := Command(world)).shows("DescribeJob", job="one")
+            await Command(world).shows("DescribeJob", job="one")
+            await (command := Command(world)).shows("DescribeJob", job="one-1")
         return sorted(decoded), command.journal.records
 
     run_job(world, "one", "1")
