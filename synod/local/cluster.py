@@ -25,8 +25,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from synod.local.balancers import stop_proxies
-from synod.local.commands import agent_words, node_words, overridden, program_words
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import Children, ProcessRef, last_lines, poll, stop_all, wait_ended
@@ -201,7 +199,7 @@ class LocalCluster(ClusterPlan):
             names = [f"{SCHEDULER}{number}" for number in range(1, state.schedulers + 1)]
             idle = [name for name in names if name not in alive]
             for name in idle:
-                self._spawn(state, name, program_words(state, name, self.folder))
+                self._spawn_program(state, name)
             return idle
 
     def set_extra(self, name: str, options: Sequence[str] | None) -> None:
@@ -223,7 +221,7 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             idle = sorted(state.extras.keys() - self._alive(state).keys())
             for name in idle:
-                self._spawn(state, name, program_words(state, name, self.folder))
+                self._spawn_program(state, name)
         return idle
 
     # -- the API --------------------------------------------------------------------
@@ -250,7 +248,7 @@ class LocalCluster(ClusterPlan):
                 raise LocalClusterError("the API needs a port")
             if not alive:
                 require_port(state.api_port, "the API", "--api-port")
-                self._spawn(state, API, program_words(state, API, self.folder))
+                self._spawn_program(state, API)
             return f"{HOST}:{state.api_port}"
 
     def drop_api(self) -> None:
@@ -324,6 +322,8 @@ class LocalCluster(ClusterPlan):
 
     def kill_all(self) -> None:
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
+        from synod.local.balancers import stop_proxies
+
         with self._file.changing() as state:
             stop_all(list(self._alive(state).values()), self._children, patience_s=0, force=True)
             stop_proxies(self.folder, state.extras)
@@ -347,6 +347,8 @@ class LocalCluster(ClusterPlan):
         data stay: ``start`` brings the same cluster back. ``only`` names the processes to stop;
         ``tasks=False`` leaves tasks running, and the next agent on the folder takes them back.
         """
+        from synod.local.balancers import stop_proxies
+
         killed: list[str] = []
         with self._file.changing() as state:
             alive = self._alive(state)
@@ -473,13 +475,23 @@ class LocalCluster(ClusterPlan):
         return {name: ref for name, ref in state.running.items() if ref.alive}
 
     def _spawn_node(self, state: State, plan: NodePlan) -> ProcessRef:
+        from synod.local.commands import node_words
+
         return self._spawn(state, plan.name, node_words(state, plan, self.node_folder(plan.node)))
 
     def _spawn_agent(self, state: State, plan: AgentPlan) -> ProcessRef:
+        from synod.local.commands import agent_words
+
         return self._spawn(state, plan.name, agent_words(state, plan, self.agent_folder(plan.agent)))
+
+    def _spawn_program(self, state: State, name: str) -> ProcessRef:
+        from synod.local.commands import program_words
+
+        return self._spawn(state, name, program_words(state, name, self.folder))
 
     def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
         from journal.program import logfile  # `synod status` starts nothing
+        from synod.local.commands import overridden
 
         # The child runs this very source tree, wherever it is started from.
         source = str(Path(__file__).resolve().parents[2])

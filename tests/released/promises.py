@@ -12,7 +12,8 @@ import json
 import pkgutil
 import re
 from collections.abc import Iterator
-from functools import cache
+from enum import Enum
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
@@ -170,7 +171,15 @@ def described(value: Any) -> Any:
     if not inspect.isclass(value):
         return _parameters(value)
     names = sorted(name for name in {*dir(value), *_attributes(value)} if not name.startswith("_"))
-    return {"()": _parameters(value), **{name: _parameters(getattr(value, name, None)) for name in names}}
+    return {
+        "()": _parameters(_constructor(value)),
+        **{name: _parameters(getattr(value, name, None)) for name in names},
+    }
+
+
+def _constructor(cls: type) -> Any:
+    """From Python 3.12 on, the signature of an enum leaves out the names of the parameters that it takes."""
+    return partial(type(cls).__call__, cls) if issubclass(cls, Enum) else cls
 
 
 def _attributes(cls: type) -> Iterator[str]:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import base64
+import binascii
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from struct import Struct
-from urllib.parse import unquote
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 
@@ -291,6 +290,10 @@ def _percent_encoded(text: str) -> bytes:
 
 def percent_decoded(text: str) -> str:
     """Return what a ``grpc-message`` says. Reads what nobody should have sent as it stands."""
+    if "%" not in text:
+        return text
+    from urllib.parse import unquote  # a command that succeeds never needs it
+
     return unquote(text, errors="replace")
 
 
@@ -299,11 +302,11 @@ def metadata_of(name: str, value: str) -> str | bytes:
     if not name.endswith("-bin"):
         return value
     try:
-        return base64.b64decode(value + "=" * (-len(value) % 4), validate=True)
+        return binascii.a2b_base64(value + "=" * (-len(value) % 4), strict_mode=True)
     except ValueError:
         raise Http2Error(Code.PROTOCOL_ERROR, f"{name} is not valid base64") from None
 
 
 def _metadata_value(name: str, value: str | bytes) -> bytes:
     raw = value.encode() if isinstance(value, str) else value
-    return base64.b64encode(raw).rstrip(b"=") if name.endswith("-bin") else raw
+    return binascii.b2a_base64(raw, newline=False).rstrip(b"=") if name.endswith("-bin") else raw

@@ -65,7 +65,7 @@ def test_wildcards_against_fnmatch():
     ("text", "why"),
     [
         ('{"a": [1,]}', "line 1 column"),
-        ("[" * 4_000, "nested deeper"),
+        ("[" * 2_000 + "]" * 2_000, "nested deeper"),
         ('{"' + "." * 4_000 + '": [1]}', "nested deeper"),
         ('{"a": [NaN]}', "NaN"),
         ('{"a": {}}', "a: expected an object"),
