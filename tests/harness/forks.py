@@ -20,17 +20,22 @@ from types import SimpleNamespace
 
 import pytest
 
+from journal.rpc import core_settings
+
 ROOT = Path(__file__).resolve().parents[2]
-_CLIENT = "journal.rpc.client.connection journal.rpc.client.connector"
-_PROGRAM = "synod.cli.programs journal.program.families journal.program.secure"
+_CLIENT = "journal.rpc.client.connection journal.rpc.client.connector journal.rpc.client.secure"
+_PROGRAM = (
+    "synod.cli.programs journal.program.families journal.program.secure journal.rpc.client.identity"
+    " journal.rpc.client.sealed_line encodings.idna _strptime"
+)
 IMPORTS = {
     "node": f"{_PROGRAM} cluster.access.policy journal.program.node journal.program.node_metrics",
-    "agent": f"{_PROGRAM} agent.main {_CLIENT}",
+    "agent": f"{_PROGRAM} synod.cli.agent synod.cli.adopt agent.main {_CLIENT}",
     "scheduler": f"{_PROGRAM} schedulers.main {_CLIENT}",
-    "api": f"{_PROGRAM} api.main api.services {_CLIENT}",
+    "api": f"{_PROGRAM} api.main api.services api.elbv2.certifier api.metrics {_CLIENT}",
     "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
     "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs api.core.calls {_CLIENT}"
-    " api.commands.jobs api.commands.services api.commands.tasks journal.rpc.client.secure"
+    " api.commands.jobs api.commands.services api.commands.tasks"
     " synod.cli.job synod.cli.service botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""
@@ -68,6 +73,7 @@ class ForkServers:
         self.hash_seeds = itertools.cycle((1, 2))
 
     def pytest_collection_finish(self):
+        core_settings.apply()  # as a later import would, after which nothing could be forked
         self.environment = dict(os.environ)
 
     @pytest.hookimpl(wrapper=True)

@@ -1,9 +1,11 @@
 """What lets several workers run tests side by side."""
 
+import fcntl
 import json
 import random
 import sys
 from collections import Counter, defaultdict
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -41,6 +43,17 @@ def pytest_configure(config):
     if worker := getattr(config, "workerinput", None):
         number, count = int(worker["workerid"].removeprefix("gw")), worker["workercount"]
         state._FREE_PORTS = first_ports(number % count, count)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    """One worker compiles a file, and the others find it in the cache. That is most of a first collection."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        with suppress(OSError):  # NFS refuses
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def _shared_cluster(item):
