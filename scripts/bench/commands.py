@@ -1,6 +1,6 @@
 """The CPU time of commands, beside that of importing their libraries: ``make bench-commands``.
 
-Two clusters get the same real work. One of them then ages: it gets copies of an ended job's records.
+Two secure clusters get the same real work. One of them then ages: it gets copies of an ended job's records.
 """
 
 from __future__ import annotations
@@ -28,13 +28,14 @@ PEER = ("-c", "import trio, click, msgpack, ssl")
 COMMANDS = (
     "ps",
     "service list",
+    "service show web",
     "instance list",
     "job list",
     "job list --active",
     "job show one",
     "job show held",
 )
-JOBS, TASKS_OF_JOB = 100, 100
+JOBS, TASKS_OF_JOB = 2_500, 4
 
 
 def cpu_s(cluster: LocalCluster, *arguments: str) -> float:
@@ -54,7 +55,9 @@ def synod(cluster: LocalCluster, command: str) -> float:
 @contextmanager
 def working_cluster() -> Iterator[LocalCluster]:
     with TemporaryDirectory(prefix="synod-commands-") as directory:
-        cluster = LocalCluster.create(Path(directory, "cluster"), nodes=1, agents=1, schedulers=1)
+        cluster = LocalCluster.create(
+            Path(directory, "cluster"), nodes=1, agents=1, schedulers=1, tls="require"
+        )
         try:
             cluster.start()
             cluster.wait_ready(60)
@@ -71,7 +74,7 @@ def working_cluster() -> Iterator[LocalCluster]:
 
 
 def age(cluster: LocalCluster) -> None:
-    with connect(cluster.endpoints) as journal:
+    with connect(cluster.endpoints, **cluster.terms) as journal:
 
         def values(prefix: bytes) -> dict[bytes, bytes]:
             return {
