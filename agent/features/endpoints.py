@@ -49,7 +49,6 @@ class Monitoring(Feature):
     async def run(self) -> None:
         options, agent, watched = self.context.options, self.context.agent, self.context.watched
         watched.replica = lambda: agent.revision
-        watched.reasons.append(agent.presence.not_ready)
         watched.health = agent.presence.health
         if options.http_listen:
             from agent.serve.metrics import metrics_of, usage_of
