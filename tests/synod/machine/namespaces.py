@@ -15,7 +15,8 @@ from tests.support.waiting import until
 from tests.synod.cli.conftest import Done
 
 PYTHON = Path(sys.executable).resolve()
-ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "PYTHON": str(PYTHON)}
+FIRST_IN_PATH = "/run/bin"
+ENVIRONMENT = {"PATH": f"{FIRST_IN_PATH}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "PYTHON": str(PYTHON)}
 
 BOOT = """
 set -e
@@ -64,6 +65,7 @@ class Host:
         self._init = _booted(["unshare", *spaces, "sh", "-c", BOOT, "boot", self.name], self.folder)
         self._pid = pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
         self._enter = ["nsenter", "-n", "-m", "-u", "-p", "-t", str(pid), "sh", "-c"]
+        self.with_its_files = ["nsenter", "-m", "-t", str(pid)]
         switch.plug(number, pid)
         self.ok(f"ip address add {self.address}/24 dev eth0 && ip link set eth0 up")
         if systemd:

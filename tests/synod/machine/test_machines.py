@@ -1,6 +1,6 @@
 """The life of a cluster of machines, from `make dist` on, by the commands of docs/guides/deploy.md.
 
-The tests are the chapters of one story, and run in this order. Machine 3 has the stand-in for systemd.
+It is one test, whose steps build on each other. Machine 3 has the stand-in for systemd.
 The journal's directory is a mount point on machine 2, and a link on machine 3.
 """
 
@@ -16,17 +16,20 @@ import sys
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from synod import __version__
+from tests.support.small_disk import small_disk
 from tests.support.waiting import until
+from tests.synod.machine.forked import forked
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # the first also builds and installs Synod
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # it also builds and installs Synod
 
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
@@ -76,8 +79,15 @@ def machines(host: Host) -> dict[str, dict[str, object]]:
 
 
 def serves(client: Host, edge: Host) -> bool:
-    get = f"import urllib.request as r; r.urlopen('http://{edge.address}:8080', timeout=5)"
-    return client.run(f'{PYTHON} -c "{get}"').code == 0
+    with (
+        client.network(),
+        closing(HTTPConnection(edge.address, 8080, timeout=5)) as connection,
+        suppress(OSError, HTTPException),
+    ):
+        connection.request("GET", "/")
+        with connection.getresponse() as response:
+            return response.status == 200
+    return False
 
 
 def tasks(host: Host) -> set[str]:
@@ -97,30 +107,34 @@ def installed(folder: Path) -> Iterator[tuple[list[Host], Path]]:
     assert built.returncode == 0, built.stderr
     installer = Path(built.stdout.strip())
     with ExitStack() as stack:
+        stack.enter_context(small_disk(folder / "opt", 1024))  # shared, so that only the first unpacks
         switch = stack.enter_context(closing(Switch()))
         hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in (1, 2, 3, 4)]
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda host: host.ok(manual("sh ", it=installer)), hosts))
+        for host in hosts:
+            host.ok(f"mkdir /opt/synod && mount --bind {folder}/opt /opt/synod && chmod 755 /opt/synod")
+            host.ok(manual("sh ", it=installer))
         yield hosts, installer
     installer.unlink()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with installed(tmp_path_factory.mktemp("machines")) as ((m1, m2, m3, m4), installer):
+    with installed(tmp_path_factory.mktemp("machines")) as (hosts, installer):
+        m1, m2, m3, m4 = hosts
         m2.ok(f"mkdir -p {DATA}/node {DISK}/lost+found && mount --bind {DISK} {DATA}/node")
         m3.ok(f"mkdir -p {DATA} {DISK} && ln -s {DISK} {DATA}/node")
-        created = m1.said(m1.start(manual("synod machine create")))
-        [token] = re.findall(r"sudo synod join (\S+)", created)
-        yield Site(m1, m2, m3, m4, installer, token)
+        with forked(hosts, [*m4.with_its_files, m4.ok("ls /opt/synod/*/bin/python").out.strip()]):
+            created = m1.said(m1.start(manual("synod machine create")))
+            [token] = re.findall(r"sudo synod join (\S+)", created)
+            yield Site(m1, m2, m3, m4, installer, token)
 
 
-def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
+def two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     m1, m2, m3, *_ = site
     join = manual("synod join", it=site.token)
     m2.said(m2.start(join), "the node is ready")
     m2.interrupt()
-    assert "does not survive the loss" in m2.said(m2.start(join))
+    assert "does not survive the loss" in m2.said(m2.start(f"/usr/local/bin/{join}"))  # not forked
     assert site.token not in m2.ok("cat /proc/[0-9]*/cmdline; true").out
     assert machines(m1)["m2"]["node"] == "2 (learner)"
     assert "survives the loss of 1" in m3.ok(join).err
@@ -132,7 +146,7 @@ def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     assert "is part of cluster main" in m3.ok("synod join -", site.token).out
 
 
-def test_what_is_installed_is_the_wheel(site: Site) -> None:
+def what_is_installed_is_the_wheel(site: Site) -> None:
     [wheel] = site.installer.parent.glob("synod-*.whl")
     with zipfile.ZipFile(wheel) as packed:
         names = packed.namelist()
@@ -141,7 +155,7 @@ def test_what_is_installed_is_the_wheel(site: Site) -> None:
     assert {"api/console/static/index.html", "journal/space/plain.compiled"} <= set(names)
 
 
-def test_the_units_are_valid_and_enabled(site: Site) -> None:
+def the_units_are_valid_and_enabled(site: Site) -> None:
     units = [f"synod-{it}.service" for it in ("node", "scheduler", "api", "agent", "balancer")]
     calls = site.m3.ok("cat /run/systemd/calls").out.splitlines()
     for unit in (*units, "synod-machine.timer"):
@@ -154,8 +168,7 @@ def test_the_units_are_valid_and_enabled(site: Site) -> None:
     ]
 
 
-@pytest.mark.parametrize("program", ["scheduler", "api", "balancer"])
-def test_a_program_reads_only_its_own_keys(site: Site, program: str) -> None:
+def a_program_reads_only_its_own_keys(site: Site, program: str) -> None:
     user = site.m3.ok(f"stat -c %U /proc/$(cat /run/systemd/synod-{program}.service)").out.strip()
     assert user == f"synod-{program}"
     readable = f"find {DATA}/identity {DISK} -type f -readable -exec grep -l -e PRIVATE -e MANIFEST {{}} +"
@@ -163,7 +176,7 @@ def test_a_program_reads_only_its_own_keys(site: Site, program: str) -> None:
     assert {str(Path(file).parent) for file in files} == {f"{DATA}/identity/{program}"}
 
 
-def test_a_laptop_needs_only_what_joining_prints(site: Site) -> None:
+def a_laptop_needs_only_what_joining_prints(site: Site) -> None:
     invitation = site.m1.ok(manual("synod token create operator"))
     [join] = re.findall(r"synod join .*", invitation.out + invitation.err)
     [export] = re.findall(
@@ -176,7 +189,7 @@ def test_a_laptop_needs_only_what_joining_prints(site: Site) -> None:
     assert "SYNOD_IDENTITY" in site.m4.run(f"{export}; unset SYNOD_IDENTITY; synod get a").err
 
 
-def test_a_token_admits_no_more_than_it_says(site: Site) -> None:
+def a_token_admits_no_more_than_it_says(site: Site) -> None:
     done = site.m4.run(f"synod join {site.token} --address 127.0.0.1")
     assert done.code == 1 and "cannot reach this machine at 127.0.0.1" in done.err, done
     done = site.m4.run(f"synod join {site.token}")
@@ -188,7 +201,7 @@ def test_a_token_admits_no_more_than_it_says(site: Site) -> None:
     assert done.code == 1 and "is part of cluster main" in done.err, done
 
 
-def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) -> None:
+def a_service_outlives_the_first_machine_and_others_still_join(site: Site) -> None:
     m1, m2, m3, m4, *_ = site
     for kind, record in WEB.items():
         m1.ok(f"cat > /run/{kind}.json && synod apply /run/{kind}.json", json.dumps(record))
@@ -219,7 +232,7 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
         assert (host.data / "endpoints").read_text() == "SYNOD_ENDPOINTS=10.0.0.2:7401,10.0.0.3:7401\n"
 
 
-def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
+def an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     before, agent = tasks(site.m2), (site.m4.data / "run/agent.process").read_text()
     unit = "synod-balancer.service"  # as an earlier version wrote it
     site.m3.ok(f"systemctl disable {unit} && kill $(cat {DATA}/balancer/haproxy.pid)")
@@ -241,7 +254,7 @@ def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod-balancer\n")
 
 
-def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
+def all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
     _, m2, m3, m4, *_ = site
     [_scheduled] = until(lambda: list(m2.data.glob("backups/*.synod")))
     backup = m2.ok("synod machine backup --keep 1").out.split()[-1]
@@ -282,7 +295,7 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     assert keys and all(file.read_bytes() == key for file, key in keys.items())
 
 
-def test_machines_leave_down_to_the_last_server(site: Site) -> None:
+def machines_leave_down_to_the_last_server(site: Site) -> None:
     _, m2, m3, m4, *_ = site
     m2.ok("synod service scale web 0")
     assert f"machine remove {m4.machine_name}` on one (10.0.0.2, " in m4.run("synod machine leave").err
@@ -305,10 +318,26 @@ def test_machines_leave_down_to_the_last_server(site: Site) -> None:
     assert m3.run("ls /etc/systemd/system | grep synod").out == ""
 
 
-def test_a_damaged_installer_installs_nothing(site: Site) -> None:
+def a_damaged_installer_installs_nothing(site: Site) -> None:
     done = site.m4.run(f"head -c 100000 {site.installer} > /run/cut.run; sh /run/cut.run")
     assert done.code == 1 and "incomplete or damaged" in done.err, done
 
 
-def test_the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
+def the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
     site.m4.ok(f"cd /run && echo 'raise SystemExit(7)' > venv.py && sh {site.installer}")
+
+
+def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site) -> None:
+    two_commands_a_machine_make_a_cluster_of_three(site)
+    what_is_installed_is_the_wheel(site)
+    the_units_are_valid_and_enabled(site)
+    for program in ("scheduler", "api", "balancer"):
+        a_program_reads_only_its_own_keys(site, program)
+    a_laptop_needs_only_what_joining_prints(site)
+    a_token_admits_no_more_than_it_says(site)
+    a_service_outlives_the_first_machine_and_others_still_join(site)
+    an_upgrade_restarts_the_programs_and_no_task(site)
+    all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site)
+    machines_leave_down_to_the_last_server(site)
+    a_damaged_installer_installs_nothing(site)
+    the_installer_runs_no_code_of_the_current_directory(site)

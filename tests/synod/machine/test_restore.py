@@ -1,4 +1,4 @@
-"""A cluster is restored on a new machine, and its old server comes back: chapters, in this order.
+"""A cluster is restored on a new machine, and its old server comes back.
 
 test_machines.py restores one at its old addresses.
 """
@@ -16,12 +16,12 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.waiting import until
+from tests.synod.machine.forked import forked
 from tests.synod.machine.namespaces import Host, Switch
 
 pytestmark = pytest.mark.system
 
 
-SYNOD = f"{sys.executable} -m synod"
 DATA = "/var/lib/synod-machine"
 PIDS = "grep -lx sleep.987. /proc/[0-9]*/cmdline -a; true"
 
@@ -36,32 +36,33 @@ class Site(NamedTuple):
 
 
 def tasks(host: Host) -> list[dict[str, str]]:
-    return [it for it in host.ok(f"{SYNOD} ps --json").json["tasks"] if it["last_status"] == "RUNNING"]
+    return [it for it in host.ok("synod ps --json").json["tasks"] if it["last_status"] == "RUNNING"]
 
 
 def mark(host: Host) -> str:
     return str(json.loads((host.data / "machine.json").read_text())["mark"])
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     folder = tmp_path_factory.mktemp("restore")
     with ExitStack() as stack:
         switch = stack.enter_context(closing(Switch()))
         old, worker, new = (stack.enter_context(closing(Host(folder, switch, n))) for n in (1, 2, 3))
-        created = old.said(old.start(f"{SYNOD} machine create --roles server"))
+        stack.enter_context(forked((old, worker, new), [sys.executable]))
+        created = old.said(old.start("synod machine create --roles server"))
         [token] = re.findall(r"sudo synod join (\S+)", created)
-        old.ok(f"{SYNOD} machine backup && {SYNOD} machine backup")  # a node has places for two snapshots
-        saved = old.ok(f"{SYNOD} machine backup --to {folder}/backups --keys {folder}/keys")
-        worker.said(worker.start(f"{SYNOD} join {token} --roles worker"))
-        old.ok(f"{SYNOD} run -- sleep 987")
+        old.ok("synod machine backup && synod machine backup")  # a node has places for two snapshots
+        saved = old.ok(f"synod machine backup --to {folder}/backups --keys {folder}/keys")
+        worker.said(worker.start(f"synod join {token} --roles worker"))
+        old.ok("synod run -- sleep 987")
         until(lambda: worker.ok(PIDS).out)
         yield Site(old, worker, new, saved.out.split()[-1], folder / "keys")
 
 
-def test_a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site: Site) -> None:
+def a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site: Site) -> None:
     old, _, new, backup, keys = site
-    restore = f"{SYNOD} machine restore {backup} --keys {keys} --roles server"
+    restore = f"synod machine restore {backup} --keys {keys} --roles server"
     assert "has a leader" in new.run(restore).err
     assert old.interrupt() == 0
     new.said(new.start(restore), "restored revision")
@@ -72,33 +73,36 @@ def test_a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site: Site
     assert mark(new) == first != ""
 
 
-def test_a_worker_that_joined_after_the_backup_comes_with_its_task(site: Site) -> None:
+def a_worker_that_joined_after_the_backup_comes_with_its_task(site: Site) -> None:
     _, worker, new, *_ = site
     pids, agent = worker.ok(PIDS).out, (worker.data / "agent/agent.json")
     instance = json.loads((worker.data / "machine.json").read_text())["instance"]
-    assert (
-        "is part of cluster main: worker" in worker.ok(f"{SYNOD} machine restore --server {new.address}").out
-    )
+    assert "is part of cluster main: worker" in worker.ok(f"synod machine restore --server {new.address}").out
     [task] = until(lambda: tasks(new))
     assert (task["started_by"], task["instance"]) == ("taken-in", instance)
     assert worker.ok(PIDS).out == pids != ""
     assert mark(new) in json.loads(agent.read_text())["history"]
 
 
-def test_the_old_server_serves_nobody_of_the_restored_cluster_and_joins_only_anew(site: Site) -> None:
+def the_old_server_serves_nobody_of_the_restored_cluster_and_joins_only_anew(site: Site) -> None:
     old, worker, new, *_ = site
-    old.said(old.start(f"{SYNOD} machine start"))
-    old.ok(f"{SYNOD} put only old")
+    old.said(old.start("synod machine start"))
+    old.ok("synod put only old")
     assert f"main/{mark(new)}" in (new.data / "run/scheduler.command").read_text()
     (worker.data / "endpoints").write_text(f"SYNOD_ENDPOINTS={old.address}:7401\n")
     for command in ("get only", "machine tend"):
         assert (
-            "this is the original history, not the history restored at"
-            in worker.run(f"{SYNOD} {command}").err
+            "this is the original history, not the history restored at" in worker.run(f"synod {command}").err
         )
-    rejoin = f"{SYNOD} machine restore --server {new.address}"
+    rejoin = f"synod machine restore --server {new.address}"
     assert "cluster main runs twice" in old.run(rejoin).err
     old.ok(f"{rejoin} --force && ls {DATA}/node/lost-*/CURRENT")
-    assert mark(old) == mark(new) and old.run(f"{SYNOD} get only").code == 1
-    nodes = [it["node"] for it in new.ok(f"{SYNOD} machine list --json").json["machines"]]
+    assert mark(old) == mark(new) and old.run("synod get only").code == 1
+    nodes = [it["node"] for it in new.ok("synod machine list --json").json["machines"]]
     assert nodes == ["102 (learner)", None, "101 (voter)"]
+
+
+def test_a_cluster_moves_to_a_new_machine(site: Site) -> None:
+    a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site)
+    a_worker_that_joined_after_the_backup_comes_with_its_task(site)
+    the_old_server_serves_nobody_of_the_restored_cluster_and_joins_only_anew(site)
