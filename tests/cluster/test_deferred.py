@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import trio
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import feed, keys
@@ -20,6 +20,7 @@ from cluster.state.deferred import DEFERRABLE
 from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.cluster.test_indexes import C, some_change
+from tests.support.examples import examples
 
 ARGUMENTS = {
     "source": "",
@@ -89,8 +90,8 @@ def answer(name: str, state: ClusterState) -> Any:
 
 
 @pytest.mark.slow
+@examples(6, 25)
 @given(st.integers(0, 2**32))
-@settings(max_examples=25, deadline=None, derandomize=True)
 def test_every_question_gets_the_answer_of_an_eager_state(seed: int) -> None:
     rng = random.Random(seed)
     eager, lazy = ClusterState(), ClusterState(lazy=True)

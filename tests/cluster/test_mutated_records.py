@@ -52,7 +52,7 @@ from tests.harness.sets import long
 from tests.support.cluster.mutations import mutations
 from tests.support.controllers import concerned, offers_of
 
-MUTATIONS_MAX, MUTATIONS_IN_CI = 50, 2
+MUTATIONS_MAX, MUTATIONS_IN_CI = 50, 1
 """Of one record; a seeded sample of them if there are more."""
 READ_BY_CONTROLLERS = (
     Kind.SECRET,

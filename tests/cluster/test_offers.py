@@ -39,7 +39,7 @@ def run(seed: int, steps: int = 150, spoil: Callable[[Offer], Offer] = lambda of
     return world
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(st.integers(0, 2**32))
 @settings(max_examples=40, deadline=None)
 def test_no_promise_is_ever_broken(seed: int) -> None:

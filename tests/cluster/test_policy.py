@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cache
 from itertools import product
 from random import Random
 from typing import Any
@@ -57,6 +58,7 @@ NAMES = ("a1", "x")
 LINE = b"cluster/prod/service/web/task/t"
 
 
+@cache
 def caller(role: Role | str, name: str = "a1") -> Caller:
     return Caller(identity("test", role, name), "127.0.0.1:1", True)
 
@@ -103,6 +105,7 @@ OF_A_POOL = ContainerInstance(registered_resources=(), attributes=attributes({MA
 REGISTERED = {keys.instance("prod", name): OF_A_POOL.pack() for name in NAMES}
 
 
+@cache
 def allowed_value(key: bytes) -> bytes:
     if key == b"cluster/a1":
         return Cluster(cluster_name="a1").pack()
@@ -118,9 +121,16 @@ MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
 }
 
 
+@cache
+def who_writes(how, key, find=policy._who_writes):
+    """A part of a refusal's wording that is dear, and the same for every caller."""
+    return tuple(find(how, key))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("role", Role)
-def test_each_role_writes_what_the_page_says(role):
+def test_each_role_writes_what_the_page_says(role, monkeypatch):
+    monkeypatch.setattr(policy, "_who_writes", who_writes)
     own = [line for line in roles_page.lines() if line.role is role and line.only != "as a provider"]
     about = {(name, key): [it for it in own if it.means(key, name)] for name, key in product(NAMES, KEYS)}
     for ((name, key), lines), how, is_new in product(about.items(), sorted(MUTATIONS), (True, False)):
@@ -383,7 +393,7 @@ def test_planted_holes_are_found(hole, monkeypatch):
     policy._rights.cache_clear()
     try:
         with pytest.raises(AssertionError):
-            test_each_role_writes_what_the_page_says(role)
+            test_each_role_writes_what_the_page_says(role, monkeypatch)
     finally:
         policy._rights.cache_clear()
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.query import (
@@ -32,6 +32,7 @@ from cluster.query.ast import WORDS, Operator
 from cluster.query.automaton import Budget
 from cluster.query.meaning import check_of
 from cluster.query.pattern import Pattern, PatternInvalid
+from tests.support.examples import examples
 from tests.support.work import calls_during
 
 FACTS = InstanceFacts(
@@ -248,15 +249,15 @@ SOME_FACTS = st.builds(
 
 
 @pytest.mark.slow
+@examples(60, 300)
 @given(EXPRESSIONS)
-@settings(max_examples=300, deadline=None)
 def test_what_is_shown_is_read_as_it_was(expression: Expression) -> None:
     assert parse(show(expression)) == expression
 
 
 @pytest.mark.slow
+@examples(30, 150)
 @given(EXPRESSIONS, st.randoms(use_true_random=False))
-@settings(max_examples=150, deadline=None)
 def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng: Any) -> None:
     text = show(expression)
     quoted = re.compile(r"""('[^']*'|"[^"]*")""")
@@ -271,8 +272,8 @@ def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng
 
 
 @pytest.mark.slow
+@examples(100, 600)
 @given(EXPRESSIONS, SOME_FACTS)
-@settings(max_examples=600, deadline=None)
 def test_against_a_naive_reader(expression: Expression, facts: InstanceFacts) -> None:
     assert check_of(expression)(facts) == naive(expression, facts)
 
@@ -363,8 +364,8 @@ REGEXES = st.recursive(
 )
 
 
+@examples(100, 400)
 @given(REGEXES, st.lists(st.text(alphabet="ab.-c", max_size=6), min_size=1, max_size=5))
-@settings(max_examples=400, deadline=None)
 def test_a_pattern_matches_what_pythons_does(text: str, values: list[str]) -> None:
     known = re.compile(text)
     pattern = Pattern(text)

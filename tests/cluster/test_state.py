@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import keys
@@ -15,11 +15,12 @@ from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.support.cluster.anarchy import Anarchy
 from tests.support.cluster.facts import facts
+from tests.support.examples import examples
 
 
 @pytest.mark.slow
+@examples(8, 30)
 @given(st.integers(0, 2**32))
-@settings(max_examples=30, deadline=None)
 def test_followed_commit_by_commit_is_the_same_as_loaded(seed: int) -> None:
     world = Anarchy(random.Random(seed))
     for _ in range(100):

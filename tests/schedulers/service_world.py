@@ -67,6 +67,8 @@ class Copy:
     """The revision that it decided from last..."""
     wake_at: float = 0.0
     """...and until when nothing is new but the time."""
+    misses_some: bool = False
+    """An instance is away, so that time alone may change its losses."""
 
 
 @dataclass(slots=True)
@@ -74,6 +76,9 @@ class Instance:
     id: str
     lease: int = 0
     up: bool = True
+    tasks: list[TaskView] = field(default_factory=list)
+    """Those that had not stopped at the revision ``listed``."""
+    listed: int = -1
 
 
 class ServiceWorld:
@@ -173,7 +178,9 @@ class ServiceWorld:
         for _ in range(copy.rng.randint(0, behind) if len(self.copies) > 1 else behind):
             copy.state.apply(self.history[copy.heard])
             copy.heard += 1
-        copy.losses.look(copy.state, [self.cluster], self.time)
+        if copy.decided != copy.state.revision or copy.misses_some:
+            copy.losses.look(copy.state, [self.cluster], self.time)
+            copy.misses_some = bool(copy.state.absent_ids(self.cluster))
         if copy.decided == copy.state.revision and self.time < copy.wake_at:
             return
         copy.decided, copy.wake_at = copy.state.revision, copy.losses.wake_at(self.time)
@@ -256,11 +263,13 @@ class ServiceWorld:
 
     def _agent(self, name: str) -> None:
         self.later(self.rng.uniform(0.1, 0.5), lambda: self._agent(name))
-        if not self.instances[name].up:
+        instance = self.instances[name]
+        if not instance.up:
             return
-        for view in self.truth.tasks(self.cluster, instance=name):
-            if view.stopped:
-                continue
+        if instance.listed != self.truth.revision:
+            instance.listed = self.truth.revision
+            instance.tasks = [it for it in self.truth.tasks(self.cluster, instance=name) if not it.stopped]
+        for view in instance.tasks:
             if view.task.desired_status is DesiredStatus.STOPPED:
                 self._once(view, "stop", self.rng.uniform(0, self.slow_s), LastStatus.STOPPED)
             elif view.last_status is LastStatus.PENDING:

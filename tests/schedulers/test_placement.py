@@ -26,6 +26,7 @@ from journal.types import Revision
 from schedulers.placement import Refusal, Request, StrategyInvalid, levels_of, place, strategy_of
 from schedulers.placement.draw import Draw
 from tests.harness.sets import in_ci
+from tests.support.examples import examples
 from tests.support.schedulers.placement import GROUP, plan, request, state_of
 from tests.support.work import calls_during
 
@@ -240,7 +241,7 @@ def test_random_looks_at_no_more_instances_than_it_must() -> None:
     assert sorted(asked) == sorted(names), "each is asked once, and none is left out"
 
 
-@settings(max_examples=300)
+@examples(75, 300)
 @given(
     left=st.fixed_dictionaries(
         {
@@ -421,8 +422,8 @@ class Twin:
 
 
 @pytest.mark.slow
+@examples(100, 500)
 @given(INSTANCES, REQUESTS, st.integers(0, 1000))
-@settings(max_examples=500, deadline=None)
 def test_each_choice_is_one_that_a_naive_twin_could_make(
     instances: dict[str, dict[str, Any]], wanted: Request, seed: int
 ) -> None:
@@ -538,10 +539,10 @@ class ComparedInPython(random.Random):
 @pytest.mark.parametrize(
     "strategy",
     in_ci(
-        2,
+        1,
         [
-            "random",
             "spread:attribute:zone binpack:memory",
+            "random",
             "spread:attribute:zone spread:attribute:rack spread:instanceId",
             "spread:attribute:host",
             "binpack:cpu spread:attribute:zone",

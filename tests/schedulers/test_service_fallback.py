@@ -9,6 +9,7 @@ import pytest
 from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
+from tests.harness.sets import long
 from tests.schedulers.service_world import ServiceWorld
 from tests.support.schedulers.releases import bad
 
@@ -45,7 +46,7 @@ def test_a_release_right_after_creation_is_rolled_back(desired: int, daemon: boo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("after_s", [5, 120])
+@pytest.mark.parametrize("after_s", [5, long(120)])
 @pytest.mark.parametrize("breaker", [None, (True, False)])
 @pytest.mark.parametrize(("desired", "minimum", "maximum"), [(1, 100, 200), (4, 50, 200), (1, 0, 200)])
 def test_a_lost_task_is_replaced_though_nothing_rolls_back(

@@ -24,6 +24,7 @@ from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT, breaker_threshold
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import Step
 from schedulers.service.rolling import Goal, Phase, daemon_stops, starts, stops
+from tests.harness.sets import long
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
 from tests.support.schedulers.releases import bad
 from tests.support.schedulers.services import SOON_S, member, world
@@ -249,7 +250,7 @@ def test_what_is_lost_while_a_bad_release_is_tried_is_made_up_for_from_the_last_
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "planted"),
-    [("lacking", lambda *_args: 0), ("_stand_in", lambda *_args: set())],
+    [("lacking", lambda *_args: 0), long("_stand_in", lambda *_args: set())],
     ids=["nothing stands in", "who stands in is stopped again"],
 )
 def test_planted_neglect_of_what_is_lost_is_caught(
@@ -261,7 +262,7 @@ def test_planted_neglect_of_what_is_lost_is_caught(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("copies", [1, 2])
+@pytest.mark.parametrize("copies", [1, long(2)])
 def test_a_bad_release_takes_nothing_away_though_every_step_is_a_schedulers_last(copies: int) -> None:
     """Whoever made a step is killed, and what follows is for one that knows nothing but the journal."""
     here = ServiceWorld(copies=copies)

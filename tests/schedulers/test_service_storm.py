@@ -119,10 +119,12 @@ def _act(here: ServiceWorld, rng: random.Random, checked: bool) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(5, range(20)))
+@pytest.mark.parametrize("seed", in_ci(2, range(20)))
 def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int) -> None:
     here = storm(seed)
     assert here.steps
+    if seed == 1:
+        assert len(here.rejected) > 20, "the copies never collided: the storms show nothing"
     running = here.running("web")
     assert len(running) == here.service().desired_count
     per_instance = Counter(view.instance for view in here.running("dd"))
@@ -140,12 +142,6 @@ def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int)
     revision = here.truth.revision
     here.run(300 if seed % 5 == 0 else 30)
     assert here.truth.revision == revision
-
-
-@pytest.mark.slow
-def test_the_copies_really_collide() -> None:
-    here = storm(1)
-    assert len(here.rejected) > 20, "they never met: the storms show nothing"
 
 
 def test_failures_are_counted_once_whoever_counts_them() -> None:

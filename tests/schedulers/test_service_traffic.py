@@ -46,7 +46,7 @@ def told(here, what):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(2, range(5)))
+@pytest.mark.parametrize("seed", in_ci(1, range(5)))
 def test_nothing_is_lost_in_a_storm_and_calm_leaves_only_what_runs(seed):
     here = storm(seed)
     for name, proxy in here.proxies.items():

@@ -5,14 +5,23 @@ from __future__ import annotations
 import pytest
 
 from tests.harness.sets import long
-from tests.sim.hunt import MUTANTS, Mutant, confirm, witnesses
+from tests.sim.hunt import MUTANTS, Mutant, confirm, only, witnesses
 from tests.sim.mutants import main
+
+IN_CI = (
+    "a_half_installed_snapshot_is_taken_for_a_whole",
+    "a_leader_whose_disk_hangs_stays",
+    "all_that_came_is_stepped_at_once",
+    "chooses_below_a_quorum",
+    "offer_ids_are_forgotten_on_restart",
+    "sync_is_left_out",
+    "takes_deferred_compares_for_true",
+)
+"""Cheap ones, in different parts of a node."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", [long(name) if number % 4 else name for number, name in enumerate(sorted(MUTANTS))]
-)
+@pytest.mark.parametrize("name", [*IN_CI, *map(long, sorted(MUTANTS.keys() - IN_CI))])
 def test_a_planted_bug_is_caught(name: str) -> None:
     caught = confirm(name)
     assert caught.seed, f"{name} got away within {MUTANTS[name].seeds} seeds: {caught.rule} {caught.text}"
@@ -24,6 +33,8 @@ def test_every_planted_bug_has_a_witness() -> None:
 
 
 def test_a_bug_that_gets_away_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, ("storm_s=0.5",)))
+    monkeypatch.setitem(
+        MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, shape=only("storm_s=0.5"))
+    )
     assert not confirm("harmless").seed
     assert main(["harmless", "--jobs", "1"]) == 1

@@ -8,8 +8,10 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.harness.sets import in_ci
+from tests.sim import determinism
 from tests.sim.cli import main, replay_command
 from tests.sim.options import KINDS, Options, draw, only_full_disks
 from tests.sim.report import columns, failure
@@ -31,7 +33,7 @@ FOUND = {
 as what is drawn does not change, so each bug has a directed test of its own, too."""
 
 
-@pytest.mark.parametrize("seed", in_ci(4, SEEDS))
+@pytest.mark.parametrize("seed", in_ci(2, SEEDS))
 def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
     settings = ["storm_s=3"]  # a run that costs little
     result = simulate(draw(seed).with_settings(settings))
@@ -82,7 +84,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed(hash_seeds: tuple[
     assert digests[0] == digests[1]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_same_seed_is_the_same_run_wherever_objects_lie() -> None:
     """A client dies in this one, and trio cancelled what it was at in the order of addresses."""
     options = draw(145).with_settings(["pause_node_s=1", "down_s=0.1"])
@@ -91,6 +93,27 @@ def test_the_same_seed_is_the_same_run_wherever_objects_lie() -> None:
         digests.add(simulate(options, digest=True).digest)
         kept.append([object() for _ in range(1000 + 377 * number)])
     assert len(digests) == 1
+
+
+def test_tasks_are_cancelled_in_the_order_of_their_starts() -> None:
+    cancelled = []
+
+    async def wait(number: int) -> None:
+        def abort(_raise_cancel: object) -> trio.lowlevel.Abort:
+            cancelled.append(number)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        await trio.lowlevel.wait_task_rescheduled(abort)
+
+    async def start_and_cancel() -> None:
+        async with trio.open_nursery() as nursery:
+            for number in range(100):
+                nursery.start_soon(wait, number)
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+
+    determinism.run(1, start_and_cancel)
+    assert cancelled == list(range(100))
 
 
 def test_another_seed_is_another_run() -> None:

@@ -56,6 +56,7 @@ from journal.snapshots.serve import SnapshotPart
 from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
+from tests.sim.determinism import sleep
 
 LATENCY_S = 0.001
 
@@ -318,7 +319,7 @@ class FakeCluster:
             node.hint = endpoint if hints else None
 
     async def connect(self, endpoint: str) -> Connection:
-        await trio.sleep(LATENCY_S)
+        await sleep(LATENCY_S)
         return FakeConnection(self, self.nodes[endpoint])
 
     async def aclose(self) -> None:
@@ -382,7 +383,7 @@ class FakeConnection:
             if fate is Fate.SILENT_REQUEST:
                 await trio.sleep_forever()
             verdicts = journal.fold(raw)
-            await trio.sleep(LATENCY_S + node.answers_after_s)
+            await sleep(LATENCY_S + node.answers_after_s)
             if fate is Fate.REPLY_LOST:
                 raise Unavailable("connection broken")
             if fate is Fate.SILENT_REPLY:
@@ -467,7 +468,7 @@ class FakeConnection:
             for spoiled in [message] if node.spoil_tail is None else node.spoil_tail(message):
                 yield spoiled
             after = last
-            await trio.sleep(LATENCY_S)
+            await sleep(LATENCY_S)
             if after >= node.revision:
                 with trio.move_on_after(progress_interval_s):
                     await node.journal.moved()

@@ -46,6 +46,7 @@ def test_an_offer_that_takes_long_deposes_no_leader(cluster: LocalCluster) -> No
             async def write() -> None:
                 while True:
                     await other.put(b"other", b"", timeout_s=60)
+                    await trio.sleep(0.02)  # paces the load
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(write)

@@ -59,6 +59,7 @@ async def test_it_goes_on_when_all_that_it_was_given_are_gone(autojump_clock: Mo
                     break
 
 
+@pytest.mark.long
 async def test_planted_a_client_that_does_not_learn_is_lost(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

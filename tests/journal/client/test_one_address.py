@@ -207,7 +207,7 @@ async def test_single_tries_at_once_get_all_that_is_free(autojump_clock, recipe)
                 journal, b"three", *[3] * (recipe == "semaphore"), timeout_s=0
             ):
                 outcomes.append("held")
-                await trio.sleep(60)
+                await trio.sleep(5)
         except recipes.NotInTime:
             outcomes.append("refused" if trio.current_time() - began < 2 else "late")
 

@@ -6,6 +6,7 @@ from journal.client import connect
 from journal.client.send_window import WINDOW_BYTES_MIN, SendWindow
 from journal.connection_local import LocalConnector
 from journal.offers import Offer, Put
+from tests.harness.sets import long
 from tests.journal.node.cluster import endpoint_of
 from tests.journal.node.test_lasting_faults import led_by_1, set_syncs
 
@@ -46,7 +47,7 @@ def test_only_a_slow_response_or_a_timeout_shrinks_the_window():
     assert window.room_bytes == WINDOW_BYTES_MIN
 
 
-@pytest.mark.parametrize("size", [100_000, 1_000_000])
+@pytest.mark.parametrize("size", [long(100_000), 1_000_000])
 async def test_slow_disks_take_an_import_within_the_default_timeout(autojump_clock, size):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)

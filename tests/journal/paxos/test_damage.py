@@ -23,6 +23,7 @@ from journal.paxos.messages import AcceptedValue, Envelope, Learned, LostValue, 
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import Ballot, NodeId, Slot
+from tests.harness.sets import long
 from tests.journal.paxos.damage import DamageStorm, RecordDisk
 from tests.journal.paxos.harness import Cluster, members
 
@@ -103,7 +104,7 @@ def check(damages: dict[int, tuple[int, ...]], *, is_lost: tuple[bool, ...]) -> 
     assert cores[1].waits_for == (None if whole == len(ENTRIES) else Slot(whole + 1))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_combination_of_damaged_entries() -> None:
     """Protocol-aware recovery's own test: 4,096 cases, of which 2,401 keep a copy of each entry."""
     patterns = list(itertools.product((WHOLE, VALUE), repeat=4))
@@ -141,7 +142,7 @@ HISTORIES = [
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("promisers", [(1, 2, 3), (1, 2), (1, 3), (2, 3)], ids=str)
+@pytest.mark.parametrize("promisers", [(1, 2, 3), (1, 2), long((1, 3)), long((2, 3))], ids=str)
 def test_every_history_of_a_slot_and_every_damage_to_it(promisers: tuple[int, ...]) -> None:
     """Whatever was chosen, or may have been, is chosen again, or the slot waits: never anything else."""
     waits = 0
@@ -194,10 +195,13 @@ WEATHERS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("weather", sorted(WEATHERS))
-def test_storms_that_damage_a_minority(weather: str) -> None:
+@pytest.mark.parametrize(
+    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+)
+def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
     """Thousands of flipped bits, lost and swapped records: no divergence, and progress afterwards."""
     damages = 0
-    for seed in range(STORMS):
+    for seed in seeds:
         storm = DamageStorm(seed, **WEATHERS[weather])
         try:
             storm.run()
@@ -206,12 +210,15 @@ def test_storms_that_damage_a_minority(weather: str) -> None:
                 f"DamageStorm({seed}, **{WEATHERS[weather]}).run() fails: {error}"
             ) from error
         damages += storm.damages
-    assert damages > 20 * STORMS, "these storms are too mild"
+    assert damages > 20 * len(seeds), "these storms are too mild"
 
 
-def test_storms_that_damage_all_nodes_are_never_wrong() -> None:
+@pytest.mark.parametrize(
+    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+)
+def test_storms_that_damage_all_nodes_are_never_wrong(seeds: range) -> None:
     """Progress cannot be promised here; agreement must hold all the same."""
-    for seed in range(STORMS):
+    for seed in seeds:
         storm = DamageStorm(seed, victims=3)
         try:
             storm.rage(300)

@@ -20,6 +20,7 @@ from journal.paxos.config import Role
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Accepted
 from journal.types import NodeId
+from tests.harness.sets import long
 from tests.journal.paxos.harness import Cluster, Host, members
 from tests.journal.paxos.storm import Storm
 
@@ -231,8 +232,11 @@ WEATHERS = {
 
 
 @pytest.mark.parametrize("weather", sorted(WEATHERS))
-def test_storms(weather: str) -> None:
-    for seed in range(STORMS):
+@pytest.mark.parametrize(
+    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+)
+def test_storms(seeds: range, weather: str) -> None:
+    for seed in seeds:
         try:
             Storm(seed, **WEATHERS[weather]).run()  # type: ignore[arg-type]
         except AssertionError as error:

@@ -52,10 +52,26 @@ def options(folder: Path, **changed: Any) -> dict[str, Any]:
     }
 
 
+def command_for(told: dict[str, Any]) -> list[str]:
+    """Return the same options as a ``synod node``, which is forked and so starts sooner than ``PROGRAM``."""
+    command = ["-m", "synod", "node"]
+    for name, value in told.items():
+        option = "--" + name.replace("_", "-")
+        if name == "create":
+            command += [option] * value
+        elif name == "members":
+            command += [option, ",".join(map("=".join, value.items()))] * bool(value)
+        elif name.endswith("_s"):
+            command += [option.removesuffix("s") + "ms", str(round(value * 1000))]
+        else:
+            command += [option, str(value)]
+    return command
+
+
 @contextmanager
-def node_process(told: dict[str, Any]) -> Iterator[subprocess.Popen[str]]:
+def node_process(told: dict[str, Any], *, as_library: bool = False) -> Iterator[subprocess.Popen[str]]:
     process = subprocess.Popen(
-        [sys.executable, "-c", PROGRAM, json.dumps(told)],
+        [sys.executable, *(["-c", PROGRAM, json.dumps(told)] if as_library else command_for(told))],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -131,8 +147,8 @@ def test_it_logs_json_if_told_so(tmp_path: Path) -> None:
     assert all(event["node"] == 1 for event in events)
 
 
-def refused(told: dict[str, Any]) -> str:
-    with node_process(told) as process:
+def refused(told: dict[str, Any], *, as_library: bool = False) -> str:
+    with node_process(told, as_library=as_library) as process:
         code, log = end_of(process)
     assert code == EXIT_REFUSED, log
     (line,) = log.splitlines()
@@ -173,7 +189,7 @@ def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
     ],
 )
 def test_options_that_cannot_be(tmp_path: Path, changed: dict[str, Any], why: str) -> None:
-    assert why in refused(options(tmp_path, **changed))
+    assert why in refused(options(tmp_path, **changed), as_library=True)
 
 
 def test_options_give_a_valid_configuration(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from journal.types import NodeId
 from synod.local import LocalCluster
 from synod.local.commands import start_words
 from synod.local.state import ADD, NodePlan, State
+from tests.harness.sets import long
 from tests.support.members import synod as command
 from tests.support.members import voters
 from tests.support.waiting import until
@@ -234,7 +235,7 @@ def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folde
     assert "Writes acknowledged after revision" in done.out
 
 
-@pytest.mark.parametrize("program", [("-m", "synod"), ("-c", VOTES_UNDER_ITS_OLD_NUMBER)])
+@pytest.mark.parametrize("program", [("-m", "synod"), long(("-c", VOTES_UNDER_ITS_OLD_NUMBER))])
 def test_it_waits_where_its_old_vote_would_decide(
     rejoining: Callable[..., Chaos], program: Sequence[str]
 ) -> None:

@@ -30,11 +30,15 @@ def _means(pattern: list[str], parts: list[str], name: str, clusters: list[str] 
     if not pattern or not parts:
         return pattern == parts
     first, part = pattern[0], parts[0]
-    fits = {
-        "*": part != "",
-        "{self}": part == name,
-        "{cluster}": part != "" if clusters is None else part in clusters,
-    }.get(first, part == first)
+    match first:
+        case "*":
+            fits = part != ""
+        case "{self}":
+            fits = part == name
+        case "{cluster}":
+            fits = part != "" if clusters is None else part in clusters
+        case _:
+            fits = part == first
     return fits and _means(pattern[1:], parts[1:], name, clusters)
 
 

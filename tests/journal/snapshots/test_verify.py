@@ -39,6 +39,7 @@ from journal.storage.records import (
     unseal,
 )
 from journal.types import Ballot, NodeId, Revision, Slot
+from tests.harness.sets import long
 from tests.support.journal.snapshots import save
 
 BALLOT = Ballot(1, NodeId(1))
@@ -108,7 +109,7 @@ async def test_an_empty_node_is_whole() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("reach", [1, 1_000])
+@pytest.mark.parametrize("reach", [long(1), 1_000])
 async def test_every_single_flipped_bit_is_noticed(reach: int) -> None:
     storage = MemoryStorage()
     await fill(storage, compact=True, reach=reach)

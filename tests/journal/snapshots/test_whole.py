@@ -38,9 +38,11 @@ from journal.storage.records import (
     number_key,
 )
 from journal.types import NodeId, Revision, Slot
+from tests.harness.sets import long
 from tests.journal.space.stories import DIRECTED, REACHES, Play, stories
 from tests.journal.space.world import World, entry
 from tests.journal.space.world import batch as packed_batch
+from tests.support.examples import examples
 from tests.support.journal.snapshots import FIRST, LIMITS, save
 
 
@@ -117,13 +119,17 @@ def play_with_a_move(story: list[tuple[str, Any]], cut: int, move: Move, **twin:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
-def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(story: list[tuple[str, Any]]) -> None:
+@pytest.mark.parametrize("midway", [True, long(False)], ids=["midway", "elsewhere"])
+def test_a_sent_space_goes_on_like_the_one_it_came_from_directed(
+    midway: bool, story: list[tuple[str, Any]]
+) -> None:
     for cut in range(len(story) + 1):
-        play_with_a_move(story, cut, move_by_messages)
+        if (cut == (len(story) + 1) // 2) == midway:
+            play_with_a_move(story, cut, move_by_messages)
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None)
+@examples(10, 40)
 @given(stories, st.integers(0, 14))
 def test_a_sent_space_goes_on_like_the_one_it_came_from(story: list[tuple[str, Any]], cut: int) -> None:
     play_with_a_move(story, cut, move_by_messages)
@@ -131,12 +137,14 @@ def test_a_sent_space_goes_on_like_the_one_it_came_from(story: list[tuple[str, A
 
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
-def test_so_does_one_of_which_the_log_had_a_part_directed(story: list[tuple[str, Any]]) -> None:
+@pytest.mark.parametrize("midway", [True, long(False)], ids=["midway", "elsewhere"])
+def test_so_does_one_of_which_the_log_had_a_part_directed(midway: bool, story: list[tuple[str, Any]]) -> None:
     for cut in range(len(story) + 1):
-        play_with_a_move(story, cut, move_what_is_late)
+        if (cut == (len(story) + 1) // 2) == midway:
+            play_with_a_move(story, cut, move_what_is_late)
 
 
-@settings(max_examples=40, deadline=None)
+@examples(10, 40)
 @given(stories, st.integers(0, 14))
 def test_so_does_one_of_which_the_log_had_a_part(story: list[tuple[str, Any]], cut: int) -> None:
     play_with_a_move(story, cut, move_what_is_late)
@@ -199,7 +207,7 @@ def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None)
+@examples(15, 60)
 @given(stories, st.integers(0, 100))
 def test_a_point_in_time_is_what_a_reader_of_it_saw(story: list[tuple[str, Any]], chosen: int) -> None:
     playing = Play()

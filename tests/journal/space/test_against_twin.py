@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, given, settings
 
 from journal.offers import Reason
 from journal.space import sessions
+from tests.harness.sets import long
 from tests.journal.space.stories import DIRECTED, play, stories, take_small_steps
 
 
@@ -35,12 +36,13 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("recent_bytes", [200, 1 << 20])
+@pytest.mark.parametrize("examples", [10, long(75)])
 def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
-    recent_bytes: int, monkeypatch: pytest.MonkeyPatch
+    examples: int, recent_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", recent_bytes)
 
-    @settings(max_examples=75, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    @settings(max_examples=examples, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(stories)
     def agrees(story: list[tuple[str, Any]]) -> None:
         play(story, in_steps=True)
@@ -51,10 +53,11 @@ def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
 
 
 @pytest.mark.slow
-def test_the_fold_agrees_with_the_naive_twin_on_every_node() -> None:
+@pytest.mark.parametrize("examples", [40, long(150)])
+def test_the_fold_agrees_with_the_naive_twin_on_every_node(examples: int) -> None:
     tally: Counter[str] = Counter()
 
-    @settings(max_examples=150, deadline=None)
+    @settings(max_examples=examples, deadline=None)
     @given(stories)
     def agrees(story: list[tuple[str, Any]]) -> None:
         tally.update(play(story))
@@ -68,12 +71,15 @@ def test_the_fold_agrees_with_the_naive_twin_on_every_node() -> None:
 
 
 @pytest.mark.slow
-def test_forgotten_clients_are_refused_like_the_twin_refuses_them(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("examples", [20, long(150)])
+def test_forgotten_clients_are_refused_like_the_twin_refuses_them(
+    examples: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)
     monkeypatch.setattr(sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
     tally: Counter[str] = Counter()
 
-    @settings(max_examples=150, deadline=None)
+    @settings(max_examples=examples, deadline=None)
     @given(stories)
     def agrees(story: list[tuple[str, Any]]) -> None:
         tally.update(play(story, sessions_max=2, idle_max=3))
@@ -85,11 +91,12 @@ def test_forgotten_clients_are_refused_like_the_twin_refuses_them(monkeypatch: p
 
 
 @pytest.mark.slow
-def test_ranges_of_an_old_read_are_scanned_exactly(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("examples", [20, long(100)])
+def test_ranges_of_an_old_read_are_scanned_exactly(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With room for the keys of two or three slots, most range conditions fall to the scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
 
-    @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    @settings(max_examples=examples, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(stories)
     def agrees(story: list[tuple[str, Any]]) -> None:
         play(story)
@@ -98,10 +105,13 @@ def test_ranges_of_an_old_read_are_scanned_exactly(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.slow
-def test_ranges_are_exact_when_runs_of_recent_keys_are_merged(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("examples", [20, long(100)])
+def test_ranges_are_exact_when_runs_of_recent_keys_are_merged(
+    examples: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("journal.space.recent.RUNS_UNMERGED", 1)
 
-    @settings(max_examples=100, deadline=None)
+    @settings(max_examples=examples, deadline=None)
     @given(stories)
     def agrees(story: list[tuple[str, Any]]) -> None:
         play(story)

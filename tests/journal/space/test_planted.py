@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from itertools import product
+import json
+import os
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +14,14 @@ from tests.journal.space import stories as telling
 from tests.journal.space.planted import BUGS, Bug
 
 pytestmark = pytest.mark.slow
+
+WITNESSES = Path(__file__).with_name("witnesses.json")
+"""By bug, the story to try first. It only saves time. ``SYNOD_REWRITE=1`` updates it."""
+DRAWN = "(drawn)"
+
+
+def witnesses() -> dict[str, str]:
+    return json.loads(WITNESSES.read_text())
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=str)
@@ -31,13 +41,21 @@ def test_a_planted_bug_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> N
     def survives(story: list[tuple[str, Any]]) -> None:
         telling.play(story, **options)
 
+    tried, witness = [], witnesses().get(str(bug))
+
     def all_survive() -> None:
-        for reach, story in product(telling.REACHES, telling.DIRECTED.values()):
-            telling.play(story, reach, **options)
-        survives()
+        for name in sorted([*telling.DIRECTED, DRAWN], key=lambda name: name != witness):
+            tried.append(name)
+            if name == DRAWN:
+                survives()
+            else:
+                for reach in telling.REACHES:
+                    telling.play(telling.DIRECTED[name], reach, **options)
 
     with pytest.raises(Exception) as caught:  # a wrong verdict, or a crash further on
         all_survive()
+    if os.environ.get("SYNOD_REWRITE"):
+        WITNESSES.write_text(json.dumps(witnesses() | {str(bug): tried[-1]}, indent=1, sort_keys=True) + "\n")
     assert not isinstance(caught.value, NameError | AttributeError | TypeError), (
         "the bug is not even a program"
     )

@@ -28,6 +28,7 @@ from schedulers.job import (
 )
 from schedulers.job.round import Round
 from schedulers.mesos import upkeep
+from tests.harness.sets import long
 from tests.schedulers.job import test_busy_cluster as busy
 from tests.schedulers.job import test_partitions as cut_off
 from tests.schedulers.job import test_progress as jobs
@@ -179,9 +180,11 @@ BUGS = {
         partial(lives.test_an_absent_framework_loses_its_offers_at_once_and_all_else_in_time, 0, False, 120)),
 }
 # fmt: on
+DEAR = ("copies do not exclude each other", "a hoarder keeps its offers", "a framework preempts for nothing")
+"""These take seconds to show."""
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", [long(name) if name in DEAR else name for name in BUGS])
 def test_a_planted_bug_is_caught(name, monkeypatch):
     function, right, wrong, notices = BUGS[name]
     source, made = textwrap.dedent(inspect.getsource(function)), {}

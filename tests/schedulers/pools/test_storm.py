@@ -11,6 +11,7 @@ import pytest
 from cluster import keys
 from cluster.records import SchedulingStrategy, VolumeHome
 from cluster.records.pools import MachineState, Switch
+from tests.harness.sets import in_ci
 from tests.support.schedulers.jobs import C
 from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
 
@@ -74,7 +75,7 @@ def storm(seed):
     return w, counts, volumes, killed, jobs
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", in_ci(1, range(SEEDS)))
 def test_all_work_runs_nothing_is_lost_and_the_pools_come_to_rest(seed):
     w, counts, volumes, killed, jobs = storm(seed)
     w.boot = lambda _name: BOOT_S

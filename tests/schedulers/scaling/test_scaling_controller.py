@@ -27,6 +27,7 @@ from schedulers.scaling.controller import READS_AT_ONCE, ScalingController
 from schedulers.scaling.facts import WAKE, Observed, facts_of, tracked
 from tests.agent.world import CLUSTER
 from tests.api.cloudwatch.test_alarms import SIMPLE, Gauges
+from tests.harness.sets import long
 from tests.support.api.marathon import app, serving
 from tests.support.api.projects import member, spec
 from tests.support.api.tenants import Refused, shared_cluster
@@ -411,8 +412,8 @@ async def test_a_rollback_without_quota_keeps_the_minimum_and_says_what_to_do(tm
     ("name", "maximum", "baking", "afterwards"),
     [
         (NAME, {"tasks": 5}, 4, 5),
-        (NAME, {"cpu": 80}, 3, 4),
-        ("data-other", {"tasks": 5}, 2, 3),
+        long(NAME, {"cpu": 80}, 3, 4),
+        long("data-other", {"tasks": 5}, 2, 3),
         ("data-other", {"cpu": 80}, 3, 4),
     ],
 )

@@ -9,6 +9,7 @@ import trio
 from journal.intake.compares import DEFERRED_AT
 from journal.offers import Reason
 from journal.rpc.pb import etcd_pb2 as pb
+from tests.harness.sets import long
 from tests.journal.node.cluster import put
 from tests.support.journal.etcd import txn
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
@@ -57,7 +58,7 @@ async def test_contending_transactions_at_all_nodes_commit_once_each(autojump_cl
     assert world.leader.space.get(b"etcd/result").version == 30
 
 
-@pytest.mark.parametrize("limit", range(20, 50, 3))
+@pytest.mark.parametrize("limit", [limit if limit % 2 else long(limit) for limit in range(20, 50, 3)])
 async def test_a_compare_that_turns_false_meanwhile_is_decided_again(autojump_clock, limit):
     below = pb.Compare(key=b"hot", target="VERSION", result="LESS", version=limit)
     branch = [pb.RangeRequest(key=b"hot"), WRITE]
