@@ -12,7 +12,7 @@ import sqlite3
 import threading
 import weakref
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -62,7 +62,7 @@ class JobLogs:
         self._links, self._blobs = folder / OF_JOBS / "linked", blobs
         self._file, self._bytes_max = folder / OF_JOBS / "logs.sqlite", bytes_max
         self._database: sqlite3.Connection | None = None
-        self._disconnect: Callable[[], None] | None = None
+        self._disconnect: weakref.finalize[[], JobLogs] | None = None
         self._held = Counter[str]()
         """Bytes by team."""
         self._lock = threading.Lock()
