@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import random
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cluster.anarchy import Anarchy
 from tests.support.cluster.facts import facts
 from tests.support.cluster.on_space import Both
+from tests.support.examples import examples
 
 
+@examples(5, 15)
 @given(st.integers(0, 2**32))
-@settings(max_examples=15, deadline=None)
 def test_the_fold_and_the_naive_journal_agree_on_every_offer(seed: int) -> None:
     both = Both()
     world = Anarchy(random.Random(seed), journal=both)

@@ -442,6 +442,7 @@ def test_each_choice_is_one_that_a_naive_twin_could_make(
         assert made.refused == {}
 
 
+@examples(50, 200)
 @given(
     st.lists(
         st.tuples(st.sampled_from("xyz"), st.sampled_from("xyz"), st.integers(1, 4)), min_size=4, max_size=9
@@ -449,7 +450,6 @@ def test_each_choice_is_one_that_a_naive_twin_could_make(
     STRATEGIES,
     st.integers(0, 1000),
 )
-@settings(max_examples=200, deadline=None)
 def test_values_that_are_shared_across_others_are_counted_everywhere(
     places: list[tuple[str, str, int]], strategy: list[str], seed: int
 ) -> None:

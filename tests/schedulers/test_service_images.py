@@ -37,7 +37,7 @@ def first_starts(here: ServiceWorld) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(2, range(4)))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 @pytest.mark.parametrize("daemon", [False, True])
 def test_all_tasks_run_the_first_digest_until_a_new_deployment(daemon: bool, seed: int) -> None:
     here = moving_tag(seed)

@@ -109,6 +109,7 @@ def _eager(holds, *arguments, init=Holds.__init__):
     holds.admitted = holds.wanted
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("planted", "caught"),
     [

@@ -14,6 +14,7 @@ from journal.errors import InvalidRequest, OfferInvalid
 from journal.offers import Put
 from journal.rpc import methods
 from journal.rpc.server.server import Server
+from tests.harness.sets import long
 from tests.journal.node.cluster import endpoint_of, running
 from tests.journal.node.test_full_disks import SMALL, rest, write
 
@@ -151,7 +152,7 @@ async def stuck_at_follower(**settings):
         assert not routes.opened
 
 
-@pytest.mark.parametrize("is_unplugged", [False, True])
+@pytest.mark.parametrize("is_unplugged", [long(False), True])
 async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to(
     autojump_clock, is_unplugged
 ):

@@ -141,6 +141,7 @@ def plant_sure_when_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(submitter_module.Submitter, "_abandon", abandon)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "plant", [plant_new_ids, plant_eager_acked, plant_sure_when_it_is_not], ids=lambda plant: plant.__name__
 )

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from journal.client import OfferRejected, Transaction
 from journal.errors import InvalidRequest
 from journal.offers import Offer, Put, Reason
+from tests.support.examples import examples
 
 from .fake import FakeCluster, Fate, Faults, client
 
@@ -273,6 +274,7 @@ STEPS = st.lists(
 )
 
 
+@examples(25, 100)
 @given(st.dictionaries(KEYS, st.binary(max_size=2)), STEPS)
 def test_reads_in_a_transaction_against_a_dict(
     base: dict[bytes, bytes], steps: list[tuple[object, ...]]

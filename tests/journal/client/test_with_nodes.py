@@ -78,7 +78,7 @@ async def test_a_first_way_through(autojump_clock: object) -> None:
             await journal.put(b"", b"")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_the_leader_is_killed_again_and_again(autojump_clock: object) -> None:
     """Every acknowledged offer is in the history of every node exactly once, at its revision."""
     async with running(3) as cluster:

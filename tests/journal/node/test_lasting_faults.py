@@ -15,6 +15,7 @@ from journal.paxos.messages import Envelope, Forward, Heartbeat, Learned
 from journal.rpc.etcd.members import Members
 from journal.storage.memory import MemoryStorage
 from synod.local.view import NodeView, what_is_missing
+from tests.harness.sets import long
 from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
 from tests.journal.node.test_node import call
 from tests.sim.determinism import sleep
@@ -140,7 +141,7 @@ async def test_a_full_leader_that_reaches_one_follower_gives_way(autojump_clock)
         await submit(await cluster.leader(other_than=1), put("k"))
 
 
-@pytest.mark.parametrize("sync_s", [1, 4])
+@pytest.mark.parametrize("sync_s", [long(1), 4])
 async def test_slow_disks_elect_at_the_first_ballot(autojump_clock, sync_s):
     async with led_by_1() as (cluster, old):
         set_syncs(cluster, sync_s)
@@ -246,7 +247,7 @@ async def test_a_transfer_allows_for_slow_disks(autojump_clock, syncs_s):
         await lead(cluster, 2)
 
 
-@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("count", [long(3), 5])
 async def test_nobody_else_stands_while_the_successor_syncs_its_promise(autojump_clock, count):
     async with led_by_1(count) as (cluster, old):
         set_syncs(cluster, 2)

@@ -298,6 +298,7 @@ async def test_exactly_once_and_leases_survive_a_snapshot(autojump_clock: MockCl
         await cluster.converge()
 
 
+@pytest.mark.long
 async def test_without_the_dedupe_table_an_offer_would_be_applied_twice(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

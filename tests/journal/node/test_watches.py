@@ -11,6 +11,7 @@ from journal.node.watches import Watch, Watches
 from journal.offers import Delete, DeleteRange, Offer, Put, pack_batch, pack_offer
 from journal.space import MISSING, Folded, Space
 from journal.types import Revision, Slot
+from tests.support.examples import examples
 
 keys = st.sampled_from([b"a", b"a/1", b"a/1/x", b"a/2", b"b", b"b/1", b"c/long/key"])
 prefixes = st.sets(st.sampled_from([b"a", b"a/", b"a/1", b"a/1/x", b"b/", b"c/long/", b"z"]), max_size=3)
@@ -29,6 +30,7 @@ def fold(space: Space, slot: int, batch: list[Offer]) -> tuple[Folded, bytes]:
     return space.fold(Slot(slot), entry), entry
 
 
+@examples(25, 100)
 @given(st.lists(st.lists(offers, min_size=1, max_size=4), max_size=6), st.lists(interests, max_size=4))
 def test_no_commit_that_concerns_a_tail_is_missed(batches: list[list[Offer]], wanted: list[Interest]) -> None:
     space, watches = Space(MISSING), Watches()

@@ -118,11 +118,12 @@ def test_every_combination_of_damaged_entries() -> None:
 
 
 @pytest.mark.slow
-def test_every_combination_where_identifiers_are_damaged_too() -> None:
+@pytest.mark.parametrize("stride", [7, long(1)], ids=["some", "all"])
+def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> None:
     """Two entries, four kinds of damage each: 4,096 cases again. All have promised no more than the
     ballot that a whole copy has, so even without identifiers one whole copy is enough."""
     patterns = list(itertools.product((WHOLE, VALUE, IDENTIFIER, BOTH), repeat=2))
-    for combination in itertools.product(patterns, repeat=3):
+    for combination in list(itertools.product(patterns, repeat=3))[::stride]:
         padded = [(*damage, WHOLE, WHOLE) for damage in combination]
         is_lost = tuple(
             all(damage in (VALUE, BOTH) for damage in found) for found in zip(*padded, strict=True)

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from journal.paxos.quorum import is_quorum, majority, quorum_reached
 from journal.types import NodeId
+from tests.support.examples import examples
 
 NODES = st.integers(1, 9).map(NodeId)
 VOTERS = st.frozensets(NODES, min_size=1, max_size=7)
@@ -35,6 +36,7 @@ def test_is_quorum_against_naive(answers: set[NodeId], voters: frozenset[NodeId]
     assert is_quorum(answers, voters) == naive_is_quorum(answers, voters)
 
 
+@examples(25, 100)
 @given(st.dictionaries(NODES, st.integers(0, 5)), VOTERS)
 def test_quorum_reached_against_naive(reached: dict[NodeId, int], voters: frozenset[NodeId]) -> None:
     assert quorum_reached(reached, voters, 0) == naive_quorum_reached(reached, voters)

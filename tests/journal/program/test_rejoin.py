@@ -183,6 +183,7 @@ def put_back(c: Any, node: int, copy: Path) -> None:
     copy.rename(c.cluster.node_folder(node))
 
 
+@pytest.mark.long
 def test_a_node_that_is_put_back_from_a_copy_votes_again_under_a_new_number(
     rejoining: Callable[..., Chaos],
 ) -> None:

@@ -162,7 +162,7 @@ def test_also_where_clients_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> No
     goes_on()
 
 
-@settings(max_examples=25, deadline=None)
+@examples(6, 25)
 @given(stories, st.integers(0, 14))
 def test_a_saved_space_goes_on_like_the_one_it_came_from(
     tmp_path_factory: pytest.TempPathFactory, story: list[tuple[str, Any]], cut: int

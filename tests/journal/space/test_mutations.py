@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.space.mutations import Fields, Refused, adjust, set_add, set_remove
+from tests.support.examples import examples
 
 names = st.sampled_from(["a", "b", "c", "d"])
 members = st.lists(
@@ -35,6 +36,7 @@ def made(act: Callable[..., bytes], fields: Fields, operands: tuple[Any, ...]) -
         return refused.args
 
 
+@examples(25, 100)
 @given(values, st.lists(steps, min_size=2, max_size=12), st.sampled_from([2, 64]))
 def test_a_value_that_is_decoded_once_comes_to_the_same(value: bytes, found: Any, apart_max: int) -> None:
     with pytest.MonkeyPatch.context() as patch:

@@ -37,6 +37,7 @@ from journal.offers import (
     prefix_range,
     unpack_verdicts,
 )
+from tests.support.examples import examples
 from tests.support.journal.offers import anything
 
 LIMITS = Limits()
@@ -270,7 +271,7 @@ def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=400, deadline=None)
+@examples(100, 400)
 @given(st.data())
 def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:
     """Any one part of a good offer replaced by anything: refused, or a good offer still."""

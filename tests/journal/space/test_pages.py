@@ -6,7 +6,7 @@ from struct import pack
 
 import msgpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.errors import ProtocolViolation, RecordDamaged
@@ -20,6 +20,7 @@ from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
 from journal.versions import Record
 from tests.journal.space.world import World
+from tests.support.examples import examples
 
 KEYS = [b"a", b"b", b"ba", b"c", b"d", b"e"]
 
@@ -122,7 +123,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@examples(37, 150)
 @given(steps, st.data())
 def test_pages_together_are_what_the_keys_are_one_by_one(
     story: list[tuple[str, bytes, bytes]], data: st.DataObject

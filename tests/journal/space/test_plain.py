@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.errors import RecordDamaged
@@ -151,7 +151,7 @@ def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written
 
 
 @pytest.mark.system
-@settings(max_examples=500, deadline=None)
+@examples(125, 500)
 @given(
     st.lists(st.tuples(st.sampled_from(KEYS), st.integers(0, 70), st.integers(0, 2)), min_size=1, max_size=4),
     st.integers(98, 101),

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.errors import RevisionCompacted, RevisionInFuture
@@ -19,6 +19,7 @@ from journal.space.work import at_once
 from journal.types import Revision, Slot
 from journal.versions import Record
 from tests.journal.space.world import World
+from tests.support.examples import examples
 
 ALL = 1000, 1 << 20
 
@@ -265,7 +266,7 @@ def test_every_process_comes_to_the_same_chain() -> None:
 keys = st.sampled_from([b"a", b"b", b"bb", b"c", b"d"])
 
 
-@settings(max_examples=200, deadline=None)
+@examples(50, 200)
 @given(st.lists(st.tuples(st.lists(keys, min_size=1, max_size=3), st.booleans()), max_size=60), st.data())
 def test_recent_keys_against_a_plain_list(slots: list[tuple[list[bytes], bool]], data: st.DataObject) -> None:
     recent, modified = RecentKeys(), dict.fromkeys([b"a", b"b", b"bb", b"c", b"d"], 0)

@@ -18,7 +18,7 @@ from journal.storage.leveldb import LevelDBStorage
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
-from tests.harness.sets import in_ci
+from tests.harness.sets import long
 from tests.journal.space.world import World, batch, entry
 
 MAP = b"\x82\xa3cpu\x04\xa5ports\x90"  # {"cpu": 4, "ports": []}
@@ -74,8 +74,8 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(1, range(4)))
-def test_restart_at_every_point(seed: int) -> None:
+@pytest.mark.parametrize(("seed", "stride"), [(0, 5), *(long(seed, 1) for seed in range(4))])
+def test_restart_at_every_point(seed: int, stride: int) -> None:
     """Fold some, write a prefix of the batches, die, load, fold again: the chain is the same."""
     entries = history(seed, 30)
     reference = World()
@@ -83,7 +83,7 @@ def test_restart_at_every_point(seed: int) -> None:
         reference.fold(value)
     assert reference.space.revision > 30
 
-    for folded in range(len(entries) + 1):
+    for folded in range(0, len(entries) + 1, stride):
         for written in {0, folded // 2, folded - 1, folded} - {-1}:
             world = World(cache_records_max=4)
             for value in entries[:folded]:

@@ -14,6 +14,7 @@ from journal.errors import FolderDamaged, StorageError
 from journal.storage.holes import BLOCK_BYTES, HEADER, hole_in
 from journal.storage.leveldb import _SYNCED, LevelDBStorage
 from journal.storage.mark import NAME, SyncMark
+from tests.harness.sets import long
 
 HALF = 60
 SECTOR_BYTES = 512
@@ -190,12 +191,13 @@ def test_a_new_database_does_not_heed_the_mark_of_an_old_one(whole: Path, tmp_pa
 
 
 @pytest.mark.slow
-def test_a_sector_of_any_file_that_is_damaged_is_noticed(whole: Path, tmp_path: Path) -> None:
-    """Lost, filled with something else, or taken from another place of the file: a thousand of them."""
+@pytest.mark.parametrize("count", [300, long(1000)])
+def test_a_sector_of_any_file_that_is_damaged_is_noticed(count: int, whole: Path, tmp_path: Path) -> None:
+    """Lost, filled with something else, or taken from another place of the file."""
     rng = random.Random("sectors")
     files = sorted(file for file in whole.iterdir() if file.stat().st_size and file.suffix != ".old")
     noticed: Counter[str] = Counter()
-    for _ in range(1000):
+    for _ in range(count):
         file = rng.choice(files)
         content = file.read_bytes()
         place = rng.randrange(0, len(content), SECTOR_BYTES)

@@ -50,7 +50,7 @@ def shrink(monkeypatch):
     return shrink
 
 
-@pytest.mark.parametrize("seed", in_ci(2, range(6)))
+@pytest.mark.parametrize("seed", in_ci(1, range(6)))
 def test_the_same_tasks_run_and_the_same_are_skipped(shrink, seed):
     whole = outcomes(seed)
     shrink()
