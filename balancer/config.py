@@ -65,6 +65,10 @@ _HEAD = f"""\
     tune.maxrewrite {ADDED_HEADER_BYTES_MAX}
     tune.http.maxhdr {HEADERS_MAX}
     expose-experimental-directives
+.if feature(OPENSSL)
+    # Nothing uses HAProxy's own HTTP client. Loading the system's authorities for it is most of a reload.
+    httpclient.ssl.verify none
+.endif
 
 ring {RING}
     format raw
