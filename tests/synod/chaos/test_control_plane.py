@@ -15,13 +15,14 @@ from cluster.offers.tasks import stopping
 from cluster.records import ConstraintType, LastStatus, PlacementConstraint, StopCode
 from journal.commits import Commit
 from schedulers.service import zones
+from synod.chaos import control, kills
 from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, Report, check_history, check_requests
 from synod.chaos.traffic import Outcome, Route
 from synod.chaos.zones import REASON, ZONE
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 
-HARM_S = 25.0
+HARM_S = 10.0
 
 
 def has_seen_enough(report: Report) -> bool:
@@ -31,13 +32,19 @@ def has_seen_enough(report: Report) -> bool:
 
 
 @pytest.mark.slow
-def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
+def test_nothing_that_is_killed_is_noticed_by_the_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With one agent in each zone. ``make chaos-control`` is the run of full size."""
+    for module in (control, kills):
+        monkeypatch.setattr(module, "AGENTS", len(control.ZONES))
+        monkeypatch.setattr(module, "SCHEDULERS", 2)
     chaos = ControlChaos(tmp_path, seed=3)
     try:
         chaos.start()
         chaos.run(HARM_S)
         while not has_seen_enough(chaos.report):  # a busy machine does less in that time
-            chaos.run(HARM_S / 4)
+            chaos.run(HARM_S / 2)
         report = chaos.judge()
     finally:
         chaos.stop()

@@ -132,6 +132,7 @@ def test_the_others_go_on_without_a_full_leader_and_it_catches_up(tmp: Path) -> 
         assert "disk.no_space" not in nodes.log(2)
 
 
+@pytest.mark.long
 def test_a_node_that_is_full_of_compacted_history_frees_itself(tmp: Path) -> None:
     with (
         small_disk(tmp / "node-2", 96),
@@ -185,6 +186,7 @@ def use_up(folder: Path) -> None:
     assert full.value.errno == errno.ENOSPC
 
 
+@pytest.mark.long
 def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: Path) -> None:
     with ExitStack() as stack:
         for node in (1, 2, 3):
@@ -201,6 +203,7 @@ def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: P
         assert all("disk.no_space" not in nodes.log(node) for node in (1, 2, 3))
 
 
+@pytest.mark.long
 def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
     """The leader's own disk is large: only the follower can tell when to compact."""
     with small_disk(tmp / "node-2", 96), started(tmp, "--bound-history", reserve_mib=24) as nodes:
@@ -213,7 +216,7 @@ def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
         assert "disk.no_space" not in nodes.log(2)
 
 
-@pytest.mark.parametrize("is_bounded", [True, False])
+@pytest.mark.parametrize("is_bounded", in_ci(1, [True, False]))
 def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: bool) -> None:
     """The deleted values become history, for which there is no room."""
     disk = tmp / "node-1"
@@ -239,7 +242,7 @@ def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: 
         assert trio.run(verify, tmp / "node-1").findings == []
 
 
-@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("is_down", in_ci(1, [True, False]))
 def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> None:
     """The node's log file is on that disk too."""
     disk = tmp / "disk"

@@ -23,12 +23,13 @@ from synod.local.state import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 BOUND_S = 150.0
+SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUNDS = 1; synod.cli.main()"
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "synod", "up", "--chaos", "--seed", "1", "--agents", "0"]
+    command = [sys.executable, "-c", SHORT_EPISODES, "up", "--chaos", "--seed", "1", "--agents", "0"]
     command += ["--dir", str(tmp_path / "c"), "--base-port", str(free_ports(4)[0])]
     up = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     watchdog = threading.Timer(BOUND_S, up.kill)

@@ -59,6 +59,7 @@ def test_three_nodes_under_kills_and_pauses(chaos: Callable[[int], Chaos]) -> No
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.long
 def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
     c = chaos(5)
     c.start_client("ann")
@@ -83,7 +84,7 @@ def test_five_nodes_lose_two_at_a_time(chaos: Callable[[int], Chaos]) -> None:
     c.finish()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.unforked
 def test_whole_cluster_is_killed_at_once(chaos: Callable[[int], Chaos]) -> None:

@@ -25,11 +25,14 @@ from synod.chaos.timeline import draw
 from synod.history import check, load
 from synod.history.report import Rule
 from synod.local import LocalCluster
+from tests.harness.sets import in_ci
 from tests.support.history_page import the_page_is_enough
 from tests.support.readme import recipe
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5
+PACED_MINUTES = 4
+"""Only a deadline: the run ends after the rounds of ``paced``."""
 SHORT_SEED = 839819
 """Draws a failing disk while a client is paused, a node that is put back from an old copy, a loss of power of
 all nodes, and links that lose packets."""
@@ -54,10 +57,14 @@ def enclosed_python(program: str) -> subprocess.CompletedProcess[str]:
 # -- the whole ------------------------------------------------------------------------
 
 
-def run_passes(folder: Path, kinds: str, minutes: float, seed: int, *options: str) -> None:
+def run_passes(
+    folder: Path, kinds: str, minutes: float, seed: int, *options: str, is_paced: bool = False
+) -> None:
     """Where this machine has no network namespaces it fails, with the words of ``require``."""
     python, *arguments = recipe("chaos")  # the README's command; the options below override its own
     assert set(arguments[-1].removeprefix("--kinds=").split(",")) <= set(BY_NAME)
+    if is_paced:
+        arguments[arguments.index("synod.chaos")] = "tests.synod.chaos.paced"
     command = [python, "-P", *arguments, f"--kinds={kinds}", "--dir", str(folder), *options]
     command += ["--minutes", str(minutes), "--seed", str(seed)]
     done = subprocess.run(
@@ -73,7 +80,7 @@ def run_passes(folder: Path, kinds: str, minutes: float, seed: int, *options: st
     assert f"PASSED, seed {seed}" in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_a_plaintext_cluster_survives_a_kill_and_a_partition(tmp_path: Path) -> None:
     run_passes(tmp_path, "kill,split", 0.1, PLAINTEXT_SEED, "--tls=off")
@@ -83,9 +90,11 @@ def test_a_plaintext_cluster_survives_a_kill_and_a_partition(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_paced", in_ci(1, [True, False]))
+def test_short_run_on_real_nodes_holds_every_promise(tmp_path: Path, is_paced: bool) -> None:
     folder = tmp_path / "run"
-    run_passes(folder, ",".join(kind.name for kind in KINDS if not kind.alone), SHORT_MINUTES, SHORT_SEED)
+    kinds = ",".join(kind.name for kind in KINDS if not kind.alone)
+    run_passes(folder, kinds, PACED_MINUTES if is_paced else SHORT_MINUTES, SHORT_SEED, is_paced=is_paced)
     assert LocalCluster(folder / "cluster").tls == "require"
     report = check(load([folder / "history.jsonl"]))  # one file, as another checker would get it
     assert report.ok, str(report)
@@ -191,6 +200,7 @@ import subprocess, sys
 from synod.chaos.network import *
 network = Network([1, 2, 3])
 network.make()
+PYTHON = sys.executable, "-S", "-c"
 SEND = "import socket, sys; s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\\n"
 SEND += "for _ in range(20): s.sendto(sys.argv[2].encode(), (sys.argv[1], 5000))"
 HEAR = "import socket, select; s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.bind(('', 5000))\\n"
@@ -199,13 +209,13 @@ HEAR += "while True:\\n  word = s.recv(99).decode()\\n  if word == 'end': break\
 HEAR += "print(*sorted(heard))"
 def heard_by(node):
     "Everybody sends to node; return who was heard. The node's own word, over lo, ends it."
-    hear = subprocess.Popen([*inside(node), sys.executable, "-c", HEAR], stdout=subprocess.PIPE, text=True)
+    hear = subprocess.Popen([*inside(node), *PYTHON, HEAR], stdout=subprocess.PIPE, text=True)
     hear.stdout.readline()
     for other in (0, 1, 2, 3):
         if other != node:
             prefix = inside(other) if other else []
-            subprocess.run([*prefix, sys.executable, "-c", SEND, address(node), str(other)], check=True)
-    subprocess.run([*inside(node), sys.executable, "-c", SEND, "127.0.0.1", "end"], check=True)
+            subprocess.run([*prefix, *PYTHON, SEND, address(node), str(other)], check=True)
+    subprocess.run([*inside(node), *PYTHON, SEND, "127.0.0.1", "end"], check=True)
     return hear.communicate(timeout=10)[0].split()
 print("whole", heard_by(1), heard_by(2))
 network.cut({(2, 1): 1.0})

@@ -17,10 +17,11 @@ from tests.synod.fuse.cluster import plan
 def disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[int], dict[int, FuseDisk]]]:
     """Mount disks that end with the module. Skips where there is no FUSE: in CI a failure, as any skip."""
     try:
-        python()
+        found = python()
     except FuseMissing as missing:
         pytest.skip(str(missing))
-    with ExitStack() as stack:
+    with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("synod.chaos.fuse.disk.python", lambda: found)  # each search starts a Python
 
         def mount(count: int) -> dict[int, FuseDisk]:
             folder = tmp_path_factory.mktemp("disks")
@@ -38,8 +39,8 @@ def stormy(tmp_path: Path, disks: Callable[[int], dict[int, FuseDisk]]) -> Itera
     """Start clusters with recorded clients; ``program`` is what runs as a node."""
     made: list[Chaos] = []
 
-    def start(program: Sequence[str] = ("-m", "synod")) -> Chaos:
-        chaos = Chaos(tmp_path, 3, plan(tmp_path, disks(3), program))
+    def start(program: Sequence[str] = ("-m", "synod"), nodes: int = 3) -> Chaos:
+        chaos = Chaos(tmp_path, nodes, plan(tmp_path, disks(nodes), program))
         made.append(chaos)
         return chaos
 

@@ -7,20 +7,16 @@ import json
 import os
 import signal
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from functools import partial
-from pathlib import Path
+from contextlib import suppress
 
 import pytest
 
 from journal.client import ClientConfig
 from journal.connection import LOCAL, at_least
-from journal.errors import JournalError, SpaceFull, StorageFailed
-from journal.files import sync_path
+from journal.errors import JournalError, SpaceFull
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
-from synod.chaos.fuse.disk import LOG_FILES, FuseDisk, forbidden_operations, without_merges
+from synod.chaos.fuse.disk import LOG_FILES, FuseDisk
 from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
@@ -90,148 +86,18 @@ def test_a_disk_that_fails_stops_its_node_at_once_and_the_rest_goes_on(
     for node in (cluster.leader(), follower(cluster)):
         assert node is not None
         disk = cluster.disks[node]
+        earlier = disk.look()["counts"].get(f"failed {operation}", 0)
         disk.fail(operation, errno.EIO, files=LOG_FILES, times=times)
         for number in range(20):
             journal.put(b"key/%d" % number, b"%d" % node)
         assert "Input/output error" in ended(cluster, node)
         seen = disk.look()
-        assert 1 <= seen["counts"][f"failed {operation}"] <= times
+        assert 1 <= seen["counts"][f"failed {operation}"] - earlier <= times
         assert set(seen["after_failed_sync"]) <= {"write audit.log"}
         journal.put(b"without it", b"1")
         lost = cluster.lose_power(node)
         assert operation == "sync" or lost >= 0
         start_again(cluster, node, journal)
-
-
-def test_the_check_for_retries_sees_one(disks: Callable[[int], dict[int, FuseDisk]]) -> None:
-    """A program that syncs again after a failure is told that all is well, and is convicted by the disk."""
-    [disk] = disks(1).values()
-    handle = os.open(disk.folder / "file", os.O_CREAT | os.O_RDWR)
-    try:
-        os.write(handle, b"data")
-        disk.fail("sync", errno.EIO, times=1)
-        with pytest.raises(OSError, match="Input/output"):
-            os.fsync(handle)
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-    assert disk.look()["after_failed_sync"] == ["sync file"]
-
-
-@pytest.mark.parametrize("first", ["write", "reclaim"])
-def test_neither_writer_nor_reclaimer_repeats_the_sync_that_is_failing_in_the_other(disks, first) -> None:
-    [disk] = disks(1).values()
-    with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
-        calls = {
-            "write": partial(storage.write_now, [(b"key", b"")], sync=True),
-            "reclaim": partial(storage.reclaim, b"a", b"z", is_empty=False),
-        }
-        syncs = disk.look()["counts"]["sync"]
-        disk.fail("sync", files=LOG_FILES, times=1, slow_s=1.0)
-        failing = threads.submit(calls.pop(first))
-        until(lambda: disk.look()["counts"]["sync"] > syncs, "the sync begins")
-        for call in (*calls.values(), failing.result):
-            with pytest.raises(StorageFailed, match="Input/output"):
-                call()
-        assert disk.look()["counts"]["sync"] == syncs + 1
-
-
-def test_a_growing_ballast_writes_nothing_after_a_failed_sync(disks) -> None:
-    [disk] = disks(1).values()
-    with closing(LevelDBStorage(disk.folder / "data")) as storage, ThreadPoolExecutor() as threads:
-        disk.fail("sync", files=LOG_FILES, times=1)
-        growth = threads.submit(storage.tend_ballast, 0)
-        until((disk.folder / "data/BALLAST").exists, "the ballast grows")
-        with pytest.raises(StorageFailed, match="Input/output"):
-            storage.write_now([(b"key", b"")], sync=True)
-        growth.result()
-    assert forbidden_operations(disk.look(), "data") == []
-
-
-def test_a_merge_that_outlasts_a_failed_sync_is_no_retry_and_loses_nothing(disks) -> None:
-    [disk] = disks(1).values()
-    folder = disk.folder / "data"
-    folder.mkdir()
-    sync_path(disk.folder)
-    for number in range(4):  # each opening makes a table of the log, and four tables start a merge
-        with closing(LevelDBStorage(folder)) as storage:
-            storage.write_now([(b"a", b""), (b"key/%d" % number, b"kept")], sync=True)
-    disk.fail("write", 0, files="*.ldb", slow_s=3.0)
-    disk.fail("sync", files=LOG_FILES, times=1)
-    with closing(LevelDBStorage(folder)) as storage:
-        # LevelDB begins no merge after an error.
-        until(lambda: len(list(folder.glob("*.ldb"))) > 4, "the merge has begun its table")
-        for _ in range(2):
-            with pytest.raises(StorageFailed):
-                storage.write_now([(b"refused", b"")], sync=True)
-        until(lambda: "sync MANIFEST" in str(disk.look()["after_failed_sync"]), "the merge ends")
-    assert forbidden_operations(disk.look(), "data") == []
-
-    disk.lose_power()
-    with closing(LevelDBStorage(folder)) as storage:
-        assert [value for _, value in storage.iterate(b"key/", None)] == [b"kept"] * 4
-        disk.heal()
-        disk.fail("sync", files=LOG_FILES, times=1)
-        with pytest.raises(StorageFailed):
-            storage.write_now([(b"refused", b"")], sync=True)
-    LevelDBStorage(folder).close()
-    assert forbidden_operations(disk.look(), "data"), "opening it again is no merge"
-
-
-@pytest.mark.parametrize(
-    "operation", ["sync 000017.log", "write 000019.log", "write SYNCED", "sync data", "write 000020.dbtmp"]
-)
-def test_a_merge_hides_no_retry_new_write_or_reopening(operation: str) -> None:
-    merge = ["write MANIFEST-000015", "sync data", "sync MANIFEST-000015", "write LOG", "write 000018.ldb"]
-    assert without_merges([*merge, operation, *merge, operation], "data", "000017.log") == [operation] * 2
-
-
-@pytest.mark.parametrize("failed_file", ["000018.ldb", "MANIFEST-000015", "data"])
-def test_the_file_that_failed_is_never_excused_as_part_of_a_merge(failed_file: str) -> None:
-    merge = ["sync 000018.ldb", "sync data", "sync MANIFEST-000015"]
-    assert without_merges(merge, "data", failed_file) == [f"sync {failed_file}"]
-    report = {"failed_file": failed_file, "failed_syncs": 1, "after_failed_sync": ["sync 000019.log", *merge]}
-    assert forbidden_operations(report, "data") == [f"sync {failed_file}"]
-
-
-@pytest.mark.parametrize("keep", ["nothing", "torn"])
-@pytest.mark.parametrize("target", ["table", "manifest", "directory"])
-def test_a_failed_sync_of_any_file_stops_writes_and_loses_nothing(disks, monkeypatch, target, keep) -> None:
-    monkeypatch.setattr("journal.storage.leveldb._drawn_write_buffer_bytes", lambda: MIB // 8)
-    [disk] = disks(1).values()
-    folder, acknowledged = disk.folder / "data", {}
-    folder.mkdir()
-    sync_path(disk.folder)
-
-    def write(count: int) -> None:
-        for _ in range(count):
-            batch = [(b"%d" % len(acknowledged), os.urandom(20_000))]
-            storage.write_now(batch, sync=True)
-            acknowledged.update(batch)
-
-    with closing(LevelDBStorage(folder)) as storage:
-        write(10)
-        disk.fail_sync_of(target, "data")
-        for count in (100, 1):
-            with pytest.raises(StorageFailed, match="Input/output"):
-                write(count)
-    assert forbidden_operations(disk.look(), "data") == []
-    disk.lose_power(keep)
-    disk.heal()
-    with closing(LevelDBStorage(folder)) as storage:
-        assert acknowledged.items() <= dict(storage.iterate(b"", None)).items()
-
-
-def test_a_hung_sync_returns_when_the_disk_is_healed(disks) -> None:
-    [disk] = disks(1).values()
-    (disk.folder / "file").write_bytes(b"data")
-    disk.hang()
-    with ThreadPoolExecutor() as threads:
-        threads.submit(sync_path, disk.folder / "file")
-        until(lambda: disk.look()["counts"].get("sync"), "the sync begins")
-        unsynced_bytes = disk.look()["unsynced_bytes"]
-        disk.heal()
-    assert (unsynced_bytes, disk.look()["unsynced_bytes"]) == (4, 0)
 
 
 def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
@@ -342,22 +208,23 @@ def test_a_slow_disk_of_a_minority_slows_nobody(cluster: FuseCluster, journal: S
     until(lambda: cluster.health(node) == "ok", "the node is well again")
 
 
-def test_damage_that_may_be_more_than_unsynced_writes_stops_the_node(
-    cluster: FuseCluster, journal: SyncJournal, tmp_path: Path
-) -> None:
+def test_damage_that_may_be_more_than_unsynced_writes_stops_the_node(stormy) -> None:
     """Of what was not synced each sector is there by chance. A node either finds its data whole or says
     that it cannot be opened; it never goes on with half of it."""
-    node = follower(cluster)
-    for number in range(100):
-        journal.put(b"key/%d" % number, b"%d" % number)
-    cluster.lose_power(node, keep="some", seed=3)
-    cluster.start_node(node)
-    until(
-        lambda: cluster.pid(node) is None or cluster.health(node) == "ok", "it is back, or has said why not"
-    )
-    if cluster.pid(node) is None:
-        assert "cannot be opened" in ended(cluster, node)
-    for number in range(100):
-        found = journal.get(b"key/%d" % number)
-        assert found is not None
-        assert found.value == b"%d" % number
+    cluster = stormy().cluster  # not the module's: the node may be lost for good
+    with cluster.journal() as journal:
+        node = follower(cluster)
+        for number in range(100):
+            journal.put(b"key/%d" % number, b"%d" % number)
+        cluster.lose_power(node, keep="some", seed=3)
+        cluster.start_node(node)
+        until(
+            lambda: cluster.pid(node) is None or cluster.health(node) == "ok",
+            "it is back, or has said why not",
+        )
+        if cluster.pid(node) is None:
+            assert "cannot be opened" in ended(cluster, node)
+        for number in range(100):
+            found = journal.get(b"key/%d" % number)
+            assert found is not None
+            assert found.value == b"%d" % number

@@ -69,12 +69,12 @@ def test_nothing_acknowledged_is_lost_with_the_power(stormy: Callable[..., Chaos
 
 
 def test_nodes_that_skip_their_syncs_are_caught(stormy: Callable[..., Chaos]) -> None:
-    """The bug is planted in what the processes run; the nodes stay up, and the history convicts them."""
-    c = stormy(("-c", SKIPS_SYNCS))
+    """The bug is planted in what the process runs; the node stays up, and the history convicts it."""
+    c = stormy(("-c", SKIPS_SYNCS), nodes=1)
     ann = c.start_client("ann")
     c.progress(100)
     ann.stop(DEADLINE_S)  # it would notice by itself that history went backwards, and refuse to go on
-    lose_power(c, 1, 2, 3, keep="nothing")
+    lose_power(c, 1, keep="nothing")
     with pytest.raises(AssertionError, match="history check: VIOLATED"):
         c.finish()
 

@@ -18,7 +18,7 @@ from synod.soak.measure import record_sizes, sample
 from synod.soak.run import start
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.unforked]
+pytestmark = pytest.mark.slow
 
 
 LOG_KIB = 2
