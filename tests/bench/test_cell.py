@@ -66,6 +66,7 @@ async def test_a_cluster_that_is_full_measures_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(placement, "INSTANCES", 1)
+    monkeypatch.setattr(placement, "SCHEDULERS", 1)
     monkeypatch.setattr(placement, "CPU", 1_000)  # ten tasks
     async with one_node(tmp_path, 0.1) as (bench, journal):
         with pytest.raises(RuntimeError, match="the simulated cluster is full"):

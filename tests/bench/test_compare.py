@@ -13,7 +13,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.slow
-def test_a_tree_beside_itself(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_tree_beside_itself(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compare, "SECONDS", {"lone": 0.05, "bulk": 0.2})  # a turn without answers is repeated
     assert compare.main([str(ROOT), "lone", "bulk", "--turns", "2", "--json"]) == 0
     found = json.loads(capfd.readouterr().out)
     assert {case: len(each["now"]) for case, each in found.items()} == {"lone": 2, "bulk": 2}

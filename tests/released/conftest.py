@@ -70,25 +70,32 @@ class Released:
         return place
 
 
+def shared(name: str, folders: pytest.TempPathFactory) -> Released:
+    """Return a release whose source this worker unpacks, and so compiles, only once."""
+    scratch = folders.getbasetemp() / f"release-{name}"
+    scratch.mkdir(exist_ok=True)
+    return Released(name, scratch)
+
+
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return what the first release left."""
-    return Released(FIRST, tmp_path_factory.mktemp("released"))
+    return shared(FIRST, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def second(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return the source and the promises of the second release."""
-    return Released(SECOND, tmp_path_factory.mktemp("second"))
+    return shared(SECOND, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def third(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return what the third release left."""
-    return Released(THIRD, tmp_path_factory.mktemp("third"))
+    return shared(THIRD, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def fourth(tmp_path_factory: pytest.TempPathFactory) -> Released:
     """Return the source and the promises of 1.0.0."""
-    return Released(FOURTH, tmp_path_factory.mktemp("fourth"))
+    return shared(FOURTH, tmp_path_factory)

@@ -17,6 +17,7 @@ from journal.errors import RevisionCompacted
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from tests.released.conftest import READY_S, Released, records
+from tests.support.waiting import until
 from tests.synod.cli.conftest import (
     Synod,  # a fixture
     synod,  # noqa: F401  # a fixture
@@ -68,6 +69,17 @@ def test_every_record_and_its_past_are_as_the_release_left_them(
 
 def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) -> None:
     said = released.said["ecs"]
+
+    def has_room() -> bool:
+        """Stop the tasks of the release's queued run: each would keep the service waiting for a minute."""
+        running = set(ecs.list_tasks()["taskArns"])
+        web = set(ecs.list_tasks(serviceName="web")["taskArns"])
+        for task in running - web:
+            ecs.stop_task(task=task)
+        [service] = ecs.describe_services(services=["web"])["services"]
+        return service["runningCount"] == service["desiredCount"]
+
+    until(has_room)
     ecs.get_waiter("services_stable").wait(services=["web"], WaiterConfig={"Delay": 1, "MaxAttempts": 60})
     [service] = ecs.describe_services(services=["web"])["services"]
     assert {name: service[name] for name in said["service"]} == said["service"]

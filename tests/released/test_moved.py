@@ -89,6 +89,7 @@ def test_our_own_code_and_manual_use_no_old_path() -> None:
 
 
 @pytest.mark.parametrize("build", ["build_wheel", "build_editable"])
+@pytest.mark.slow
 def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) -> None:
     """The build and the table are the real ones. The modules are stand-ins: mypy takes a minute on ours."""
     source, environment = tmp_path / "source", tmp_path / "environment"

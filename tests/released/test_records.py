@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.released.conftest import HERE, Released
 
 
@@ -12,6 +14,7 @@ def stored_form(source: Path) -> set[str]:
     return set(subprocess.check_output(command, cwd=source, text=True).splitlines())
 
 
+@pytest.mark.slow
 def test_every_field_and_enum_value_keeps_its_stored_name(third: Released) -> None:
     released = stored_form(third.source())
     assert {"Step.retryDelayS", "Share.priorityMax may be absent"} <= released

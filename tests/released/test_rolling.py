@@ -45,6 +45,7 @@ def test_secure_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_pat
         cluster.kill_all()
 
 
+@pytest.mark.long
 def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: Path) -> None:
     """The cluster of the release takes offers all the time; each kind of node leads the other one."""
     cluster = Mixed.load(released.cluster(tmp_path / "mixed"))

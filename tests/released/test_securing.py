@@ -13,6 +13,7 @@ from journal import sync
 from synod.local import LocalCluster
 from tests.journal.security.load import Load
 from tests.released.conftest import READY_S, Released, records
+from tests.support.members import synod
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
@@ -106,9 +107,7 @@ def test_up_gives_an_old_folder_identities_and_its_programs_go_on(released: Rele
     cluster = LocalCluster.load(released.cluster(tmp_path / "old"))
     instances = [cluster.instance_of(agent) for agent in cluster.agents]
     try:
-        up = synod_alone(
-            "up", "--detach", "--dir", str(cluster.folder), "--timeout", "90", "--json", timeout_s=200
-        )
+        up = synod("up", "--detach", "--dir", str(cluster.folder), "--timeout", "90", "--json")
         assert up.code == 0, up
         assert {node["tls"] for node in up.json["nodes"]} == {"local"}
         assert instances and instances == [cluster.instance_of(agent) for agent in cluster.agents]

@@ -40,7 +40,7 @@ from synod.local.state import free_ports
 from synod.machine import turns
 from synod.machine.plan import ROLES
 from tests.journal.security.load import Load
-from tests.released.conftest import HERE, READY_S, SECOND, Released
+from tests.released.conftest import HERE, READY_S, SECOND, shared
 from tests.released.make import Release
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
@@ -306,14 +306,14 @@ def test_the_guide_has_the_order_of_machines() -> None:
 
 @pytest.mark.system
 def test_a_cluster_is_upgraded_under_load(
-    case: Case, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    case: Case, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
-    old = Release(Released(case.release, tmp_path).source().resolve(), tmp_path / "cluster")
+    old = Release(shared(case.release, tmp_path_factory).source().resolve(), tmp_path / "cluster")
     with ExitStack() as stack:
         site, tenant, routes = start_site(case, old, stack)
         runs = None if case.is_bare else stack.enter_context(ticking(old, tmp_path / "ticks"))

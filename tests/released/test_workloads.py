@@ -73,6 +73,7 @@ def known(today, released):
     return today
 
 
+@pytest.mark.slow
 def test_it_says_the_same_and_goes_on(moved_in: LocalCluster, third: Released, synod: Synod, tmp_path: Path):
     def ok(*words: str) -> str:
         done = synod(*words)
