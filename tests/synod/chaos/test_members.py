@@ -33,13 +33,12 @@ def says(c: Chaos, node: int, text: str) -> bool:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.long
 def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     chaos: Callable[[int], Chaos],
 ) -> None:
     c = chaos(3)
-    c.start_client("ann")
-    c.start_client("bob")
+    c.start_client("ann", clients=1)
+    c.start_client("bob", clients=1)
     c.progress()
 
     c.note("two nodes join")
