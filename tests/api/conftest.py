@@ -1,65 +1,28 @@
-"""A real cluster for all tests of the API: 3 nodes, 3 process agents in 3 zones, 2 API processes.
+"""A real cluster for all tests of the API: a node, 3 process agents in 3 zones, 2 API processes.
 
 Tests share it: each uses a cluster (in ECS's sense) of its own, or only looks at its own tasks.
 """
 
 from __future__ import annotations
 
-import contextlib
-import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
-from journal.security.vault import Vault
-from synod.local import LocalCluster
-from tests.api.world import DEADLINE_S, ZONES, Ecs, Served, address_of, client_of, start_api, stop_process
+from journal.client import ClientConfig
+from tests.agent.world import World
+from tests.api.world import Ecs, Served, client_of, serving
+from tests.sim.determinism import jumping_clock
+from tests.support.api.models import sessions_share_models as sessions_share_models
+
+CALM = ClientConfig(tail_progress_interval_s=20, tail_silence_max_s=60, tail_idle_check_s=60)
 
 
 @pytest.fixture(scope="package")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    folder = tmp_path_factory.mktemp("api")
-    cluster = LocalCluster.create(
-        folder / "cluster",
-        nodes=3,
-        agents=0,
-        schedulers=1,
-        scheduler_args=("--healthy-after", "0.5"),
-        node_args=("--tls", "off"),
-        agent_args=("--task-subnet", "off"),  # the machine's network is not theirs to change
-    )
-    processes: list[subprocess.Popen[bytes]] = []
-    try:
-        keys = Vault.make(folder / "keys").pack()
-        for node in cluster.nodes:
-            Vault.install(cluster.node_folder(node) / "identity", keys)
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        for number, zone in enumerate(ZONES, 1):
-            kind = "t2.small" if number == 1 else "t2.medium"
-            attributes = {"ecs.availability-zone": zone, "ecs.instance-type": kind}
-            cluster.start_agent(number, cpu=4096, memory=4096, attributes=attributes)
-        processes += [
-            start_api(cluster, folder, "api-1", "--allow-reset"),
-            start_api(cluster, folder, "api-2"),
-        ]
-        cluster.wait_agents(DEADLINE_S)
-        first, second = (address_of(p, folder, f"api-{n}") for n, p in enumerate(processes, 1))
-        yield Served(cluster, (first, second), (folder / "api-1.log", folder / "api-2.log"))
-        codes = [stop_process(process) for process in processes]
-        assert codes == [0, 0]
-        for name in ("api-1", "api-2"):
-            said = (folder / f"{name}.log").read_text()
-            assert "Traceback" not in said and "api.bug" not in said, said[-4000:]
-    finally:
-        for process in processes:
-            if process.poll() is None:
-                process.kill()
-                process.wait()
-        with contextlib.suppress(Exception):
-            cluster.stop(patience_s=5)
-        cluster.kill_all()
+    with serving(tmp_path_factory.mktemp("api")) as it:
+        yield it
 
 
 @pytest.fixture(scope="package")
@@ -89,6 +52,14 @@ def fails(ecs: Ecs) -> Callable[..., Any]:
         return str(answer["Error"]["Message"])
 
     return check
+
+
+@pytest.fixture
+def autojump_clock(monkeypatch):
+    """Idle tails show less often that they are alive: that is much of what a virtual minute costs."""
+    client = World.client
+    monkeypatch.setattr(World, "client", lambda here, config=None: client(here, config or CALM))
+    return jumping_clock()
 
 
 @pytest.fixture(autouse=True)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.api.world import Ecs, Served, aws, define
+from tests.harness.sets import in_ci
 
 pytestmark = [pytest.mark.slow, pytest.mark.client("awscli")]
 
@@ -30,25 +31,29 @@ def httpd(ecs: Ecs) -> str:
 
 @pytest.mark.parametrize(
     ("expression", "found"),
-    [
-        ("attribute:ecs.instance-type==t2.small", 1),
-        ("attribute:ecs.instance-type == t2.medium", 2),
-        ("attribute:ecs.availability-zone == us-east-1a", 1),
-        ("attribute:ecs.instance-type == t2.small and attribute:ecs.availability-zone == us-east-1a", 1),
-        ("attribute:ecs.instance-type == t2.small and attribute:ecs.availability-zone == us-east-1b", 0),
-        (
-            "(attribute:ecs.instance-type == t2.small or attribute:ecs.instance-type == t2.medium) "
-            "and attribute:ecs.availability-zone != us-east-1a",
-            2,
-        ),
-        ("attributes:ecs.instance-type in [t2.small, t2.medium]", 3),
-    ],
+    in_ci(
+        1,
+        [
+            ("attribute:ecs.instance-type==t2.small", 1),
+            ("attribute:ecs.instance-type == t2.medium", 2),
+            ("attribute:ecs.availability-zone == us-east-1a", 1),
+            ("attribute:ecs.instance-type == t2.small and attribute:ecs.availability-zone == us-east-1a", 1),
+            ("attribute:ecs.instance-type == t2.small and attribute:ecs.availability-zone == us-east-1b", 0),
+            (
+                "(attribute:ecs.instance-type == t2.small or attribute:ecs.instance-type == t2.medium) "
+                "and attribute:ecs.availability-zone != us-east-1a",
+                2,
+            ),
+            ("attributes:ecs.instance-type in [t2.small, t2.medium]", 3),
+        ],
+    ),
 )
 def test_list_container_instances_with_a_filter(served: Served, expression: str, found: int) -> None:
     said = run(served, f"list-container-instances --cluster default --filter {shlex.quote(expression)}")
     assert len(said["containerInstanceArns"]) == found
 
 
+@pytest.mark.long
 def test_run_task_with_constraint_and_strategies(served: Served, ecs: Ecs, httpd: str) -> None:
     said = run(
         served,
@@ -66,6 +71,7 @@ def test_run_task_with_constraint_and_strategies(served: Served, ecs: Ecs, httpd
         ecs.stop_task(task=task["taskArn"])
 
 
+@pytest.mark.long
 def test_create_service_with_constraints(served: Served, httpd: str) -> None:
     said = run(
         served,
@@ -86,6 +92,7 @@ def test_create_service_with_constraints(served: Served, httpd: str) -> None:
     aws(served, *shlex.split("wait services-inactive --services slides"))
 
 
+@pytest.mark.long
 def test_a_definition_from_a_file_and_errors_as_aws_has_them(served: Served, tmp_path: Path) -> None:
     file = tmp_path / "definition.json"
     container = {"name": "web", "image": "nginx", "memory": 64, "portMappings": [{"containerPort": 80}]}

@@ -55,6 +55,7 @@ def service(ecs: Ecs, request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.mark.client("ecs-deploy")
+@pytest.mark.long
 def test_ecs_deploy(served: Served, ecs: Ecs, service: str) -> None:
     """It registers what it was described with one change, updates the service, and waits for it."""
     before = ecs.describe_task_definition(taskDefinition=service)["taskDefinition"]

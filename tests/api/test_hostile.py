@@ -31,6 +31,7 @@ from journal.offers import DeleteRange, Offer, prefix_range
 from tests.agent.world import CLUSTER
 from tests.api.virtual import Client, Failed
 from tests.api.world import RESOURCES
+from tests.harness.sets import in_ci
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import arn, model_of
 from tests.support.api.ec2 import network_for, tcp
@@ -386,8 +387,10 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
     return good
 
 
-async def faults_of(app: App, service: Any, operations: Any, task: str) -> dict[str, str]:
-    """Return, by place, a value that gave a 500."""
+async def faults_of(
+    app: App, service: Any, operations: Any, task: str, places_max: int = 0
+) -> dict[str, str]:
+    """Return, by place, a value that gave a 500. ``places_max``: of each operation, with one value each."""
     model, faults = model_of(service.name, service.version), {}
     signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/{model.signing_name}/aws4_request"
     refused = {}
@@ -400,11 +403,15 @@ async def faults_of(app: App, service: Any, operations: Any, task: str) -> dict[
         good = await furnish(app, service.name, name, task)
         if (reply := await respond(sent(model, name, sample(shape, good) if shape else {}))).status >= 300:
             refused[name] = reply.body
-        good = await furnish(app, service.name, name, task)
+        if not name.startswith(("Describe", "Get", "List")):
+            good = await furnish(app, service.name, name, task)
         found = places(shape, sample(shape, good), good, KEYS.get(service.name, ())) if shape else ()
+        if places_max:
+            found = list(found)
+            found = rng.sample(found, min(places_max, len(found)))
         for number, (path, usual, params) in enumerate(found):
             values = texts(usual) if isinstance(usual, str) else NUMBERS
-            for count, value in enumerate(rng.sample(values, min(VALUES, len(values)))):
+            for count, value in enumerate(rng.sample(values, 1 if places_max else min(VALUES, len(values)))):
                 if name.startswith("Create"):  # else all but the first would end at "it exists"
                     names = params.keys() & NAMES - {path[0]}
                     params.update(dict.fromkeys(names, f"web-{number}-{count}"))
@@ -419,11 +426,14 @@ async def faults_of(app: App, service: Any, operations: Any, task: str) -> dict[
 
 @pytest.mark.slow
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-async def test_no_value_in_any_operation_gives_a_500(service, tmp_path, monkeypatch, autojump_clock):
+@pytest.mark.parametrize("places_max", in_ci(1, [4, 0]), ids=["some places", "all places"])
+async def test_no_value_in_any_operation_gives_a_500(
+    service, places_max, tmp_path, monkeypatch, autojump_clock
+):
     async with served(tmp_path, monkeypatch) as (app, task):
         last = ("Delete", "Deregister", "Create")
         operations = sorted(service.handlers, key=lambda name: (*map(name.startswith, last[::-1]), name))
-        faults = await faults_of(app, service, operations, task)
+        faults = await faults_of(app, service, operations, task, places_max)
     assert not faults, json.dumps(faults, indent=1)
 
 
@@ -465,11 +475,13 @@ PARAMETERS = """
 """.split()  # noqa: SIM905
 
 
-def variations(method: str, path: str, query: str, body: bytes, rng: random.Random) -> Iterator[Request]:
+def variations(
+    method: str, path: str, query: str, body: bytes, rng: random.Random, values: int
+) -> Iterator[Request]:
     """Yield a route's request with one hostile part: a parameter, a header, the path's end, the body."""
 
     def some() -> list[str]:
-        return rng.sample([*TEXTS, *NUMBERS], min(VALUES, len(TEXTS)))
+        return rng.sample([*TEXTS, *NUMBERS], min(values, len(TEXTS)))
 
     good = Request(method, path, query, {}, body)
     for name in PARAMETERS:
@@ -486,7 +498,8 @@ def variations(method: str, path: str, query: str, body: bytes, rng: random.Rand
 
 
 @pytest.mark.slow
-async def test_no_value_in_any_route_gives_a_500(tmp_path, monkeypatch, autojump_clock):
+@pytest.mark.parametrize("values", in_ci(1, [1, VALUES]))
+async def test_no_value_in_any_route_gives_a_500(values, tmp_path, monkeypatch, autojump_clock):
     rng, faults = random.Random(1), {}
     async with served(tmp_path, monkeypatch) as (plain, task), trio.open_nursery() as nursery:
         api = plain.api
@@ -501,7 +514,7 @@ async def test_no_value_in_any_route_gives_a_500(tmp_path, monkeypatch, autojump
                 for method in ("GET", "POST")
             ]
             for respond, *good in (*asked, *of_blox(app, hub, task)):
-                for request in variations(*good, rng):
+                for request in variations(*good, rng, values):
                     reply = await respond(request)
                     if reply.status == 405:
                         break

@@ -57,7 +57,7 @@ async def dead_letters(it):
 
 
 async def test_a_schedule_submits_its_job_as_its_author(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         row = await it.command("data", "PutJobSchedule", **TIMES, submission=job())
         assert (row["name"], row["runs"]) == ("data-report", "job report")
         assert not (await it.command("zebra", "ListSchedules"))["schedules"]
@@ -86,7 +86,7 @@ async def test_a_schedule_submits_its_job_as_its_author(tmp_path, autojump_clock
 
 
 async def test_a_rule_submits_a_template_once_for_each_event_that_its_author_sees(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
         assert arn.endswith(f":job-template/{CLUSTER}/data-report")
         assert not list(job_definitions(it.state, 0.0)), "its definitions are in use"
@@ -100,7 +100,7 @@ async def test_a_rule_submits_a_template_once_for_each_event_that_its_author_see
 
 
 async def test_a_team_neither_sees_nor_uses_nor_changes_the_template_of_another(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
         assert not (await it.command("zebra", "ListTemplates"))["templates"]
         assert "does not exist" in (await rule(it, "zebra", "zebra-r", arn))[0]["ErrorMessage"]
@@ -117,7 +117,7 @@ async def test_a_team_neither_sees_nor_uses_nor_changes_the_template_of_another(
 
 
 async def test_what_cannot_be_submitted_is_a_dead_letter_that_says_why(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
         assert not await rule(it, "data", "data-r", arn, Input=json.dumps("é" * 5_000, ensure_ascii=False))
         await cause_event(it, "data")
@@ -132,7 +132,7 @@ async def test_what_cannot_be_submitted_is_a_dead_letter_that_says_why(tmp_path,
 
 async def test_a_team_has_only_so_many_templates(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(templates, "TEMPLATES_MAX", 1)
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for caller in ("data", "data", "zebra"):
             await it.command(caller, "PutTemplate", submission=job())
         with pytest.raises(Refused, match="at most 1 job templates"):
@@ -140,7 +140,7 @@ async def test_a_team_has_only_so_many_templates(tmp_path, autojump_clock, monke
 
 
 async def test_a_team_sees_and_removes_only_its_own_jobs_in_the_queue(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         own = (await it.command("data", "SubmitJob", submission=job()))["job"]
         listed = await it.command("data", "ListQueue")
         assert [(row["name"], row["team"]) for row in listed["waiting"]] == [
@@ -155,7 +155,7 @@ async def test_a_team_sees_and_removes_only_its_own_jobs_in_the_queue(tmp_path, 
 async def test_a_schedule_does_not_run_a_later_revision_with_the_volume_of_another_team(
     tmp_path, autojump_clock
 ):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.quota("data_2")
         size = {"count": 1, "cpu": 1, "memory": 1, "environment": {}}
         await it.command("data", "PutSchedule", **TIMES, **size, definition="data-f")
@@ -168,7 +168,7 @@ async def test_a_schedule_does_not_run_a_later_revision_with_the_volume_of_anoth
 
 
 async def test_a_rule_takes_back_its_schedule_that_was_given_a_job(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         timed = {"Name": "r", "ScheduleExpression": "rate(1 hour)"}
         cluster = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
         target = {"Arn": cluster, "EcsParameters": {"TaskDefinitionArn": "data-f:1"}}
@@ -183,7 +183,7 @@ async def test_a_rule_takes_back_its_schedule_that_was_given_a_job(tmp_path, aut
 async def test_a_console_hears_only_of_its_own_teams_jobs_that_are_gone(
     tmp_path, autojump_clock, monkeypatch
 ):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
 
         async def changes(query=""):
             asked = AWSRequest("GET", f"http://api.example/_synod/console/changes?cluster={CLUSTER}{query}")
@@ -206,7 +206,7 @@ async def test_a_console_hears_only_of_its_own_teams_jobs_that_are_gone(
 
 
 async def test_a_member_cannot_start_an_operators_unconfined_work_again(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         for author in ("data", "admin"):
             work, name = job(head="team: data"), f"data-{author}"
             submitted = (await it.command(author, "SubmitJob", submission=work))["job"]
@@ -232,7 +232,7 @@ async def test_a_member_cannot_start_an_operators_unconfined_work_again(tmp_path
 
 
 async def test_a_jobs_definition_is_kept_for_a_schedule_and_refused_to_a_rule(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.command("data", "PutTemplate", submission=job())
         sizes = {"count": 1, "cpu": 1, "memory": 1, "environment": {}}
         await it.command("data", "PutSchedule", **TIMES, **sizes, definition="data-job-report")
@@ -247,7 +247,7 @@ async def test_a_jobs_definition_is_kept_for_a_schedule_and_refused_to_a_rule(tm
 
 
 async def test_templates_and_rules_are_work_that_keeps_a_share(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await rule(it, "data", "data-r", (await it.command("data", "PutTemplate", submission=job()))["arn"])
         target = {"EcsParameters": {"TaskDefinitionArn": "data-f"}}
         await rule(it, "data", "data-s", arn_of("ecs", "cluster/default"), **target)
@@ -260,7 +260,7 @@ async def test_a_share_that_a_submission_creates_counts_against_the_limit(
     tmp_path, autojump_clock, monkeypatch
 ):
     monkeypatch.setattr(quotas, "SHARES_MAX", 2)
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         with pytest.raises(Refused, match="at most 2 shares"):
             await it.command("admin", "SubmitJob", submission=job(head="team: third"))
 
@@ -277,7 +277,7 @@ async def batch_target(it, caller, name, **more):
 
 
 async def test_a_rule_submits_to_a_batch_queue_as_its_author(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         sizes = {"ArrayProperties": {"Size": 3}, "RetryStrategy": {"Attempts": 2}}
         target = await batch_target(it, "data", "data-b", **sizes)
         assert not await rule(it, "data", "data-r", JOB_QUEUE, **target, InputTransformer=BY_EVENT)
@@ -301,7 +301,7 @@ async def test_a_rule_submits_to_a_batch_queue_as_its_author(tmp_path, autojump_
 
 
 async def test_a_scheduled_rule_submits_one_batch_job_each_time(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         target = {"Id": "t", "Arn": JOB_QUEUE, **await batch_target(it, "data", "data-b")}
         target["Input"] = json.dumps({"Parameters": {"What": "y"}})
         await it.aws("data", "events:PutRule", Name="data-r", ScheduleExpression="rate(1 minute)")
@@ -313,7 +313,7 @@ async def test_a_scheduled_rule_submits_one_batch_job_each_time(tmp_path, autoju
 
 
 async def test_what_a_batch_target_may_not_do(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         target = await batch_target(it, "data", "data-b")
         for caller, given, why in (
             ("data", {}, "BatchParameters are required"),
@@ -348,7 +348,7 @@ async def test_what_a_batch_target_may_not_do(tmp_path, autojump_clock):
 
 async def test_a_step_that_is_partly_ready_is_one_row_of_the_queue(tmp_path, autojump_clock):
     given = read_job(b"tasks: {a: {command: x, count: 5, parallel: 2}}", "j", "/j").to_params()
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.command("admin", "SubmitJob", submission=given)
         [row] = (await it.command("admin", "ListQueue"))["waiting"]
         assert row["count"] == 5 and row["reason"].endswith("scheduler; others: at most 2 run at once")
@@ -356,7 +356,7 @@ async def test_a_step_that_is_partly_ready_is_one_row_of_the_queue(tmp_path, aut
 
 async def test_a_replaced_run_is_cancelled_as_its_job_is(tmp_path, autojump_clock):
     cron = {"expression": "rate(1 minute)", "timezone": "UTC", "overlap": "replace", "deadline": 60}
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         made = await it.command("data", "PutJobSchedule", submission=job(), **cron)
         assert made["next"].startswith("1970-")  # by the API's clock, which is the scheduler's
         await trio.sleep(150)
@@ -365,7 +365,7 @@ async def test_a_replaced_run_is_cancelled_as_its_job_is(tmp_path, autojump_cloc
 
 
 async def test_a_job_is_suggested_once(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         own = (await it.command("data", "SubmitJob", submission=job()))["job"]
         for text, said in (("zzz", "there is report$"), (own[:-2], f"did you mean {own}.$")):
             with pytest.raises(Refused, match=said):
@@ -373,7 +373,7 @@ async def test_a_job_is_suggested_once(tmp_path, autojump_clock):
 
 
 async def test_a_rule_of_a_custom_bus_keeps_its_teams_share(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         target = {"Id": "t", "Arn": JOB_QUEUE, **await batch_target(it, "data", "data-b")}
         target["InputTransformer"] = BY_EVENT
         await it.aws("data", "events:CreateEventBus", Name="data")

@@ -86,7 +86,7 @@ def test_pages_stay_whole_while_things_come_and_go(ecs: Ecs, full: str) -> None:
         ecs.stop_task(cluster="pages", task=arn)
     rest = ecs.list_tasks(cluster="pages", nextToken=first["nextToken"])["taskArns"]
     assert first["taskArns"] + rest == before
-    ecs.run_task(cluster="pages", taskDefinition="pages-00:1", count=5)
+    ecs.run_task(cluster="pages", taskDefinition="pages-00:1", count=5, startedBy="pages")
 
 
 @pytest.mark.parametrize(("operation", "key", "params", "count"), LISTINGS)

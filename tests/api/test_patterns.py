@@ -26,6 +26,7 @@ from cluster.query.regex import allows, of_model
 from cluster.query.values import pattern as pattern_of
 from cluster.records.events import Routed, Rule
 from tests.api.virtual import Client, Failed
+from tests.harness.sets import in_ci
 from tests.support.api.served import CONTAINER, served
 from tests.support.schedulers.placement import plan, request, state_of
 
@@ -46,16 +47,17 @@ def some_pattern(rng: random.Random, depth: int) -> str:
 
 
 @pytest.mark.slow
-def test_an_allowed_pattern_means_what_it_does_to_python() -> None:
+@pytest.mark.parametrize("rounds", in_ci(1, [300, 1_500]))
+def test_an_allowed_pattern_means_what_it_does_to_python(rounds) -> None:
     rng, matched = random.Random(1), 0
-    for _ in range(1_500):
+    for _ in range(rounds):
         pattern = rng.choice(["", "", "(?i)", "(?a)"]) + some_pattern(rng, 3) + rng.choice(["", ".*", r"\s?"])
         for _ in range(8):
             value = "".join(rng.choices("aaabbAÉé1٣ \n-", k=rng.randint(1, 4)))
             wanted = re.fullmatch(pattern, value) is not None
             assert allows(pattern, value, Budget()) == wanted, (pattern, value)
             matched += wanted
-    assert matched > 300
+    assert matched > rounds / 5
 
 
 @pytest.mark.parametrize(

@@ -96,9 +96,15 @@ class Site:
 @asynccontextmanager
 async def site(path):
     """Fails if any revision has two writers of ``/data``."""
-    async with shared_cluster(path, schedulers=2, others=OTHERS) as shared, trio.open_nursery() as nursery:
+    async with (
+        shared_cluster(path, schedulers=2, others=OTHERS, agents="", teams=(), kinds=["service"]) as shared,
+        trio.open_nursery() as nursery,
+    ):
         it = Site(shared)
         await it.start("c")
+        await shared.here.until_connected()
+        for team in ("data", "zebra"):
+            await shared.quota(team)
         nursery.start_soon(
             shared.here.feed.until, lambda _: len(it.writers("/data")) > 1 and pytest.fail("two")
         )

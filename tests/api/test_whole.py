@@ -1,4 +1,4 @@
-"""The whole of it: 3 nodes, a scheduler, 2 API processes, and 5 agents, two of them with Docker.
+"""The whole of it: a node, a scheduler, 2 API processes, and 5 agents, two of them with Docker.
 
 Driven by an unmodified boto3 alone. The Docker agents are in a cluster of their own, so that the other
 tests' cluster stays as it is.
@@ -55,6 +55,7 @@ def start_agent(served: Served, engine: Dockerd, folder: Path, zone: str) -> sub
         return subprocess.Popen(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
+@pytest.mark.long
 def test_a_service_of_containers_is_rolled_without_a_gap(ecs: Ecs, other: Ecs, docked: str) -> None:
     def revision(said: str) -> None:
         serve = f"mkdir -p /www && echo {said} > /www/index.html && exec httpd -f -p 80 -h /www"
@@ -112,6 +113,7 @@ def page(task: dict[str, Any]) -> str:
         return str(answer.read().decode().strip())
 
 
+@pytest.mark.long
 def test_a_container_that_ends_says_how(ecs: Ecs, docked: str) -> None:
     define(ecs, "ends", container={"image": IMAGE, "command": ["sh", "-c", "exit 7"], "memory": 16})
     task = ecs.run_task(cluster=docked, taskDefinition="ends")["tasks"][0]["taskArn"]

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 import trio
-from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
 from api import sqs
@@ -30,6 +29,7 @@ from cluster.feed import share
 from cluster.iam import documents
 from journal.program.logs import get_logger
 from tests.agent.world import World
+from tests.support.api.models import LOADER
 from tests.support.api.wire import received, sent
 
 
@@ -39,7 +39,7 @@ class Failed(Exception):
 
 @cache
 def _model(service: str) -> ServiceModel:
-    return ServiceModel(Loader().load_service_model(service, "service-2"), service)
+    return ServiceModel(LOADER.load_service_model(service, "service-2"), service)
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import io
 import os
 import signal
 import subprocess
@@ -17,6 +18,7 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
+from journal.security.vault import Vault
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.processes import last_lines
@@ -26,6 +28,8 @@ ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 60.0
 ZONES = ("us-east-1a", "us-east-1b", "us-east-1c")
 KEYS = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
+ALONE = ("--heartbeat-interval-ms", "500")
+"""For a node without peers: it would wake up for each heartbeat all the same."""
 
 Ecs = Any
 """boto3's client is made of the model at run time."""
@@ -72,6 +76,51 @@ def stop_process(process: subprocess.Popen[bytes]) -> int:
         process.kill()
         process.wait()
         raise AssertionError("an API process did not stop within 20 s of SIGTERM") from None
+
+
+@contextlib.contextmanager
+def serving(folder: Path, nodes: int = 1, zones: tuple[str, ...] = ZONES) -> Iterator[Served]:
+    """Run nodes, an agent in each zone, a scheduler for those, and two API processes."""
+    cluster = LocalCluster.create(
+        folder / "cluster",
+        nodes=nodes,
+        agents=0,
+        schedulers=1 if zones else 0,
+        scheduler_args=("--healthy-after", "0.5"),
+        node_args=("--tls", "off", *(ALONE if nodes == 1 else ())),
+        agent_args=("--task-subnet", "off"),  # the machine's network is not theirs to change
+    )
+    processes: list[subprocess.Popen[bytes]] = []
+    try:
+        keys = Vault.make(folder / "keys").pack()
+        for node in cluster.nodes:
+            Vault.install(cluster.node_folder(node) / "identity", keys)
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        for number, zone in enumerate(zones, 1):
+            kind = "t2.small" if number == 1 else "t2.medium"
+            attributes = {"ecs.availability-zone": zone, "ecs.instance-type": kind}
+            cluster.start_agent(number, cpu=4096, memory=4096, attributes=attributes)
+        processes += [
+            start_api(cluster, folder, "api-1", "--allow-reset"),
+            start_api(cluster, folder, "api-2"),
+        ]
+        cluster.wait_agents(DEADLINE_S)
+        first, second = (address_of(p, folder, f"api-{n}") for n, p in enumerate(processes, 1))
+        yield Served(cluster, (first, second), (folder / "api-1.log", folder / "api-2.log"))
+        codes = [stop_process(process) for process in processes]
+        assert codes == [0, 0]
+        for name in ("api-1", "api-2"):
+            said = (folder / f"{name}.log").read_text()
+            assert "Traceback" not in said and "api.bug" not in said, said[-4000:]
+    finally:
+        for process in processes:
+            if process.poll() is None:
+                process.kill()
+                process.wait()
+        with suppress(Exception):
+            cluster.stop(patience_s=5)
+        cluster.kill_all()
 
 
 @contextlib.contextmanager
@@ -132,6 +181,16 @@ def aws(served: Served, *arguments: str, code: int = 0, service: str = "ecs") ->
     )
     assert done.returncode == code, f"{arguments}: {done.returncode}\n{done.stdout}{done.stderr}"
     return done.stdout if code == 0 else done.stderr
+
+
+def run_synod(served: Served, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run ``synod`` on the cluster, in this process."""
+    from synod.cli.app import run
+
+    out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2))
+    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+        code = run([*words, "--endpoints", ",".join(served.cluster.endpoints)])
+    return subprocess.CompletedProcess(words, code, *(it.buffer.getvalue().decode() for it in (out, err)))
 
 
 SERVES = "echo $SYNOD_TASK >index.html; exec busybox httpd -f -p 127.0.0.1:$SYNOD_PORT_80"

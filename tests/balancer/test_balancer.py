@@ -15,6 +15,7 @@ from unittest.mock import Mock
 
 import httpx
 import pytest
+import trio
 
 from agent.supervision.boot_notes import this_boot
 from balancer.clients import FOLDER
@@ -91,6 +92,7 @@ def test_requests_are_shared_by_weight(world):
     assert set(answers) == {"a", "b", "c"} and min(answers.values()) > 220, answers  # 300 - 5.6 sigma
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_a_target_drains_across_a_reload_and_a_killed_balancer(world):
     a, b = world.server("a"), world.server("b")
     group = world.group(a)
@@ -135,6 +137,7 @@ def full_disk(world):
             file.unlink()
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_targets_come_and_go_while_a_balancers_disk_is_full_and_a_switch_waits(world):
     a, b, old = world.server("a"), world.server("b"), world.server("blue")
     group, blue = world.group(a), world.group(old, attributes={DELAY_ATTRIBUTE: "0"})
@@ -235,6 +238,7 @@ def test_a_changed_health_check_port_is_not_undone_by_the_state_that_a_reload_ke
     assert not old.waits.is_set()
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     servers, sticky = [world.server(name) for name in "abc"], {"stickiness.enabled": "true"}
     groups = (
@@ -252,6 +256,7 @@ def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     assert "forwarded" not in ask(tcp, "/headers").lower()
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_an_applications_cookie_starts_stickiness(world):
     sticky = {"enabled": "true", "type": "app_cookie", "app_cookie.cookie_name": "session"}
     attributes = {f"stickiness.{key}": value for key, value in sticky.items()}
@@ -284,6 +289,12 @@ def test_probes_are_served_by_https_and_by_plain_http(world):
     endpoint, trusted = world.cluster.programs()["balancer-1"], trusted_by(world.cluster)
     assert trusted is not None
     until(lambda: health(endpoint, WITHIN_S, trusted) == health(endpoint, WITHIN_S, None) == "ok")
+
+
+def test_haproxy_does_not_load_the_systems_authorities(world):
+    world.reload()
+    loaded = trio.run(Haproxy(world.cluster.folder / "balancer-1")._ask, "show ssl ca-file")
+    assert loaded.strip() == ""
 
 
 def reloads(world):
@@ -334,7 +345,7 @@ def test_tls_ends_at_a_network_listener_and_begins_anew_towards_targets(world):
     )
     attributes = {"slow_start.duration_seconds": "30", "load_balancing.algorithm.type": "weighted_random"}
     secure = world.group(Protocol="HTTPS", Port=inner, attributes=attributes)
-    world.elb.register_targets(TargetGroupArn=secure, Targets=[{"Id": "127.0.0.2"}])
+    world.elb.register_targets(TargetGroupArn=secure, Targets=[{"Id": "127.0.0.1"}])
     _, port = world.listener(forward(secure))
     world.wait("target_in_service", TargetGroupArn=secure)
     assert ask(port) == "a"
@@ -372,10 +383,17 @@ def test_a_port_that_is_taken_stops_no_other_and_a_dead_haproxy_is_replaced(worl
     until(lambda: reloads(world) != before and ask(port) == "a" and page(world, "/readyz") != 503)
 
 
+def restart_balancer(world):
+    world.cluster.kill("balancer-1")
+    world.cluster.start_extras()
+    world.reload()
+
+
 def test_a_group_for_which_no_files_are_left_holds_up_no_other(world):
     old = world.group(world.server("old"))
     _, port = world.listener(forward(old))
     world.wait("target_in_service", TargetGroupArn=old)
+    world.stack.callback(restart_balancer, world)
     resource.prlimit(world.cluster.running()["balancer-1"], resource.RLIMIT_NOFILE, (1_000, 1_000))
     large = world.group(HealthCheckEnabled=False)
     targets = [{"Id": "127.0.0.3", "Port": number} for number in range(1, 401)]
@@ -390,6 +408,7 @@ def test_a_group_for_which_no_files_are_left_holds_up_no_other(world):
     world.wait("target_in_service", TargetGroupArn=new)
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):
     ecs, (port,) = world.ecs, free_ports(1)
 
@@ -438,6 +457,8 @@ def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):
     assert service()["loadBalancers"] == []
 
 
+@pytest.mark.usefixtures("two_balancers")
+@pytest.mark.long
 def test_a_machine_shuts_down_and_no_request_fails(world):
     ecs, cluster, (port,) = world.ecs, world.cluster, free_ports(1)
     cluster.start_agent(2)
@@ -450,7 +471,13 @@ def test_a_machine_shuts_down_and_no_request_fails(world):
     exposing = ("expose", "shop", "--port", port, "--host", "shop", "--drain", 300)
     world.synod(*exposing)
     ecs.update_service(service="shop", desiredCount=2)
-    until(lambda: world.synod(*exposing)["routes"][0]["targets"] == {"healthy": 2})
+    [route] = ecs.describe_services(services=["shop"])["services"][0]["loadBalancers"]
+
+    def states():
+        found = world.elb.describe_target_health(TargetGroupArn=route["targetGroupArn"])
+        return [each["TargetHealth"]["State"] for each in found["TargetHealthDescriptions"]]
+
+    until(lambda: states() == ["healthy"] * 2)
     until(lambda: all(ask(port, at=f"127.0.0.{n}", method="GET", Host="shop") != 503 for n in (1, 2)))
     load = Load([Route(f"127.0.0.{n}", port, "shop") for n in (1, 2)], 100)
     try:
@@ -470,3 +497,5 @@ def test_a_machine_shuts_down_and_no_request_fails(world):
     assert [task["stoppedReason"] for task in ecs.describe_tasks(tasks=stopped)["tasks"]] == [
         MACHINE_SHUT_DOWN
     ]
+    ecs.update_service(service="shop", desiredCount=0)
+    world.synod("expose", "shop", "--port", port, "--host", "shop", "--remove")

@@ -20,6 +20,7 @@ from cluster.records.balancing import RESPONSE_HEADERS
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
 from tests.balancer.world import certificate, fixed, forward
+from tests.harness.sets import in_ci
 
 pytestmark = pytest.mark.system
 
@@ -102,7 +103,8 @@ class Values(random.Random):
         )
 
 
-async def test_haproxy_takes_whatever_the_api_takes(tmp_path, autojump_clock):
+@pytest.mark.parametrize("listeners", in_ci(1, [9, LISTENERS]))
+async def test_haproxy_takes_whatever_the_api_takes(tmp_path, autojump_clock, listeners):
     draw, taken = Values(1), Counter()
     async with world(tmp_path) as here, api_process(here) as app:
 
@@ -116,7 +118,7 @@ async def test_haproxy_takes_whatever_the_api_takes(tmp_path, autojump_clock):
             kind = operation.removeprefix("Create")
             return kind != operation and answer[f"{kind}s"][0][f"{kind}Arn"]
 
-        for port in range(1, LISTENERS + 1):
+        for port in range(1, listeners + 1):
             is_tcp = port % 3 == 0
             kind, protocol = ("network", "TCP") if is_tcp else ("application", "HTTP")
             balancer = await elb("CreateLoadBalancer", Name=str(port), Type=kind)
@@ -135,7 +137,7 @@ async def test_haproxy_takes_whatever_the_api_takes(tmp_path, autojump_clock):
                 rule = {"Conditions": [draw.condition()], "Actions": draw.actions(group)}
                 await elb("CreateRule", ListenerArn=listener, Priority=priority, **rule)
         wanted = reachable(wanted_of(await here.now()))
-    assert len(taken) == 8 and min(taken.values()) > LISTENERS / 4, taken
+    assert len(taken) == 8 and min(taken.values()) > listeners / 4, taken
 
     names, pem = tuple(map(str, range(CERTIFICATES_MAX))), certificate("a.example")
     (tmp_path / "certificates").mkdir()

@@ -20,6 +20,7 @@ from synod.chaos.control import steady
 from synod.local.state import free_ports
 from tests.balancer import grpc_target
 from tests.balancer.world import WITHIN_S, ask, certificate, fixed, forward, until
+from tests.harness.sets import in_ci
 
 pytestmark = pytest.mark.system
 
@@ -130,13 +131,13 @@ def test_a_target_whose_grpc_check_fails_gets_no_calls_until_it_recovers(world):
         until(lambda: call(channel) == "b")
 
 
-@pytest.mark.parametrize("protocol", ["HTTP", "HTTPS"])
+@pytest.mark.parametrize("protocol", in_ci(1, ["HTTPS", "HTTP"]))
 def test_an_http2_group_passes_the_checks_of_both_the_balancer_and_haproxy(world, pem, protocol):
-    """Its target is a listener of the second balancer."""
+    """Its target is another listener."""
     secured = {"Certificates": [{"CertificateArn": "grpc"}]} if protocol == "HTTPS" else {}
     _, inner = world.listener(fixed("inner"), Protocol=protocol, **secured)
     group = world.group(Protocol=protocol, Port=inner, ProtocolVersion="HTTP2", **OFTEN)
-    world.elb.register_targets(TargetGroupArn=group, Targets=[{"Id": "127.0.0.2"}])
+    world.elb.register_targets(TargetGroupArn=group, Targets=[{"Id": "127.0.0.1"}])
     _, port = world.listener(forward(group))
     world.wait("target_in_service", TargetGroupArn=group)
     assert ask(port) == "inner"

@@ -10,11 +10,9 @@ import socket
 import ssl
 import subprocess
 import sys
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
-from urllib.parse import urlsplit
+from contextlib import ExitStack
 
 import pytest
 
@@ -26,106 +24,19 @@ from cluster.records.certificates import AcmeSettings, Certificate, PlacedOrder
 from journal.sync import connect
 from synod.cli.failures import MISUSE
 from synod.local.state import free_ports
-from tests.balancer.pebble import Pebble
-from tests.balancer.world import ask, ask_on, certificate, until
+from tests.balancer.https_site import BALANCERS, SERVER, constantly
+from tests.balancer.https_site import site as site
+from tests.balancer.world import ask, certificate, until
 
 pytestmark = pytest.mark.system
 
-BALANCERS = ("127.0.0.1", "127.0.0.2")
 CHALLENGE = "/.well-known/acme-challenge/"
-SERVER = (sys.executable, "-c", """
-import http.server, os
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200); self.send_header("Content-Length", "2"); self.end_headers()
-        self.wfile.write(b"ok")
-    do_POST = do_GET
-http.server.ThreadingHTTPServer(("", int(os.environ["SYNOD_PORT_80"])), Handler).serve_forever()
-""")  # fmt: skip
 
 
-class Site:
-    def __init__(self, world, folder):
-        self.world, (self.http, self.https) = world, free_ports(2)
-        self.ca = Pebble(world.stack, folder, self.http)
-        self.trust = self.ca.trust()
-        world.synod("lb", "acme", *self.ca.options, "--http-port", self.http, "--contact", "ops@shop.example")
-        container = {"name": "main", "image": "-", "memory": 64, "portMappings": [{"containerPort": 80}]}
-        world.ecs.register_task_definition(
-            family="web", containerDefinitions=[{**container, "command": SERVER}]
-        )
-        world.ecs.create_service(serviceName="web", taskDefinition="web", desiredCount=0)
-        world.synod("expose", "web", "--port", self.http, "--host", "shop.example", "--drain", 0)
-        world.ecs.update_service(service="web", desiredCount=1)
-
-    def expose(self, host, *more, code=0):
-        return self.world.synod(
-            "expose", "web", "--port", self.https, "--host", host, "--https", *more, code=code
-        )
-
-    @contextmanager
-    def connection(self, host, at=BALANCERS[0], port=None, trust=None):
-        with closing(http.client.HTTPConnection(host)) as connection:
-            with socket.create_connection((at, port or self.https)) as plain:
-                connection.sock = (trust or self.trust).wrap_socket(plain, server_hostname=host)
-            yield connection
-
-    def ask(self, host, **options):
-        with self.connection(host, **options) as connection:
-            return ask_on(connection)
-
-    def browse(self, host, at, then_at):
-        """Ask as a client does that follows a redirect, to another balancer."""
-        with closing(http.client.HTTPConnection(at, self.http)) as connection:
-            connection.request("GET", "/", headers={"Host": host})
-            response = connection.getresponse()
-            if response.status != 308:
-                return response.read().decode()
-            return self.ask(host, at=then_at, port=urlsplit(response.getheader("Location")).port)
-
-    def is_redirected(self, host):
-        return all(ask(self.http, at=at, Host=host) == 308 for at in BALANCERS)
-
-    def routes(self, host):
-        return [
-            route["port"] for route in self.world.synod("lb", "list")["routes"] if route["requests"] == host
-        ]
-
-    def alarm(self, host):
-        """Return the reason of a host's alarm; "" unless it is raised."""
-        raised = {
-            row["name"]: row for row in self.world.synod("alarm", "list")["alarms"] if row["state"] == "ALARM"
-        }
-        return raised.get(f"synod:certificate/{host}", {}).get("reason", "")
-
-
-@pytest.fixture(scope="module")
-def site(world, tmp_path_factory):
-    return Site(world, tmp_path_factory.mktemp("ca"))
-
-
-@contextmanager
-def constantly(request):
-    """Fail unless every request gets "ok" while the block runs."""
-    done = threading.Event()
-
-    def load():
-        answers = {request()}
-        while not done.wait(0.01):
-            answers.add(request())
-        return answers | {request()}
-
-    with ThreadPoolExecutor() as pool:
-        answers = pool.submit(load)
-        try:
-            yield
-        finally:
-            done.set()
-        assert answers.result() == {"ok"}
-
-
+@pytest.mark.usefixtures("two_balancers")
 def test_a_site_gets_https_by_one_order_and_loses_no_request(site):
-    site.ca.dns("add-a", host="shop.example", addresses=[BALANCERS[1]])
+    site.world.synod("expose", "web", "--port", site.http, "--host", "first.example", "--drain", 0)
+    site.ca.dns("add-a", host="first.example", addresses=[BALANCERS[1]])
     with ExitStack() as stack:
         words = (
             "api",
@@ -137,21 +48,21 @@ def test_a_site_gets_https_by_one_order_and_loses_no_request(site):
         second = stack.enter_context(subprocess.Popen([sys.executable, "-m", "synod", *map(str, words)]))
         stack.callback(second.kill)
         until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
-        until(lambda: site.browse("shop.example", *BALANCERS) == "ok")
+        until(lambda: site.browse("first.example", *BALANCERS) == "ok")
         orders = site.ca.orders
-        with constantly(lambda: site.browse("shop.example", *BALANCERS)):
-            site.expose("shop.example", "--wait")
-            until(lambda: site.is_redirected("shop.example"))
+        with constantly(lambda: site.browse("first.example", *BALANCERS)):
+            site.expose("first.example", "--wait")
+            until(lambda: site.is_redirected("first.example"))
     assert site.ca.orders == orders + 1
-    assert [site.ask("shop.example", at=at) for at in BALANCERS] == ["ok", "ok"]
-    location = ask(site.http, "/a?b=c", show="Location", Host="shop.example")
-    assert location == f"https://shop.example:{site.https}/a?b=c"
-    answers = {ask(site.http, CHALLENGE + "to-ken", at=at, Host="shop.example") for at in BALANCERS}
+    assert [site.ask("first.example", at=at) for at in BALANCERS] == ["ok", "ok"]
+    location = ask(site.http, "/a?b=c", show="Location", Host="first.example")
+    assert location == f"https://first.example:{site.https}/a?b=c"
+    answers = {ask(site.http, CHALLENGE + "to-ken", at=at, Host="first.example") for at in BALANCERS}
     assert len(answers) == 1 and answers.pop().startswith("to-ken.")
     assert ask(site.http, CHALLENGE + "token", Host="other.example") == 404
     at_plain = ("expose", "web", "--port", site.http, "--host", "a.example", "--https")
     assert "serve HTTPS at another" in site.world.synod(*at_plain, code=2)
-    assert ask(site.http, CHALLENGE + "<script>", Host="shop.example") == 308
+    assert ask(site.http, CHALLENGE + "<script>", Host="first.example") == 308
 
 
 def test_a_removed_route_takes_its_redirect_along_and_returns_without_an_order(site):
@@ -177,7 +88,9 @@ def test_the_order_of_a_killed_process_is_finished_by_the_next(site):
 
 def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
     def answers():
-        return {ask(site.http, CHALLENGE + "token", at=at, Host="lost.example") for at in BALANCERS}
+        return {
+            ask(site.http, CHALLENGE + "token", at=at, Host="lost.example") for at in site.world.addresses
+        }
 
     site.ca.dns("set-servfail", host="lost.example")
     orders = site.ca.orders
@@ -196,6 +109,7 @@ def test_a_name_that_does_not_point_here_raises_an_alarm_and_backs_off(site):
     until(lambda: not site.alarm("lost.example"))
 
 
+@pytest.mark.long
 def test_an_order_beyond_the_budget_does_not_reach_the_ca(site):
     site.expose("shop.example", "--wait")
     orders, cluster, key = site.ca.orders, site.world.cluster, Kind.CERTIFICATE.key("spent.example")
@@ -273,6 +187,8 @@ def test_a_label_makes_changes_and_removes_a_projects_route(site, tmp_path):
     site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--https")
     assert "hand.example" not in str(apply(f"{first} hand.example:{site.https}"))
     apply(second)
+    # An order that reached the CA later would be counted by the next test.
+    until(lambda: site.ca.count("http://two.example") and site.ca.count("http://hand.example"))
     assert [len(site.routes(f"{name}.example")) for name in ("one", "two", "hand")] == [0, 2, 2]
     site.world.synod("expose", "blog-app", "--port", site.https, "--host", "hand.example", "--remove")
     apply("")
@@ -384,22 +300,3 @@ def test_a_refusal_names_its_cause_and_the_pause_that_it_asks_for(site, status, 
         with pytest.raises(OrderFailed, match=cause) as failure:
             Order(settings, new_key(), "shop.example", new_key()).log_in()
     assert failure.value.retry_after_s == 7_200
-
-
-def test_a_certificate_is_renewed_and_outlasts_a_failing_ca(site, tmp_path):
-    """Last: it changes the CA of all hosts."""
-
-    def serial():
-        with site.connection("shop.example", trust=unchecked) as connection:
-            return connection.sock.getpeercert(binary_form=True)
-
-    unchecked = ssl._create_unverified_context()
-    site.expose("shop.example", "--wait")
-    lasting, brief = serial(), Pebble(site.world.stack, tmp_path, site.http, lifetime_s=4)
-    with constantly(lambda: site.ask("shop.example", trust=unchecked)):
-        site.world.synod("lb", "acme", "--directory", brief.directory)
-        until(lambda: "CERTIFICATE_VERIFY_FAILED" in site.alarm("shop.example"))
-        assert serial() == lasting
-        site.world.synod("lb", "acme", *brief.options)
-        seen = {lasting}
-        until(lambda: seen.add(serial()) or len(seen) == 3)

@@ -17,6 +17,7 @@ from cluster.records.balancing import (
     RESPONSE_HEADERS,
 )
 from tests.balancer.world import WITHIN_S, ask, fixed, forward, until
+from tests.harness.sets import in_ci
 
 pytestmark = pytest.mark.system
 
@@ -124,12 +125,13 @@ def test_a_target_gets_the_path_as_it_was_sent_but_for_dot_segments(guarded):
         assert server.requests[-1][0] == arrives
 
 
-def test_no_random_spelling_of_a_forbidden_path_reaches_the_target(guarded):
+@pytest.mark.parametrize("count", in_ci(1, [400, 1_500]))
+def test_no_random_spelling_of_a_forbidden_path_reaches_the_target(guarded, count):
     (port, server), draw = guarded, random.Random(1)
     pieces = ("/", "/", "/", "admin", "admin/", "%61dmin", ".", "..", "../", "%2e", "%2F", "a", "%", "%25")
     server.requests.clear()
     statuses = {
-        send(port, "/" + "".join(draw.choices(pieces, k=draw.randint(1, 7))))[0] for _ in range(1_500)
+        send(port, "/" + "".join(draw.choices(pieces, k=draw.randint(1, 7))))[0] for _ in range(count)
     }
     assert statuses == {200, 400, 403}
     for target, _ in server.requests:

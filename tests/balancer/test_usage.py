@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import aclosing
 
 import psutil
@@ -22,7 +22,12 @@ from tests.balancer.world import ask, forward, until
 pytestmark = pytest.mark.system
 
 
-HUNGRY = "held = b'x' * (32 << 20)\nwhile True: pass"
+HUNGRY = "import time\nheld = b'x' * (32 << 20)\nwhile True: sum(range(100_000)); time.sleep(0.05)"
+
+
+@pytest.fixture(scope="module")
+def sampling():
+    return "--sample-every", "1"
 
 
 def as_scheduler(world, use):
@@ -45,6 +50,7 @@ def read(world, namespace, name, **dimensions):
     return as_scheduler(world, lambda reader, *_: reader.read(metric, now - 300, now, 300))
 
 
+@pytest.mark.usefixtures("two_balancers")
 def test_every_request_is_counted_once_across_reloads_and_a_killed_balancer(world):
     server = world.server("a")
     group = world.group(server)
@@ -62,7 +68,7 @@ def test_every_request_is_counted_once_across_reloads_and_a_killed_balancer(worl
         slow = pool.submit(ask, port, "/slow")  # it ends in a worker that has been replaced
         until(server.waits.is_set)
         reloaded = pool.submit(world.reload)
-        while not reloaded.done():
+        while wait([reloaded], 0.002).not_done:
             assert ask(port) == "a"
             sent += 1
         server.gate.set()

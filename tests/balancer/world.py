@@ -126,6 +126,8 @@ class World:
     elb: Any
     secrets: Any
     stack: ExitStack
+    addresses: tuple[str, ...] = ("127.0.0.1",)
+    """Of the balancers."""
 
     def synod(self, *words, code=0):
         done = CliRunner().invoke(app, [*map(str, words), "--dir", str(self.cluster.folder), "--json"])
@@ -176,6 +178,6 @@ class World:
         return trio.run(Haproxy(self.cluster.folder / "balancer-1").look).slots[group_of_arn(group)]
 
     def reload(self):
-        """Return when both HAProxies have been reloaded, and so serve all that was asked for before."""
+        """Return when all HAProxies have been reloaded, and so serve all that was asked for before."""
         _, port = self.listener(fixed("there"))
-        until(lambda: ask(port) == ask(port, at="127.0.0.2") == "there")
+        until(lambda: all(ask(port, at=at) == "there" for at in self.addresses))

@@ -43,7 +43,10 @@ FOR_ANY_USER = r"v2/(pods|info|leader).*"
 
 @asynccontextmanager
 async def marathon(path):
-    async with shared_cluster(path, others=OTHERS) as it, trio.open_nursery() as nursery:
+    async with (
+        shared_cluster(path, others=OTHERS, agents="a", kinds=["service"]) as it,
+        trio.open_nursery() as nursery,
+    ):
         served = Port(it.app.api, CLUSTER)
         nursery.start_soon(served.hub.run)
         it.respond = port(it.app, served.dialect)

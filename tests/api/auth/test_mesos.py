@@ -13,6 +13,7 @@ from api.mesos.main import UNAVAILABLE_DELAY_S
 from cluster.offers import frameworks
 from journal.errors import JournalError
 from tests.agent.world import CLUSTER
+from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, statuses, task_info, value
 from tests.support.api.mesos_master import DOCKER, OTHERS, master, next_event
 
@@ -45,7 +46,7 @@ async def test_who_may_subscribe_and_who_is_charged(tmp_path, autojump_clock):
             assert (record.team, record.confined, record.owner) == (*expected, caller)
 
 
-@pytest.mark.parametrize("owner", ["data", "admin"])
+@pytest.mark.parametrize("owner", in_ci(1, ["data", "admin"]))
 async def test_only_its_own_user_makes_a_frameworks_calls(tmp_path, autojump_clock, owner):
     async with master(tmp_path) as it:
         framework = await it.subscribe(owner, role="data")

@@ -27,8 +27,9 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.api.world import DEADLINE_S, define
+from tests.api.world import ALONE, DEADLINE_S, define
 from tests.dockerd import IMAGE, Dockerd
+from tests.harness.sets import in_ci
 from tests.registry import registry
 from tests.support.waiting import until
 
@@ -101,7 +102,9 @@ class Secured:
 def secured(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterator[Secured]:
     home = tmp_path_factory.mktemp("secured")
     options = ("--task-subnet", "off", "--pull", "prefer-cached", "--volume", f"bucket={home}")
-    cluster = LocalCluster.create(home / "cluster", nodes=1, schedulers=1, tls="require", agent_args=options)
+    cluster = LocalCluster.create(
+        home / "cluster", nodes=1, schedulers=1, tls="require", node_args=ALONE, agent_args=options
+    )
     with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
         for name in [name for name in os.environ if name.startswith("AWS_") or name == "REQUESTS_CA_BUNDLE"]:
             patch.delenv(name)
@@ -365,7 +368,7 @@ def test_an_application_from_aws_uses_its_role_without_any_settings(secured: Sec
 
 
 @pytest.mark.parametrize(
-    ("runtime", "mode"), [("process", "host"), ("docker", "bridge"), ("docker", "awsvpc")]
+    ("runtime", "mode"), in_ci(1, [("docker", "bridge"), ("process", "host"), ("docker", "awsvpc")])
 )
 def test_boto3_in_a_task_has_the_rights_of_its_role(secured: Secured, runtime: str, mode: str) -> None:
     role = f"default-{mode}"

@@ -91,7 +91,7 @@ def test_a_teams_log_groups(name, group, is_owned):
 
 
 async def test_a_refusal_states_the_rule_for_its_kind(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for action, parameter, refused, advice, allowed in (
             ("CreateCluster", "clusterName", "data-prod", "only the cluster data: use that", "data"),
             (
@@ -127,7 +127,7 @@ async def test_a_metric_filter_takes_the_permission_to_search_every_stream(tmp_p
         "filterPattern": "x",
         "metricTransformations": [metric],
     }
-    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, others=others) as it:
         await it.aws("data", "logs:CreateLogGroup", logGroupName="data")
         await it.aws("ok", "logs:PutMetricFilter", **params)
         for caller in ("blind", "partly"):
@@ -160,7 +160,7 @@ def test_a_tenant_runs_only_its_own_built_images(family, image, is_allowed):
 
 
 async def test_a_tenants_tasks_and_quota_have_the_log_groups_that_it_owns(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0, others={"job": [team("job")]}) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, others={"job": [team("job")]}) as it:
         for name, is_owned in (("data", True), ("job", False)):
             logs = {"logDriver": "awslogs", "options": {"awslogs-group": f"/aws/batch/{name}"}}
             await it.define(name, container={"logConfiguration": logs})

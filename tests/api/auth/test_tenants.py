@@ -166,19 +166,21 @@ async def records(it):
     return {key: record.value for key, record in found.items}
 
 
-async def attempts(it, work):
-    """Yield each request by a member of data: its name, its text, and its answer."""
-    for respond, method, path, query, body in of_routes(it, work):
+async def attempts(it, work, only=""):
+    """Yield each request by a member of data: its name, its text, and its answer. ``only``: a service."""
+    for respond, method, path, query, body in () if only else dict.fromkeys(of_routes(it, work)):
         reply = await respond(
             signed_by("data", "synod", AWSRequest(method, f"http://api.example{path}?{query}", data=body))
         )
         yield f"{method} {path}", unquote(f"{path} {query} {body}"), reply.status, await read(reply)
     for service, name, params in of_aws(work):
+        if only not in ("", service.name):
+            continue
         reply = await it.app.respond(call_of("data", service, name, params))
         yield f"{service.name}:{name}", json.dumps(params), reply.status, await read(reply)
 
 
-async def trespasses(it, others):
+async def trespasses(it, others, only=""):
     found, secrets = set(), set().union(*(work.secrets for work in others))
 
     async def theirs():
@@ -193,8 +195,8 @@ async def trespasses(it, others):
         return {key: value for key, value in stored.items() if not any(word in key for word in own)}
 
     for work in others:
-        before = await theirs()
-        async for name, asked, status, said in attempts(it, work):
+        seen, before = await it.here.journal.revision(), await theirs()
+        async for name, asked, status, said in attempts(it, work, only):
             assert status != 500, (name, said)
             found |= {
                 f"{name} shows {secret}" for secret in secrets if secret in said and secret not in asked
@@ -202,7 +204,10 @@ async def trespasses(it, others):
             is_aimed = name.startswith("ecs:") and any(secret in asked for secret in secrets)
             if is_aimed and status < 300:
                 found.add(f"{name} is allowed")
-            if not name.startswith("GET") and before != (after := await theirs()):
+            if name.startswith("GET") or seen == (revision := await it.here.journal.revision()):
+                continue
+            seen = revision
+            if before != (after := await theirs()):
                 found.add(f"{name} changes {min(key for key, _ in before.items() ^ after.items())}")
                 before = after
     return found
@@ -241,7 +246,7 @@ async def test_planted_holes_are_caught(tmp_path, autojump_clock, monkeypatch):
         monkeypatch.setattr(
             tenants, "ON_CLUSTER", {*tenants.ON_CLUSTER, "ecs:UpdateCluster", "ecs:ListTagsForResource"}
         )
-        found = await trespasses(it, [work])
+        found = await trespasses(it, [work], only="ecs")
         assert {f"ecs:ListTasks shows {work.task}", "ecs:ListTagsForResource shows of-zebra"} < found
 
 

@@ -1,12 +1,12 @@
 """The packed models say what botocore's own do."""
 
 import pytest
-from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
 from api.aws import sqs
 from api.aws.model import load
 from api.services import SERVICES
+from tests.support.api.models import LOADER
 
 
 def whole(shape, seen=()):
@@ -21,7 +21,7 @@ def whole(shape, seen=()):
 @pytest.mark.parametrize("service", SERVICES, ids=lambda it: it.name)
 def test_a_model_has_the_operations_and_errors_of_botocore(service):
     ours = load(service.name, service.version)
-    described = Loader().load_service_model(service.name, "service-2", service.version)
+    described = LOADER.load_service_model(service.name, "service-2", service.version)
     theirs = ServiceModel(sqs.in_both_protocols(described)[0] if service.name == "sqs" else described)
     assert list(ours.operations) == theirs.operation_names and ours.operations.get("Nothing") is None
     assert {code: whole(it) for code, it in ours.errors.items()} == {

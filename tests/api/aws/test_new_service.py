@@ -106,6 +106,7 @@ async def test_a_service_from_outside_gets_all_of_the_kit(tmp_path, monkeypatch,
     (models / "service-2.json").write_text(json.dumps(MODEL))
     (models / "paginators-1.json").write_text(json.dumps({"pagination": PAGINATORS}))
     monkeypatch.setattr(Loader, "CUSTOMER_DATA_PATH", str(tmp_path / "models"))
+    monkeypatch.setattr("tests.api.virtual.LOADER", Loader())
 
     services = (*SERVICES, SERVICE)
     builtin = Builtin(service.permissions for service in services)

@@ -10,7 +10,6 @@ import random
 from typing import Any
 
 import pytest
-from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
 from api.aws import requests
@@ -18,14 +17,19 @@ from api.aws.errors import ApiError
 from api.aws.model import Operation, load
 from api.aws.requests import Credential
 from api.aws.shapes import answer
+from tests.harness.sets import in_ci
+from tests.support.api.models import LOADER
 from tests.support.api.wire import received, sent
 
-SERVICES = (
-    *("ecs", "logs", "events", "secretsmanager", "ssm", "servicediscovery", "dynamodb"),  # json
-    *("sts", "elbv2", "autoscaling", "iam", "cloudformation", "sns", "rds"),  # query
-    "ec2",
-    *("batch", "lambda", "efs", "apigateway", "iot"),  # rest-json
-    *("route53", "cloudfront"),  # rest-xml
+SERVICES = in_ci(
+    5,
+    (
+        *("ecs", "elbv2", "ec2", "batch", "route53"),  # one of each protocol
+        *("logs", "events", "secretsmanager", "ssm", "servicediscovery", "dynamodb"),  # json
+        *("sts", "autoscaling", "iam", "cloudformation", "sns", "rds"),  # query
+        *("lambda", "efs", "apigateway", "iot"),  # rest-json
+        "cloudfront",  # rest-xml
+    ),
 )
 OPERATIONS_MAX = 40
 TEXTS = ("a", "web-1", "a b", "größe 𝄞", "<&>\"'", " x\r\n\ty ", "a=b&c;d+e%20/f", "null")
@@ -36,7 +40,7 @@ PLAIN = ("a", "web-1", "a b", "x/y:z=%20&?")
 @pytest.mark.parametrize("name", SERVICES)
 def test_parameters_and_answers_are_what_a_client_means(name: str) -> None:
     rng = random.Random(name)
-    model, theirs = load(name), ServiceModel(Loader().load_service_model(name, "service-2"), name)
+    model, theirs = load(name), ServiceModel(LOADER.load_service_model(name, "service-2"), name)
     operations = sorted(model.operations.values(), key=lambda one: one.name)
     for operation in rng.sample(operations, min(OPERATIONS_MAX, len(operations))):
         if _streams(operation):
@@ -67,7 +71,7 @@ def test_parameters_and_answers_are_what_a_client_means(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SERVICES)
 def test_an_error_is_read_as_one(name: str) -> None:
-    model, theirs = load(name), ServiceModel(Loader().load_service_model(name, "service-2"), name)
+    model, theirs = load(name), ServiceModel(LOADER.load_service_model(name, "service-2"), name)
     operation = min(model.operations.values(), key=lambda one: one.name)
     asked = requests.read(
         sent(theirs, operation.name, _value(random.Random(1), operation.input, 0)),

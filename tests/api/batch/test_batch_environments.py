@@ -19,6 +19,7 @@ from tests.api.batch.test_batch_translation import AWSLOGS, on, serving
 from tests.api.test_job_triggers import TIMES, cause_event, rule
 from tests.api.test_job_triggers import job as job_file
 from tests.api.virtual import Client, Failed
+from tests.harness.sets import in_ci
 from tests.support.api.batch import definition, resources
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused, allowing, shared_cluster
@@ -93,7 +94,7 @@ async def test_what_is_refused(tmp_path, autojump_clock):
 
 
 async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
         await it.quota("zebra", cluster="e_Batch")
         await it.here.journal.put(Kind.HOLD_GUARD.key("e_Batch", "g"), HoldGuard().pack())
@@ -115,12 +116,13 @@ async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_c
 
 
 @pytest.mark.slow
-async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(tmp_path, autojump_clock):
+@pytest.mark.parametrize("stride", in_ci(1, [7, 1]))
+async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(stride, tmp_path, autojump_clock):
     given = {
         "tags": [{"key": "a", "value": "1"}],
         "settings": [{"name": "containerInsights", "value": "enhanced"}],
     }
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
 
         async def toggle(name, exists):
             if name == "data" and exists:
@@ -138,7 +140,7 @@ async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(tmp_pat
             else:
                 await it.aws("data", f"batch:{CREATE}", **managed(name), state="DISABLED")
 
-        for order in sorted(set(permutations(["data", "data-a", "data-b"] * 2))):
+        for order in sorted(set(permutations(["data", "data-a", "data-b"] * 2)))[::stride]:
             for number, name in enumerate(order):
                 await toggle(name, name in order[:number])
             assert it.state.cluster("data").record.status == "INACTIVE", order
@@ -191,7 +193,7 @@ async def submit(it, caller, name, environment, **more):
 
 
 async def test_its_limit_and_state_decide_how_many_jobs_run(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=2) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=2) as it:
 
         async def running_after(**changes):
             await it.aws("owner", f"batch:{UPDATE}", computeEnvironment=OWN, **changes)
@@ -208,7 +210,7 @@ async def test_its_limit_and_state_decide_how_many_jobs_run(tmp_path, autojump_c
 
 
 async def test_a_team_has_its_own_and_keeps_its_quota_in_the_operators(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await add_group(it.here, "sg-z", "zebra")
         await it.aws("owner", f"batch:{CREATE}", **managed(OWN, "EC2"))
         for operation, params in (
@@ -274,7 +276,7 @@ async def test_a_job_goes_to_the_first_environment_that_can_run_it(tmp_path, aut
 
 
 async def test_a_full_environment_overflows_within_its_cluster(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.here.start_agent(memory_runtime(), "c", cpu=8192, attrs=AWSLOGS)
         for name in (OWN, "far", f"{OWN}2"):
             await it.aws("admin", f"batch:{CREATE}", **managed(name, "EC2"))
@@ -297,7 +299,7 @@ async def test_waiting_jobs_and_children_count_as_load(
     tmp_path, autojump_clock, monkeypatch, sizes, expected
 ):
     monkeypatch.setattr("api.batch.choice.JOBS_WEIGHED_MAX", 3)
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for name, vcpus in (("data-a", 1), ("data-b", 2)):
             await it.aws("data", f"batch:{CREATE}", **managed(name, "EC2", maxvCpus=vcpus))
         await submit(it, "data", "data", "data")
@@ -310,7 +312,7 @@ async def test_waiting_jobs_and_children_count_as_load(
 
 
 async def test_a_rule_uses_the_environments_that_its_target_was_checked_for(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         for name in "abc":
             await it.aws("admin", f"batch:{CREATE}", **managed(name, "EC2"))
         await submit(it, "admin", "q", CLUSTER)
@@ -324,7 +326,7 @@ async def test_a_rule_uses_the_environments_that_its_target_was_checked_for(tmp_
 
 
 async def test_a_tenant_cannot_fire_unconfined_work_in_a_later_environment(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.aws("admin", f"batch:{CREATE}", **managed("data-e", "EC2"))
         await submit(it, "admin", "q", CLUSTER)
         queue = await it.aws("admin", "batch:UpdateJobQueue", jobQueue="q", **in_order("data-e", CLUSTER))
@@ -335,7 +337,7 @@ async def test_a_tenant_cannot_fire_unconfined_work_in_a_later_environment(tmp_p
 
 
 async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.aws("admin", f"batch:{CREATE}", **managed(kind="EC2"))
         await it.quota("data", cluster="e_Batch")
         queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("e"))
@@ -349,7 +351,7 @@ async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp
 
 @pytest.mark.parametrize("sink", ["queue", "template", "task"])
 async def test_a_former_tenants_rule_starts_nothing_in_the_next_cluster(tmp_path, autojump_clock, sink):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         cluster = (await it.aws("admin", "CreateCluster", clusterName="next"))["cluster"]["clusterArn"]
         await it.quota("data", cluster="next")
         queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("next"))
@@ -412,7 +414,7 @@ USES = {
 async def test_a_cluster_in_use_outlives_its_last_environment(
     tmp_path, autojump_clock, monkeypatch, use, races
 ):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
         if races:
             before_next_offer(it, monkeypatch, USES[use])
@@ -425,7 +427,7 @@ async def test_a_cluster_in_use_outlives_its_last_environment(
 
 @pytest.mark.parametrize("use", ["schedule", "template"])
 async def test_no_job_is_stored_in_a_cluster_that_goes_meanwhile(tmp_path, autojump_clock, monkeypatch, use):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
         before_next_offer(it, monkeypatch, delete_environment)
         with pytest.raises(Refused, match="cluster data has been deleted"):
@@ -433,7 +435,7 @@ async def test_no_job_is_stored_in_a_cluster_that_goes_meanwhile(tmp_path, autoj
 
 
 async def test_an_environment_that_gets_a_queue_meanwhile_stays(tmp_path, autojump_clock, monkeypatch):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
         before_next_offer(it, monkeypatch, queue_on("data-e"))
         with pytest.raises(Refused, match="used by job queue data"):
@@ -442,7 +444,7 @@ async def test_an_environment_that_gets_a_queue_meanwhile_stays(tmp_path, autoju
 
 async def test_a_cluster_is_changed_or_deleted_in_passing_only_with_permission(tmp_path, autojump_clock):
     others = {"creator": [allowing("ecs:CreateCluster")], "ci": [allowing("batch:*", "ecs:UpdateCluster")]}
-    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, others=others) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e"), state="DISABLED")
         before = it.state.cluster(CLUSTER)
         await it.aws("creator", "CreateCluster", clusterName=CLUSTER, tags=[{"key": "a", "value": "1"}])
@@ -463,7 +465,7 @@ async def test_each_change_of_an_implicit_cluster_takes_its_own_permission(tmp_p
     }
     given = {name: value for each in changes.values() for name, value in each.items()}
     others = {"ci": [allowing("ecs:CreateCluster", f"ecs:{action}")]}
-    async with shared_cluster(tmp_path, schedulers=0, others=others) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, others=others) as it:
         reply = await it.app.respond(call_of("ci", ECS, "CreateCluster", {"clusterName": CLUSTER, **given}))
         shown = json.loads(reply.body)["cluster"]
         for name, value in given.items():
@@ -472,7 +474,7 @@ async def test_each_change_of_an_implicit_cluster_takes_its_own_permission(tmp_p
 
 
 async def test_a_command_names_the_cluster_of_a_job_that_its_caller_may_see(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0, teams=["zebra"]) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, teams=["zebra"]) as it:
         await it.aws("data", f"batch:{CREATE}", **managed("data-e", "EC2"))
         job = await submit(it, "data", "data", "data-e")
         operations = "GetJobLogs GetJobOutputs DescribeJob ListAttempts WaitJob CancelJob RetryJob"

@@ -24,7 +24,7 @@ class Batch:
         self.client, self.logs, self.folder, self.submitted = client, logs, folder, []
 
     def submit(self, script, *, size=None, after=(), **params):
-        gate = f'gate() {{ until [ -e "{self.folder}/$1" ]; do sleep 0.05; done; }}; '
+        gate = f'gate() {{ until [ -e "{self.folder}/$1" ]; do sleep 0.1; done; }}; '
         params |= {"arrayProperties": {"size": size}} if size else {}
         job = self.client.submit_job(
             jobName="test",
@@ -217,6 +217,7 @@ def test_a_job_still_runs_when_its_definition_has_been_deregistered(batch):
 
 
 @pytest.mark.client("awscli")
+@pytest.mark.long
 def test_aws_batch(served, batch):
     def run(line):
         return json.loads(aws(served, *shlex.split(line), service="batch"))

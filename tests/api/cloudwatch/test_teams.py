@@ -46,7 +46,7 @@ async def test_a_team_scales_by_its_backlog_for_each_running_task(tmp_path, auto
         params |= {"ResourceId": f"service/{CLUSTER}/data", "ScalableDimension": "ecs:service:DesiredCount"}
         await it.aws("data", f"application-autoscaling:{operation}", ServiceNamespace="ecs", **params)
 
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.aws("data", "CreateService", serviceName="data", taskDefinition="data-f", desiredCount=1)
         url = (await it.aws("data", "sqs:CreateQueue", QueueName="data"))["QueueUrl"]
         for _ in range(6):
@@ -69,7 +69,7 @@ async def test_a_team_scales_by_its_backlog_for_each_running_task(tmp_path, auto
 
 
 async def test_a_new_metric_is_committed_in_the_name_of_who_put_it(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for team in ("data", "zebra"):
             await it.aws(team, "cloudwatch:PutMetricData", Namespace=team, MetricData=ONE)
         async with it.here.journal.tail(0) as tail:
@@ -82,7 +82,7 @@ async def test_a_new_metric_is_committed_in_the_name_of_who_put_it(tmp_path, aut
 async def test_an_alarm_that_cannot_work_now_or_ever_is_warned_of(tmp_path, autojump_clock):
     rule = {"Statistic": "Sum", "Period": 60, "EvaluationPeriods": 1, "Threshold": 1}
     rule |= {"AlarmName": "a", "ComparisonOperator": "GreaterThanThreshold"}
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.run("data", "data-f")  # on an agent without a history
         for of, why, is_never in (
             (metric("AWS/ApplicationELB", "HTTPCode_Target_5xx_Count"), "HTTPCode_Target_5XX_Count", True),
@@ -99,7 +99,7 @@ async def test_an_alarm_that_cannot_work_now_or_ever_is_warned_of(tmp_path, auto
 
 
 async def test_a_team_lists_only_its_own_composite_alarms_and_filters(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for team in ("data", "zebra"):
             await it.aws(team, "cloudwatch:PutCompositeAlarm", AlarmName=team, AlarmRule="NOT\n TRUE")
             await it.aws(team, "logs:CreateLogGroup", logGroupName=team)

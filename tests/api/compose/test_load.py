@@ -16,6 +16,7 @@ from api.compose.load import File, Source, default_files, load
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit
 from tests.conformance.compose_corpus import ACCEPTED, INVALID, REFUSED, recorded
+from tests.harness.sets import in_ci
 
 RECORDED = recorded()
 
@@ -208,5 +209,6 @@ def fuzz(seed, rounds):
 
 
 @pytest.mark.slow
-def test_any_file_is_read_or_refused():
-    fuzz(31, 1500)
+@pytest.mark.parametrize("rounds", in_ci(1, [300, 1500]))
+def test_any_file_is_read_or_refused(rounds):
+    fuzz(31, rounds)

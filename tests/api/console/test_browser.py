@@ -6,6 +6,7 @@ import random
 import re
 import time
 from configparser import ConfigParser
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from journal.offers import Offer, Put
 from journal.sync import connect
 from scripts.console.stage import DEADLINE_S, staged
 from tests.api.world import register
+from tests.harness.sets import in_ci
 from tests.support.api.browser import Person, check_fit_and_axe
 from tests.support.api.browser import browser as browser
 from tests.support.waiting import until
@@ -31,7 +33,7 @@ MARKUP = "<img src=x><b>bold</b>"
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):
-    with staged(tmp_path_factory.mktemp("console"), tls="require") as stage:
+    with staged(tmp_path_factory.mktemp("console"), tls="require", nodes=1) as stage:
         stage.cluster.start_agent(1, 2048, 2048, {"ecs.availability-zone": "north"})
         stage.synod("user", "create", "boss", "--admin")
         stage.cluster.wait_agents(DEADLINE_S)
@@ -55,6 +57,8 @@ def boss(browser, stage):
 @pytest.fixture
 def me(boss):
     yield boss
+    boss.page.emulate_media(color_scheme="light")
+    boss.page.set_viewport_size({"width": 1280, "height": 720})
     faults, boss.faults = boss.faults, []
     assert faults == []
 
@@ -481,7 +485,7 @@ def test_lists_sort_by_a_column_and_the_start_of_an_id_will_do(me, stage):
     expect(me.the("region", "About")).to_contain_text(task)
 
 
-@pytest.mark.parametrize(("scheme", "width"), [("dark", 360), ("light", 1280)])
+@pytest.mark.parametrize(("scheme", "width"), in_ci(1, [("dark", 360), ("light", 1280)]))
 def test_pages_fit_the_screen_and_pass_axe(me, scheme, width):
     me.page.emulate_media(color_scheme=scheme)
     me.page.set_viewport_size({"width": width, "height": 720})
@@ -540,10 +544,12 @@ def test_the_page_outlives_the_api_process(me, stage):
     me.sees("after:1")
 
 
-def test_the_next_leader_is_seen_to_take_over(me, stage):
-    me.open("journal")
-    leader = stage.cluster.leader()
-    expect(me.the("region", f"Node {leader}")).to_contain_text(re.compile(r"leader.*Sync[\d.,]+ ms"))
-    stage.cluster.kill_node(leader)
-    expect(me.the("region", f"Node {leader}")).to_contain_text("is not responding")
-    me.sees(f"took over from node {leader}")
+def test_the_next_leader_is_seen_to_take_over(browser, tmp_path):
+    with staged(tmp_path, schedulers=0) as stage, closing((me := Person(browser, stage)).page):
+        me.open("journal")
+        leader = stage.cluster.leader()
+        expect(me.the("region", f"Node {leader}")).to_contain_text(re.compile(r"leader.*Sync[\d.,]+ ms"))
+        stage.cluster.kill_node(leader)
+        expect(me.the("region", f"Node {leader}")).to_contain_text("is not responding")
+        me.sees(f"took over from node {leader}")
+    assert me.faults == []

@@ -32,7 +32,7 @@ def stage(tmp_path_factory):
         yield stage
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def me(browser, stage):  # noqa: F811
     person = Person(browser, stage)
     yield person
@@ -75,9 +75,11 @@ def test_failing_health_checks_show_on_task_tile_and_service_and_in_the_past(me,
     me.open("services/checked")
     me.sees("There is no service checked")
     me.page.goto(stage.url + past)
-    expect(me.the("table", "services").locator(".badge")).to_have_text("unhealthy")
+    row = me.the("table", "services").get_by_role("row").filter(has=me.the("link", "checked"))
+    expect(row.locator(".badge")).to_have_text("unhealthy")
 
 
+@pytest.mark.long
 def test_a_crashing_release_over_a_healthy_one_is_failing_and_waits_for_no_place(me, stage):
     stage.define("shop")
     stage.serve("shop", 1)
@@ -100,7 +102,8 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     server = f"exec {sys.executable} -m http.server {inside} --directory /usr/share/doc"
     stage.define("site", server, portMappings=[{"containerPort": inside, "hostPort": inside}])
     stage.serve("site", 1)
-    stage.cluster.set_extra(*balancer_plan(stage.cluster.folder))
+    name, options = balancer_plan(stage.cluster.folder)
+    stage.cluster.set_extra(name, [*options, "--sample-every", "1"])
     stage.cluster.start_extras()
     stage.synod("expose", "site", "--port", str(outside))
     me.open("balancers")
@@ -130,6 +133,11 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     stage.cluster.kill("scheduler-1")
     me.sees("No scheduler is running")
     assert "`" not in me.page.locator(".notice").inner_text()
+
+    stage.ecs.delete_service(service="site", force=True)
+    stage.cluster.start_schedulers()
+    stage.cluster.start_agent(1, 4096, 4096)
+    stage.cluster.wait_agents(DEADLINE_S)
 
 
 def test_every_page_says_how_old_its_data_is_without_the_api_or_the_journal(me, stage):

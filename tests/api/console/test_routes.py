@@ -24,6 +24,7 @@ from journal.http import Request
 from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.virtual import pin_digests
+from tests.harness.sets import in_ci
 from tests.support.api.console import console, user
 
 
@@ -44,7 +45,7 @@ async def history(journal):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("recent", "distance"), [(10_000, 10_000), (5, 20)])
+@pytest.mark.parametrize(("recent", "distance"), in_ci(1, [(5, 20), (10_000, 10_000)]))
 async def test_any_walk_through_time_shows_what_was(tmp_path, autojump_clock, monkeypatch, recent, distance):
     monkeypatch.setattr(past, "RECENT_KEYS_MAX", recent)
     monkeypatch.setattr(past, "DISTANCE_MAX", distance)

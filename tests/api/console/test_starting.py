@@ -60,7 +60,7 @@ def opens(me, link):
         return page.locator("body").inner_text().strip()
 
 
-def test_an_image_becomes_a_service_with_a_url(me, stage):
+def an_image_becomes_a_service_with_a_url(me, stage):
     [port] = free_ports(1)
     me.open("cluster")
     me.sees(re.compile("Nothing is running yet.*node 1"))
@@ -110,7 +110,7 @@ def test_an_image_becomes_a_service_with_a_url(me, stage):
     assert f"\n{port} " not in stage.synod("lb", "list")
 
 
-def test_a_containers_log_is_followed_paged_searched_and_downloaded(me):
+def a_containers_log_is_followed_paged_searched_and_downloaded(me):
     """Its places, unlike those of a process, are too large for JavaScript's numbers."""
     me.open("tasks")
     script = "seq 1200; trap 'echo last; exit' TERM; sleep 900 & wait"
@@ -130,13 +130,13 @@ def test_a_containers_log_is_followed_paged_searched_and_downloaded(me):
     assert download.value.path().read_text().split() == written
 
 
-def test_an_image_is_run_once(me):
+def an_image_is_run_once(me):
     me.open("tasks")
     me.does("Run", f"synod run --image {IMAGE}", Image=IMAGE, Command=r"""printf %s-%s "a \"b" c\ d""")
     expect(me.the("log", "Log lines")).to_contain_text('a "b-c d')
 
 
-def test_a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, stage):
+def a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, stage):
     [port] = free_ports(1)
     text = COMPOSE.format(image=IMAGE, server=SERVER.replace("$", "$$"), port=port)
     me.open("services")
@@ -164,3 +164,10 @@ def test_a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, st
     me.does("Take down", "synod project down shop")
     expect(me.the("heading", "Services")).to_be_visible()
     expect(me.page.get_by_role("main")).not_to_contain_text("shop-")  # the table goes with its last service
+
+
+def test_from_an_empty_cluster_to_services_tasks_and_a_project(me, stage):
+    an_image_becomes_a_service_with_a_url(me, stage)
+    a_containers_log_is_followed_paged_searched_and_downloaded(me)
+    an_image_is_run_once(me)
+    a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, stage)

@@ -32,12 +32,18 @@ def client(served: Served, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         one.close()
 
 
-def test_who_calls(client: Any, served: Served) -> None:
+def test_who_calls(client: Any) -> None:
     said = client("sts").get_caller_identity()
     arn = f"arn:aws:iam::{ACCOUNT}:root"
     assert (said["Account"], said["Arn"], said["UserId"]) == (ACCOUNT, arn, ACCOUNT)
     assert len(said["ResponseMetadata"]["RequestId"]) == 36
-    assert json.loads(aws(served, "get-caller-identity", service="sts"))["Arn"] == arn
+
+
+@pytest.mark.long
+def test_aws_cli_is_told_who_calls(served: Served) -> None:
+    assert (
+        json.loads(aws(served, "get-caller-identity", service="sts"))["Arn"] == f"arn:aws:iam::{ACCOUNT}:root"
+    )
 
 
 def test_services_share_the_address(client: Any) -> None:

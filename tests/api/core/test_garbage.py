@@ -15,6 +15,7 @@ import pytest
 from api.aws.model import load
 from synod.local.api import health
 from tests.api.world import Served, address_of, start_api, stop_process
+from tests.harness.sets import in_ci
 from tests.support.api.shapes import dummy
 
 OPERATIONS = load("ecs").operations
@@ -145,7 +146,7 @@ def _garbage(rng: random.Random) -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", in_ci(1, range(2)))
 def test_parameters_that_make_no_sense(served: Served, seed: int) -> None:
     """Values of the right types and of wrong ones, for all operations: 200 or 400, never 500."""
     rng = random.Random(seed)

@@ -1,11 +1,10 @@
 """boto3 and its waiters follow tasks that wait for a pool, through two API processes."""
 
-import subprocess
-import sys
+from functools import partial
 
 import pytest
 
-from tests.api.world import define, register
+from tests.api.world import define, register, run_synod
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -15,10 +14,7 @@ QUICKLY = {"WaiterConfig": {"Delay": 0.05, "MaxAttempts": 1_000}}
 
 
 def test_a_provisioning_task_runs_once_its_pool_has_an_instance(served, ecs, other):
-    def synod(*words):
-        line = [sys.executable, "-m", "synod", *words, "--endpoints", ",".join(served.cluster.endpoints)]
-        return subprocess.run(line, capture_output=True, text=True, check=False)
-
+    synod = partial(run_synod, served)
     where, strategy = {"cluster": "grows"}, [{"capacityProvider": "grows", "weight": 1, "base": 0}]
     group = {"autoScalingGroupArn": "grows", "managedScaling": {"status": "ENABLED"}}
     ecs.create_capacity_provider(name="grows", autoScalingGroupProvider=group)

@@ -129,6 +129,7 @@ def test_an_answer_does_not_cost_more_in_a_large_cluster(operation: str, params:
     assert many < few * RATIO_MAX, (many, few)
 
 
+@pytest.mark.slow
 def test_the_answers_are_of_the_large_cluster() -> None:
     assert call(large(), "DescribeClusters", clusters=["c"])["clusters"][0]["runningTasksCount"] == 10_000
     assert len(call(large(), "ListTasks")["taskArns"]) == 100

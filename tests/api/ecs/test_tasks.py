@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.world import Ecs, define, register
+from tests.api.world import Ecs, client_of, define, register, serving
 
 Fails = Callable[..., str]
 
@@ -132,6 +132,24 @@ def test_a_clienttoken_that_both_processes_get_at_once(ecs: Ecs, other: Ecs, run
 
 @pytest.mark.slow
 def test_what_one_process_wrote_the_other_sees(ecs: Ecs, other: Ecs, runs: str) -> None:
+    write_and_read_in_turns(ecs, other, runs)
+
+
+@pytest.mark.long
+def test_two_processes_agree_on_three_nodes(tmp_path) -> None:
+    with (
+        serving(tmp_path, nodes=3, zones=()) as it,
+        client_of(it.endpoints[0]) as ecs,
+        client_of(it.endpoints[1]) as other,
+    ):
+        ecs.create_cluster(clusterName="runs")
+        register(ecs, "runs")
+        define(ecs, "runs")
+        write_and_read_in_turns(ecs, other, "runs")
+        test_a_clienttoken_that_both_processes_get_at_once(ecs, other, "runs")
+
+
+def write_and_read_in_turns(ecs: Ecs, other: Ecs, runs: str) -> None:
     for number in range(30):
         writer, reader = (ecs, other) if number % 2 else (other, ecs)
         arn = writer.run_task(cluster=runs, taskDefinition="runs", startedBy=f"rw-{number}")["tasks"][0][

@@ -34,7 +34,7 @@ async def create(events, url=URL):
 
 async def test_requests_carry_the_credentials_to_a_url_that_an_operator_allows(tmp_path, monkeypatch):
     with receiver() as (port, requests):
-        async with served(tmp_path, monkeypatch) as (app, _), trio.open_nursery() as nursery:
+        async with served(tmp_path, monkeypatch, with_task=False) as (app, _), trio.open_nursery() as nursery:
             events, origin = Client(app, "events"), f"http://127.0.0.1:{port}"
             endpoint = Endpoint(url=f"{origin}/in", signing_key=b"k").pack()
             webhook = Webhook(origin=origin, endpoint=endpoint, sealed=False, networks=("127.0.0.1/32",))
@@ -66,7 +66,7 @@ async def test_requests_carry_the_credentials_to_a_url_that_an_operator_allows(t
 
 
 async def test_secrets_are_encrypted_and_for_administrators(tmp_path, autojump_clock, monkeypatch):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         await create(events := Client(app, "events"))
         assert (await events("DescribeApiDestination", Name="d"))["InvocationEndpoint"] == URL
         seen = [
@@ -81,7 +81,7 @@ async def test_secrets_are_encrypted_and_for_administrators(tmp_path, autojump_c
 
 
 async def test_an_arn_never_means_a_later_namesake(tmp_path, autojump_clock, monkeypatch):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         arn = await create(events := Client(app, "events"))
         await events("DeleteConnection", Name="c")
         await events("CreateConnection", Name="c", **api_key())
@@ -100,7 +100,7 @@ async def test_an_arn_never_means_a_later_namesake(tmp_path, autojump_clock, mon
 
 async def test_refusals_name_the_place_and_no_secret(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(sealed, "RECORDS_MAX", 1)
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         await create(events := Client(app, "events"))
         for operation, name, params, why in [
             ("CreateConnection", "c", api_key(), "already exists"),

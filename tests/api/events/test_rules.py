@@ -25,6 +25,7 @@ from cluster.records.events import DEAD, Endpoint, Webhook, rule_key, webhook_ke
 from cluster.state import At
 from journal.client import OfferRejected
 from tests.api.events.world import ARNS, site
+from tests.harness.sets import in_ci
 from tests.support.controllers import run_controllers
 
 ECHO = {
@@ -70,7 +71,7 @@ async def mortal(here, rng):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 async def test_each_event_arrives_once_and_in_order_whatever_dispatchers_run_and_die(
     autojump_clock, tmp_path, monkeypatch, seed
 ):

@@ -92,7 +92,7 @@ def callers(tmp_path, monkeypatch):
     async def start(*statements):
         """Yield an administrator, and a member of the team web who also has ``statements``."""
         more = [Attached(name="more", document={"Statement": [it]}) for it in statements]
-        async with served(tmp_path, monkeypatch) as (app, _):
+        async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
             journal = app.api.journal
             for name, policies in {"boss": (Attached(name="admin"),), "ci": (TEAM, *more)}.items():
                 user, place = User(policies=policies, keys=(AccessKey(id=name),)), secret_key(name, name)

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 import boto3
@@ -20,7 +21,7 @@ from api.console.routes import DATA
 from api.core.settings import LOGS_PATH
 from api.logs.patterns import matcher
 from cluster import keys
-from tests.api.world import KEYS, Ecs, Served, aws, define
+from tests.api.world import KEYS, Ecs, Served, aws, define, run_synod
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -189,8 +190,7 @@ def test_lines_are_joined_or_the_pattern_is_refused(ecs: Ecs, logs: Any) -> None
 
 def test_an_undecodable_record_is_neither_deleted_nor_overwritten(served: Served, logs: Any) -> None:
     def synod(*words: str) -> None:
-        line = [sys.executable, "-m", "synod", *words, "--endpoints", ",".join(served.cluster.endpoints)]
-        subprocess.run(line, capture_output=True, check=True)
+        run_synod(served, *words).check_returncode()
 
     key = keys.log_group("garbled").decode()
     synod("put", key, "not a record")
@@ -215,7 +215,6 @@ def test_a_deleted_group_loses_its_lines_unless_it_is_protected(served: Served, 
     assert len(logs.get_log_events(**stream)["events"]) == 1
     [folder] = served.cluster.folder.glob(f"**/logs/{task}.main")
     size = (folder / "0.log").stat().st_size
-    endpoints = ",".join(served.cluster.endpoints)
 
     def shown() -> list[bool]:
         """Whether the API's route for `synod logs`, the console and `synod logs` show the line."""
@@ -228,8 +227,9 @@ def test_a_deleted_group_loses_its_lines_unless_it_is_protected(served: Served, 
             for route in routes
         ]
         for options in ("--since", "1d"), ():
-            line = [sys.executable, "-m", "synod", "logs", "--endpoints", endpoints, task, *options]
-            texts.append(subprocess.run(line, capture_output=True, text=True, check=True).stdout)
+            done = run_synod(served, "logs", task, *options)
+            done.check_returncode()
+            texts.append(done.stdout)
         return ["secret" in text for text in texts]
 
     assert shown() == [True] * 4
@@ -283,12 +283,7 @@ def test_synod_logs_reads_a_service_and_since(served: Served, ecs: Ecs, tasks: l
     define(ecs, "talks", container={"command": command})
     ecs.create_service(serviceName="talks", taskDefinition="talks", desiredCount=2)
     ecs.create_service(serviceName="mute", taskDefinition="talks", desiredCount=0)
-    endpoints = ["--endpoints", ",".join(served.cluster.endpoints)]
-
-    def synod(*arguments: str) -> subprocess.CompletedProcess[str]:
-        line = [sys.executable, "-m", "synod", "logs", *endpoints, *arguments]
-        return subprocess.run(line, capture_output=True, text=True, check=False)
-
+    synod = partial(run_synod, served, "logs")
     try:
         until(lambda: synod("--service", "talks").stdout.count(" main | up \x1b[31m\n") == 2)
         assert synod("--service", "talks", "--service", "mute").stdout.count(" main | up ") == 2
@@ -302,6 +297,7 @@ def test_synod_logs_reads_a_service_and_since(served: Served, ecs: Ecs, tasks: l
         ecs.delete_service(service="talks", force=True)
 
 
+@pytest.mark.long
 def test_the_cli_of_aws_reads_them(served: Served, tasks: list[str]) -> None:
     said = aws(served, "filter-log-events", "--log-group-name", GROUP, "--output", "text", service="logs")
     assert said.count("two ERROR") == 2

@@ -17,6 +17,7 @@ from journal.offers import prefix_range
 from schedulers.marathon.steps import changing
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
+from tests.support.api.marathon import changed_max as changed_max
 
 CHECKED = [{"path": "/"}]
 
@@ -236,6 +237,7 @@ async def test_the_queue_shows_the_backoff_and_a_reset_ends_it(tmp_path, autojum
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("changed_max")
 async def test_versions_apps_and_bodies_are_limited(tmp_path, autojump_clock, monkeypatch):
     async with serving(tmp_path) as m:
         for number in range(change.VERSIONS_MAX + 3):

@@ -12,6 +12,7 @@ from api.marathon.order import levels
 from cluster.kinds import Kind
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
+from tests.support.api.marathon import changed_max as changed_max
 from tests.support.api.tenants import Refused as CommandRefused
 from tests.support.api.tenants import shared_cluster
 
@@ -162,6 +163,7 @@ async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_o
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("changed_max")
 async def test_a_group_that_has_outgrown_one_deployment_can_be_deleted(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         await m("POST", "groups", {"id": "g"})

@@ -18,6 +18,7 @@ from cluster.fit.demands import demands_of
 from cluster.kinds import NAME
 from cluster.records import TaskDefinition
 from schedulers.service.bounds import maximum_live, minimum_healthy
+from tests.harness.sets import in_ci
 
 PLAIN = {"id": "/a", "cmd": "x"}
 DOCKER = {
@@ -258,12 +259,13 @@ def places(value):
 
 
 @pytest.mark.slow
-def test_any_json_is_refused_or_can_be_stored_and_sent_back():
+@pytest.mark.parametrize("rounds", in_ci(1, [800, 4000]))
+def test_any_json_is_refused_or_can_be_stored_and_sent_back(rounds):
     rng, accepted = random.Random(30), 0
     samples = [DOCKER, OF_MARATHON_1_4, read_app(DOCKER), read_app({**PLAIN, "healthChecks": [{}]})]
     address = {"networkName": "n", "discovery": {"ports": [{"number": 80, "name": "a"}]}}
     samples.append({**PLAIN, "ipAddress": address, "container": {"docker": {"image": "i"}}})
-    for _ in range(4000):
+    for _ in range(rounds):
         app = copy.deepcopy(rng.choice(samples))
         for _ in range(rng.randint(1, 2)):
             holder, key = rng.choice(list(places(app)))
@@ -284,7 +286,7 @@ def test_any_json_is_refused_or_can_be_stored_and_sent_back():
         accepted += 1
         assert read_app(spec) == spec and TaskDefinition.unpack(definition.pack()) == definition
         assert translate.described(definition, spec)["mem"] >= spec["mem"]
-    assert accepted > 200
+    assert accepted > rounds / 20
 
 
 def test_tuning_is_only_warned_of_where_that_is_possible():

@@ -29,6 +29,7 @@ from cluster.records.instances import workload_name
 from cluster.records.shares import Share
 from journal.offers import Delete, Offer, Put
 from tests.api.mesos.world import CPUS, MEM, C, F, World
+from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, executor_info, resources, states, statuses, task_info, value
 
 DOCKER = {"type": "DOCKER", "docker": {"image": "busybox", "network": "BRIDGE"}}
@@ -53,7 +54,7 @@ def test_an_accept_is_one_commit_that_places_tasks_and_declines_the_rest():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("cpus", "count"), [(0.1, 10), (0.001, 1000), (0.333, 3)])
+@pytest.mark.parametrize(("cpus", "count"), in_ci(2, [(0.1, 10), (0.333, 3), (0.001, 1000)]))
 def test_tasks_that_fit_by_the_numbers_of_mesos_fit(cpus, count):
     world = World()
     assert world.launch(*(task_info(f"t{n}", cpus=cpus, mem=1) for n in range(count)), cpus=1) == []

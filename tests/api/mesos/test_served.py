@@ -17,7 +17,7 @@ from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.dialects import plan_dialect, wait_dialects
 from synod.local.state import free_ports
-from tests.api.world import ROOT, stop_process
+from tests.api.world import ALONE, ROOT, stop_process
 from tests.dockerd import IMAGE
 from tests.support.api.mesos import PATH, Client, accept, executor_info, task_info, value
 from tests.support.waiting import DEADLINE_S, until
@@ -46,7 +46,7 @@ class Served:
 @contextmanager
 def serving(folder, docker_socket=None):
     options = {
-        "node_args": ("--tls", "off"),
+        "node_args": ("--tls", "off", *ALONE),
         "agent_args": ("--task-subnet", "off", "--pull", "prefer-cached"),
     }
     cluster = LocalCluster.create(folder / "cluster", nodes=1, agents=0, schedulers=1, **options)

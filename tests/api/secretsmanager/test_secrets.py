@@ -20,7 +20,7 @@ from botocore.exceptions import ClientError
 from tests.agent.world import world
 from tests.api.virtual import Client as VirtualClient
 from tests.api.virtual import Failed, api_process, call_with
-from tests.api.world import KEYS, Ecs, Served, aws, define
+from tests.api.world import KEYS, Ecs, Served, aws, define, run_synod
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -171,7 +171,9 @@ def test_secrets_are_listed_in_pages_and_by_filters(manager: Client) -> None:
     assert names == [["listed/0", "listed/1"], ["listed/2", "listed/3"], ["listed/4"]]
     found = manager.list_secrets(Filters=[{"Key": "tag-value", "Values": ["mine1"]}], SortOrder="desc")
     assert [secret["Name"] for secret in found["SecretList"]] == ["listed/3", "listed/1"]
-    batch = manager.batch_get_secret_value(SecretIdList=["prod/db", "none"])
+    manager.create_secret(Name="batched", SecretString=value("1"))
+    manager.put_secret_value(SecretId="batched", SecretString=value("2"))
+    batch = manager.batch_get_secret_value(SecretIdList=["batched", "none"])
     assert [one["SecretString"] for one in batch["SecretValues"]] == [value("2")]
     assert [one["SecretId"] for one in batch["Errors"]] == ["none"]
 
@@ -260,13 +262,14 @@ def test_parameters_have_versions_and_labels(store: Client) -> None:
 
 
 def test_parameters_are_found_by_path(store: Client) -> None:
-    for name in ("/path/a", "/path/b", "/path/deep/c", "pathos", "root"):
+    own = ("/path/a", "/path/b", "/path/deep/c", "pathos", "root")
+    for name in own:
         store.put_parameter(Name=name, Value=value(name), Type="String")
 
     def below(path: str, **more: Any) -> list[str]:
         pages = store.get_paginator("get_parameters_by_path").paginate(Path=path, **more)
         found = [one for page in pages for one in page["Parameters"]]
-        assert all(one["Value"] == value(one["Name"]) for one in found)
+        assert all(one["Value"] == value(one["Name"]) for one in found if one["Name"] in own)
         return [one["Name"] for one in found]
 
     assert below("/path") == below("/path/") == ["/path/a", "/path/b"]
@@ -355,6 +358,10 @@ def test_parameters_keep_their_rules(store: Client) -> None:
 
 
 def synod(served: Served, *arguments: str, given: bytes | None = None, code: int = 0) -> str:
+    if given is None:
+        done = run_synod(served, *arguments)
+        assert done.returncode == code, done.stderr
+        return done.stdout + done.stderr
     command = [sys.executable, "-m", "synod", *arguments, "--endpoints", ",".join(served.cluster.endpoints)]
     done = subprocess.run(command, input=given, capture_output=True, timeout=60, check=False)
     assert done.returncode == code, done.stderr.decode()
@@ -373,9 +380,7 @@ def test_a_secret_comes_from_a_file_or_standard_input(
     put = synod(served, "secret", "put", "cli/db", "--value=staged", "--stage=a", "--stage=b", "--json")
     assert (json.loads(put)["stage"], json.loads(put)["stages"]) == ("a", ["a", "b"])
     assert [synod(served, "secret", "get", "cli/db", "--stage", stage) for stage in "ab"] == ["staged"] * 2
-    assert json.loads(aws(served, "get-secret-value", "--secret-id", "cli/db", service="secretsmanager"))[
-        "SecretString"
-    ] == value("input")
+    assert manager.get_secret_value(SecretId="cli/db")["SecretString"] == value("input")
     arn = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:from/aws-AbCdEf"
     synod(served, "secret", "put", arn, "--value", "hello")
     assert manager.get_secret_value(SecretId=arn)["SecretString"] == "hello"
@@ -385,6 +390,14 @@ def test_a_secret_comes_from_a_file_or_standard_input(
     assert missing.startswith("synod: there is no secret none: ")
     assert deleted == "synod: the others were deleted: cli/db"
     assert "there is no secret cli/db" in synod(served, "secret", "get", "cli/db", code=1)
+
+
+@pytest.mark.long
+def test_aws_cli_reads_a_secret(served: Served) -> None:
+    synod(served, "secret", "put", "cli/aws", "-", given=value("input").encode())
+    said = aws(served, "get-secret-value", "--secret-id", "cli/aws", service="secretsmanager")
+    assert json.loads(said)["SecretString"] == value("input")
+    synod(served, "secret", "rm", "cli/aws")
 
 
 def stopped(ecs: Ecs, **task: Any) -> dict[str, Any]:

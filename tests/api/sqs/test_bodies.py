@@ -43,7 +43,7 @@ def redrive(name):
 async def test_the_largest_message_arrives_moves_and_leaves_nothing(
     tmp_path, autojump_clock, monkeypatch, encrypted
 ):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         dead = await new_queue(app, "dead")
         work = await new_queue(
             app, "work", **LARGE, RedrivePolicy=redrive("dead"), SqsManagedSseEnabled=str(encrypted)
@@ -59,7 +59,7 @@ async def test_the_largest_message_arrives_moves_and_leaves_nothing(
 
 
 async def test_the_largest_batch_arrives_once_and_in_order(tmp_path, autojump_clock, monkeypatch):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         queue = await new_queue(app, "q.fifo", FifoQueue="true", ContentBasedDeduplication="true")
         texts = [digit * (MESSAGE_BYTES_MAX // 4) for digit in "01234"]
         entries = [{"Id": text[0], "MessageBody": text, "MessageGroupId": "g"} for text in texts]
@@ -72,7 +72,7 @@ async def test_the_largest_batch_arrives_once_and_in_order(tmp_path, autojump_cl
 
 
 async def test_an_upload_is_either_sent_or_swept(tmp_path, autojump_clock, monkeypatch):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         queue, replica, journal = await new_queue(app, "q", **LARGE), app.api.queues, app.api.journal
         record, _ = replica.by_name["q"]
         sent = await bodies.prepare(app.api, record, [Message(id="sent", body=LARGEST)])
@@ -93,7 +93,7 @@ async def test_an_upload_is_either_sent_or_swept(tmp_path, autojump_clock, monke
 
 async def test_nothing_is_uploaded_to_a_full_queue(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("api.core.queues.QUEUE_MAX", Usage(10, MESSAGE_BYTES_MAX))
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         await (await new_queue(app, "dead")).send("in the way")
         work = await new_queue(app, "work", **LARGE, RedrivePolicy=redrive("dead"))
         with pytest.raises(Failed, match="OverLimit"):
@@ -111,7 +111,7 @@ def test_a_sweep_of_large_messages_fits_an_offer():
 
 
 async def test_a_rule_encrypts(tmp_path, autojump_clock, monkeypatch):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         queue, events = await new_queue(app, "q", SqsManagedSseEnabled="true"), Client(app, "events")
         await events("PutRule", Name="r", EventPattern='{"source": ["hunter2"]}')
         await events("PutTargets", Rule="r", Targets=[{"Id": "t", "Arn": f"{schedules.SQS}:q"}])
@@ -124,7 +124,7 @@ async def test_a_rule_encrypts(tmp_path, autojump_clock, monkeypatch):
 
 @pytest.mark.parametrize("target", ["q", "gone"], ids=["message", "dead letter"])
 async def test_a_schedule_encrypts_and_waits_until_it_can(tmp_path, autojump_clock, monkeypatch, target):
-    async with served(tmp_path, monkeypatch) as (app, _), trio.open_nursery() as nursery:
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _), trio.open_nursery() as nursery:
         queue, gone = await new_queue(app, "q", SqsManagedSseEnabled="true"), await new_queue(app, "gone")
         params = to_queue(target, Input="hunter2", DeadLetterConfig={"Arn": f"{schedules.SQS}:q"})
         await Client(app, "scheduler")("CreateSchedule", **params, StartDate=app.api.wall() + 5)

@@ -399,7 +399,7 @@ async def test_a_cluster_without_a_key_has_no_encrypted_queue(queues, autojump_c
 async def test_an_encrypted_message_is_never_stored_in_plaintext(
     tmp_path, autojump_clock, monkeypatch, suffix
 ):
-    async with served(tmp_path, monkeypatch) as (app, _):
+    async with served(tmp_path, monkeypatch, with_task=False) as (app, _):
         work, dead = Queue(app, f"work{suffix}"), Queue(app, f"dead{suffix}")
         kind = {"FifoQueue": "true", "ContentBasedDeduplication": "true"} if suffix else {}
         redrive = {"deadLetterTargetArn": f"arn:aws:sqs:us-east-1:1:{dead.name}", "maxReceiveCount": 1}

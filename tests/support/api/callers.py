@@ -13,8 +13,8 @@ from urllib.parse import urlencode, urlsplit
 import botocore.auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from botocore.model import ServiceModel
 from botocore.serialize import create_serializer
-from botocore.session import Session
 
 from api.auth.limits import Shares
 from api.auth.policy.principals import Attached
@@ -27,6 +27,7 @@ from cluster.records.names import Namespace
 from journal.http import Request
 from journal.security.policy import Caller
 from journal.types import Revision
+from tests.support.api.models import LOADER
 from tests.support.api.signed import ELSEWHERE, NOW, World, of_user
 
 USERS = {
@@ -101,7 +102,7 @@ def sample(shape: Any, given: Mapping[str, Any], name: str = "") -> Any:
 
 @cache
 def model_of(name: str, version: str) -> Any:
-    return Session().get_service_model(name, version)
+    return ServiceModel(LOADER.load_service_model(name, "service-2", version), name)
 
 
 def signed_by(caller: str, service: str, asked: AWSRequest) -> Request:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 from contextlib import aclosing, asynccontextmanager
 
+import pytest
 import trio
 
 from api.core.ports import port
+from api.marathon import change, parts
 from api.marathon.port import Port
 from cluster.fit.demands import MESOS_SANDBOXES, PROBES
 from cluster.records import HealthStatus
@@ -16,10 +18,18 @@ from journal.http import Request
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, api_process
+from tests.harness.sets import in_ci
 from tests.support.controllers import run_controllers
 
 CAPABLE = {MESOS_SANDBOXES.attribute: "", PROBES.attribute: ""}
 SETTLED_S = 20
+
+
+@pytest.fixture(params=in_ci(1, [6, change.CHANGED_MAX]))
+def changed_max(request, monkeypatch):
+    """How many apps one deployment may change."""
+    for module in (change, parts):
+        monkeypatch.setattr(module, "CHANGED_MAX", request.param)
 
 
 def app(id, **fields):

@@ -13,8 +13,8 @@ from tests.api.virtual import api_process
 
 
 @asynccontextmanager
-async def served(path, monkeypatch):
-    """Yield an API with an agent and a task, and that task's id."""
+async def served(path, monkeypatch, *, with_task=True):
+    """Yield an API, and the id of a task that an agent runs."""
     monkeypatch.setattr("api.aws.pages._after", lambda token, _: token or "")  # anybody can forge a token
     async with world(path) as here, api_process(here) as app:
         log = Mock(wraps=app.api.log, error=lambda *_, exc_info, **__: traceback.print_exception(exc_info))
@@ -29,6 +29,9 @@ async def served(path, monkeypatch):
 
         monkeypatch.setattr(app.api.journal, "seal", seal)
         monkeypatch.setattr(app.api.journal, "open_sealed", unseal)
+        if not with_task:
+            yield app, None
+            return
         await here.start_agent(memory_runtime())
         await here.until_connected()
         yield app, await here.run_one(await here.define())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from contextlib import aclosing, asynccontextmanager
+from unittest import mock
 from urllib.parse import quote
 
 import trio
@@ -26,7 +27,7 @@ from cluster.containers.confinement import CONFINES
 from cluster.feed import share
 from cluster.fit.demands import JOB_DIRECTORIES, MESOS_SANDBOXES
 from journal.program.logs import get_logger
-from schedulers.main import controllers
+from schedulers.main import KINDS, controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.support.api import signed
 from tests.support.api.callers import call_of, signed_by
@@ -115,12 +116,18 @@ class Shared:
         await self.app.api.live.latest()
 
 
-@asynccontextmanager
-async def shared_cluster(path, *, schedulers=1, confines=True, teams=("data", "zebra"), others=None):
-    """With two machines. Each of ``teams`` has a share, and a family ``TEAM-f``.
+_statements = {}
+_read_statements = Attached.statements
 
-    ``others``: further users, each with its policies.
-    """
+
+def _read_once(policy, builtin):
+    if (key := policy.pack()) not in _statements:
+        _statements[key] = _read_statements(policy, builtin)
+    return _statements[key]
+
+
+@mock.patch.object(Attached, "statements", _read_once)
+def _users(others):
     users = signed.World(shares=Shares(1, 1_000_000, 64))
     policies = {name: Attached(name="team", clusters=own) for name, own in MEMBERS.items()}
     for name, policy in {**policies, "admin": Attached(name="admin")}.items():
@@ -131,6 +138,18 @@ async def shared_cluster(path, *, schedulers=1, confines=True, teams=("data", "z
         records = signed.of_user(name, attached[0], name, "secret")
         for key, record in {**records, user_key(name): signed.record(user.pack())}.items():
             users.copy.put(key, record)
+    return users
+
+
+@asynccontextmanager
+async def shared_cluster(
+    path, *, schedulers=1, confines=True, teams=("data", "zebra"), others=None, agents="ab", kinds=KINDS
+):
+    """With a machine for each of ``agents``. Each of ``teams`` has a share, and a family ``TEAM-f``.
+
+    ``others``: further users, each with its policies. ``kinds``: of the schedulers.
+    """
+    users = _users(others)
     async with world(path) as here, share(here.journal) as feed, trio.open_nursery() as nursery:
         live, settings = LiveState(here.journal, feed), ApiSettings(allow_reset=True)
         parts = {"wall": trio.current_time, "rng": random.Random(1), "log": get_logger()}
@@ -141,8 +160,10 @@ async def shared_cluster(path, *, schedulers=1, confines=True, teams=("data", "z
         for task in (task for each in SERVICES for task in each.background(api).tasks):
             nursery.start_soon(task)
         for _ in range(schedulers):
-            nursery.start_soon(run_controllers, here.journal, controllers(grace_s=5, healthy_after_s=1))
-        for name in "ab":
+            nursery.start_soon(
+                run_controllers, here.journal, controllers(kinds, grace_s=5, healthy_after_s=1)
+            )
+        for name in agents:
             attrs = {
                 JOB_DIRECTORIES.attribute: "",
                 MESOS_SANDBOXES.attribute: "",
@@ -151,7 +172,7 @@ async def shared_cluster(path, *, schedulers=1, confines=True, teams=("data", "z
             }
             running = await here.start_agent(memory_runtime(), name, attrs=attrs)
             running.agent.confines = attrs.get(CONFINES, "")
-        await here.until_connected(2)
+        await here.until_connected(len(agents))
         app = App(api, SERVICES, users.gate, routes=routes(api, feed, Stream(hub), nursery))
         made = Shared(here, app, hub)
         for team in teams:
