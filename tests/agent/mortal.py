@@ -18,6 +18,7 @@ from typing import Any
 import agent.docker.notes
 import agent.net.network
 import agent.process
+import agent.runtimes
 from agent.control.deletions import Deleter
 from agent.control.reports import Reporter
 from agent.docker.api import DockerApi
@@ -84,6 +85,7 @@ def die_at(step: str, when: str, nth: int) -> None:
 
 def main() -> int:
     told = json.loads(sys.argv[1])
+    agent.runtimes.probe = lambda _cgroups: {}  # each life would try a sandbox
     if told["step"]:
         die_at(*told["step"])
     return run(

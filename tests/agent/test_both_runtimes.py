@@ -17,6 +17,7 @@ from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
 from synod.local.aws import client
 from tests.dockerd import IMAGE, Dockerd
+from tests.harness.sets import long
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod, synod
 from tests.volumes.world import Site, local_cluster, rows
@@ -40,7 +41,9 @@ def define(ecs: Any, script: str, *, is_container: bool, volume: str = "", **fie
     }
     pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
     volumes = [{"name": volume, "dockerVolumeConfiguration": pinned}] if volume else []
-    ecs.register_task_definition(family="either", containerDefinitions=[main], volumes=volumes)
+    ecs.register_task_definition(
+        family="either", networkMode="host", containerDefinitions=[main], volumes=volumes
+    )
 
 
 def start(ecs: Any, instance: str, script: str, **how: Any) -> str:
@@ -84,10 +87,16 @@ def running(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterat
         yield cluster, early
 
 
+@pytest.fixture(scope="module")
+def shared_site(running: tuple[LocalCluster, str]) -> Site:
+    return Site(running[0], None)
+
+
 @pytest.fixture
-def site(running: tuple[LocalCluster, str], synod: Synod, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setenv("SYNOD_DIR", str(running[0].folder))
-    return Site(running[0], synod)
+def site(shared_site: Site, synod: Synod, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setenv("SYNOD_DIR", str(shared_site.cluster.folder))
+    shared_site.synod = synod
+    return shared_site
 
 
 def test_logs_exec_and_usage_go_by_the_task_also_while_its_agent_is_down(site: Site) -> None:
@@ -185,7 +194,7 @@ def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker
     assert not data.exists()
 
 
-@pytest.mark.parametrize("is_dockers", [False, True])
+@pytest.mark.parametrize("is_dockers", [False, long(True)])
 def test_data_that_an_outside_container_writes_gets_no_process_and_is_not_moved(
     site: Site, docker: Dockerd, is_dockers: bool
 ) -> None:

@@ -41,7 +41,7 @@ from cluster.records import (
 )
 from tests.dockerd import Dockerd
 from tests.registry import Registry, registry
-from tests.support.agent.docker import ended, host, of_task, started
+from tests.support.agent.docker import ended, host, of_task, started, unbridged
 from tests.support.agent.processes import PAUSE, end_pause, local_task
 from tests.support.waiting import eventually
 
@@ -172,7 +172,7 @@ async def test_an_image_s_digest_a_range_of_ports_and_no_swap(
 async def test_a_tasks_limits_are_its_group_s(docker: Dockerd, tmp_path: Path) -> None:
     groups = Cgroups.find("i-docker", parent="synod-test-docker")
     assert isinstance(groups, Cgroups)
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = of_task(here.task("sh", "-c", f"{PAUSE}; exec tail /dev/zero"), memory=24, cpu=512)
         runtime = here.agent(cgroups=groups)
         await started(runtime, local)
@@ -192,7 +192,7 @@ async def test_a_tasks_limits_are_its_group_s(docker: Dockerd, tmp_path: Path) -
 
 
 async def test_without_groups_a_tasks_limits_are_its_containers(docker: Dockerd, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = of_task(here.task("sh", "-c", f"{PAUSE}; exec tail /dev/zero"), memory=16, cpu=512)
         runtime = here.agent()
         await started(runtime, local)
@@ -206,7 +206,7 @@ async def test_a_kill_for_memory_that_the_engine_has_missed_explains_only_its_ow
     def is_logged(state):  # the kernel logs ten kills in five seconds, and other tests have theirs
         return state.runtime_id in subprocess.check_output(["dmesg"], text=True, errors="replace")
 
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         inspect = here.api.inspect
 
         async def unaware(name):
@@ -236,7 +236,7 @@ async def test_health_is_told_by_events(
     # A definition's checks are 5 s apart at least; a test does not wait.
     quick = {"Interval": 300_000_000, "Timeout": 5_000_000_000, "Retries": 1, "StartPeriod": 0}
     monkeypatch.setattr(docker_spec, "health_config", lambda check: {"Test": list(check.command), **quick})
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         check = HealthCheck(command=("CMD-SHELL", "[ -e /well ]"))
         local = here.task("sleep", "600", health_check=check)
         runtime = here.agent()
@@ -258,7 +258,7 @@ async def test_health_is_told_by_events(
 async def test_what_somebody_removed_has_vanished_and_is_not_made_again(
     docker: Dockerd, tmp_path: Path
 ) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = here.task("sleep", "600")
         runtime = here.agent()
         async with trio.open_nursery() as nursery:
@@ -278,7 +278,7 @@ async def test_what_somebody_removed_has_vanished_and_is_not_made_again(
 
 
 async def test_a_stop_is_the_image_s_own_signal(docker: Dockerd, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = here.task("sh", "-c", "trap 'exit 3' TERM; echo ready; while :; do sleep 0.05; done")
         runtime = here.agent()
         await started(runtime, local)
@@ -323,7 +323,7 @@ async def test_an_engine_that_hangs_is_a_trouble_until_it_answers(
     docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("agent.docker.events.PING_S", 0.05)
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         tell, troubles = trio.open_memory_channel[str](float("inf"))
         async with tell, troubles, trio.open_nursery() as nursery:
             nursery.start_soon(here.agent(link=replace(STANDALONE, on_trouble=tell.send_nowait)).run)
@@ -337,7 +337,7 @@ async def test_an_engine_that_hangs_is_a_trouble_until_it_answers(
 
 
 async def test_exit_code_255_from_an_engine_that_was_away_is_unknown(docker: Dockerd, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         own, missed = (here.task("sh", "-c", "exit 255") for _ in range(2))
         away = trio.Event()
         runtime = here.agent()
@@ -471,7 +471,7 @@ async def test_when_an_image_is_pulled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("agent.docker.pulls.PAUSES_S", ())
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         image = images.image(f"{pull}-{is_there}-{is_up}".lower())
         if is_there:
             await here.api.pull(image.removesuffix(":1"), "1")
@@ -491,7 +491,7 @@ async def test_when_an_image_is_pulled(
 
 
 async def test_an_image_that_is_nowhere_says_so(docker: Dockerd, images: Registry, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         state = await started(here.agent(Pull.DEFAULT), here.task("true", image=images.image("absent")))
         assert state.reason is not None
         assert state.reason.startswith(
@@ -509,7 +509,7 @@ def slow() -> Iterator[Registry]:
 
 
 async def test_a_stop_does_not_wait_for_a_pull(docker: Dockerd, slow: Registry, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         runtime = here.agent(Pull.ALWAYS)
         local = here.task("true", image=slow.image("slow"))
         async with trio.open_nursery() as nursery:
@@ -524,7 +524,7 @@ async def test_a_stop_does_not_wait_for_a_pull(docker: Dockerd, slow: Registry, 
 async def test_who_waits_for_the_pull_of_another_is_stopped_as_soon(
     docker: Dockerd, slow: Registry, tmp_path: Path
 ) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         runtime, image = here.agent(Pull.ALWAYS), slow.image("busy")
         tasks = [here.task("sleep", "600", image=image) for _ in range(5)]
         async with trio.open_nursery() as nursery:
@@ -551,7 +551,7 @@ async def test_who_waits_for_the_pull_of_another_is_stopped_as_soon(
 async def test_a_stop_holds_until_the_very_start(
     docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         runtime = here.agent()
         local = of_task(here.task("sleep", "600"), volumes=(Volume(name="v"),))
         act = getattr(here.api, step)

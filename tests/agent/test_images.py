@@ -24,7 +24,7 @@ from journal.program.clock import Clock
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE, Dockerd
 from tests.registry import Registry, registry
-from tests.support.agent.docker import Host, ended, host, started
+from tests.support.agent.docker import Host, ended, started, unbridged
 
 DAY_S = 86400.0
 BY_AGE = ImageLimits(keep_s=DAY_S, disk_percent=100)
@@ -61,7 +61,7 @@ class Machine:
 @asynccontextmanager
 async def machine(docker: Dockerd, folder: Path) -> AsyncIterator[Machine]:
     with registry() as source:
-        async with host(docker, folder) as here:
+        async with unbridged(docker, folder) as here:
             yield Machine(here, source)
 
 
@@ -228,7 +228,7 @@ async def test_a_preparation_does_not_confirm_the_digest_of_a_local_build(
     """The engine's responses are stand-ins: Debian's has no containerd image store."""
     digest = "sha256:" + "1" * 64
     image = {"Id": digest if has_containerd else "sha256:" + "2" * 64, "RepoDigests": [f"app@{digest}"]}
-    async with host(docker, tmp_path) as here, AsyncExitStack() as held:
+    async with unbridged(docker, tmp_path) as here, AsyncExitStack() as held:
         monkeypatch.setattr(here.api, "image", AsyncMock(return_value=image))
         monkeypatch.setattr(here.api, "pull", AsyncMock(side_effect=DockerRefused(500, refusal)))
         local = here.task("true", image="app:1", docker_labels=labels)

@@ -20,8 +20,10 @@ from journal.program.logs import get_logger
 from synod.cli.merged_logs import print_merged
 from synod.local import LocalCluster
 from tests.dockerd import Dockerd
+from tests.harness.sets import long
 from tests.support.agent.cluster import cluster as cluster
 from tests.support.agent.cluster import console, container, start
+from tests.support.agent.log_keeper import awslogs
 
 RUNTIMES = pytest.mark.parametrize("runtime", ["process", "docker"])
 
@@ -160,7 +162,7 @@ async def test_a_command_may_have_a_terminal(cluster: LocalCluster, runtime: str
         await here.stop(view)
 
 
-@RUNTIMES
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_several_containers_in_their_order(cluster: LocalCluster, runtime: str) -> None:
     async with console(cluster) as here:
         success, start = (
@@ -190,7 +192,7 @@ async def test_several_containers_in_their_order(cluster: LocalCluster, runtime:
         assert code == 0 and said.startswith("app runs\n") and said.endswith("app stops\n"), said
 
 
-@RUNTIMES
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_a_dependency_that_fails_ends_the_task(cluster: LocalCluster, runtime: str) -> None:
     async with console(cluster) as here:
         success = (ContainerDependency(container_name="init", condition=DependencyCondition.SUCCESS),)
@@ -215,3 +217,53 @@ async def test_down_stops_containers_and_up_reports_them(cluster: LocalCluster, 
         after = await here.until(view.id, "STOPPED")
         assert after.status is not None and after.status.exit_code == 143
         assert after.status.stopped_reason == "Essential container in task exited"
+
+
+async def follow_until(command: list[str], word: bytes) -> str:
+    """Run a follower until a line begins with ``word``; return its first line."""
+    with start(command, stdout=subprocess.PIPE) as follower:
+
+        def read() -> str:
+            assert follower.stdout is not None
+            first = line = follower.stdout.readline()
+            while line.split()[:1] != [word]:
+                assert line, "the follower has ended"
+                line = follower.stdout.readline()
+            return first.decode().strip()
+
+        try:
+            return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
+        finally:
+            follower.kill()
+
+
+@pytest.mark.parametrize(("half", "last"), [(600, 1600), long(15_000, 40_000)])
+@pytest.mark.parametrize(("runtime", "agent"), [long("process", 1), ("docker", 2)])
+async def test_a_local_log_is_read_whole_without_its_agent(
+    cluster: LocalCluster, runtime: str, agent: int, tmp_path: Path, half: int, last: int
+) -> None:
+    """Half of it is in the agent's store and half in the buffer, where the engine's files rotate."""
+    padding, asked = " " + "x" * (10_000_000 // (last - half)), last * 3 // 4
+    rest = f"seq {half + 1} {last} | sed 's/$/{padding}/'"
+    script = f"exec 2>/dev/null; sleep 600 & echo $!; seq {half}; wait; {rest}; exec sleep 600"
+    expected = [f"{number}{padding if number > half else ''}" for number in range(1, last + 1)]
+    async with console(cluster) as here:
+        task = await here.run(runtime, container("main", script, log_configuration=awslogs()))
+        since = "logs", task.id, "--since", "1h"  # read as the tasks of a service are
+        gate = await follow_until(here.command(*since, "-f"), b"%d" % half)
+        tell = "exec", task.id, "--", "sh", "-c", f"kill {gate}"
+        await trio.to_thread.run_sync(cluster.kill_agent, agent)
+        with (tmp_path / "out").open("wb") as out:
+            follower = start(here.command("logs", task.id, "-f"), stdout=out.fileno())
+        try:
+            assert (await here.synod(*tell))[0] == 0
+            await follow_until(here.command(*since, "-f", "-n", "1"), b"%d" % last)
+            code, text, err = await here.synod(*since, "-n", str(asked))
+            assert (code, err) == (0, "") and text.splitlines() == expected[-asked:]
+            await trio.to_thread.run_sync(cluster.start_agent, agent)
+            await here.stop(task)
+            assert await trio.to_thread.run_sync(follower.wait, abandon_on_cancel=True) == 0
+        finally:
+            follower.kill()
+            follower.wait()
+    assert (tmp_path / "out").read_text().splitlines() == [gate, *expected]

@@ -50,7 +50,7 @@ def test_a_large_array_costs_neither_a_failure_nor_another_team_its_log(tmp_path
 def test_a_long_log_keeps_its_end_and_says_so(tmp_path):
     rng, logs = random.Random(1), job_logs(tmp_path, 1 << 30)
     logs.put(
-        Origin("1", "main", "j", "", False, 0), parcel(*(rng.randbytes(999) for _ in range(2000)), b"end")
+        Origin("1", "main", "j", "", False, 0), parcel(*(rng.randbytes(19_999) for _ in range(60)), b"end")
     )
     assert b"earlier lines were dropped" in texts(logs, 1, limit=1)[0]
     assert texts(logs, 1, limit=1, newest=True) == [b"end"]

@@ -18,11 +18,12 @@ from agent.docker.api import DockerApi
 from agent.host.folder import read_identity
 from agent.process import ProcessRuntime
 from cluster.feed import follow
-from cluster.records import resources
+from cluster.records import NetworkMode, resources
 from cluster.state import ClusterState
 from journal.client import connect
 from synod.local import LocalCluster
 from tests.dockerd import Dockerd
+from tests.harness.sets import long
 from tests.support.agent.kills import CLUSTER, DEADLINE_S, Step, Story, define
 
 BOTH: list[Step] = [
@@ -36,12 +37,17 @@ FORGETTING: dict[str, list[Step]] = {
     "process": [(n, w, 1) for n in ("forget", "remove") for w in ("before", "after")],
     "docker": [(n, w, 1) for n in ("forget", "discard", "remove") for w in ("before", "after")],
 }
+RISKIEST = {(name, "after", 1) for name in ("spawn", "signal", "create", "start", "kill", "forget")}
+"""Something is done, and not yet written down."""
 
 
-@pytest.fixture(scope="module")
+def chosen(steps: list[Step], which: str) -> list[Step]:
+    return [step for step in steps if which == "all" or step in RISKIEST]
+
+
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    fast = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
-    local = LocalCluster.create(tmp_path_factory.mktemp("killed"), nodes=1, node_args=fast)
+    local = LocalCluster.create(tmp_path_factory.mktemp("killed"), nodes=1)
     try:
         local.start()
         local.wait_ready(DEADLINE_S)
@@ -50,18 +56,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         local.stop()
 
 
+@pytest.mark.parametrize("which", ["riskiest", long("all")])
 @pytest.mark.parametrize("runtime", ["process", "docker"])
 async def test_a_kill_at_any_step_loses_and_doubles_nothing(
-    cluster: LocalCluster, docker: Dockerd, tmp_path: Path, runtime: str
+    cluster: LocalCluster, docker: Dockerd, tmp_path: Path, runtime: str, which: str
 ) -> None:
     (tmp_path / "runs").mkdir()
     folder = tmp_path / "agent"
     told = {"folder": str(folder), "runtime": runtime, "socket": str(docker.socket)}
     async with connect(cluster.endpoints) as journal, follow(journal) as feed:
         story = Story(journal, feed, cluster, folder, told)
-        story.definition = await define(journal, feed, tmp_path / "runs", runtime)
+        story.definition = await define(journal, feed, tmp_path / "runs", runtime, NetworkMode.HOST)
         try:
-            for step in STEPS[runtime]:
+            for step in chosen(STEPS[runtime], which):
                 await story.live(step)
             story.begin(None)
             last = story.tasks[-1]
@@ -81,7 +88,7 @@ async def test_a_kill_at_any_step_loses_and_doubles_nothing(
             await story.stop(last)
             await story.until(**{last: "STOPPED"})
             assert is_all_free(feed.state, runtime)
-            await forgetting(story, runtime)
+            await forgetting(story, chosen(FORGETTING[runtime], which))
             assert await left_over(docker, folder, runtime) == []
         finally:
             assert story.process is not None
@@ -92,12 +99,12 @@ async def test_a_kill_at_any_step_loses_and_doubles_nothing(
                 await processes.signal(task, "main", kill=True)
 
 
-async def forgetting(story: Story, runtime: str) -> None:
+async def forgetting(story: Story, steps: list[Step]) -> None:
     """The same for what comes long after a task has stopped."""
     assert story.process is not None
     story.process.terminate()
     await trio.to_thread.run_sync(story.process.wait)
-    for step in FORGETTING[runtime]:
+    for step in steps:
         story.begin(step, keep_s=0.0)
         await story.until_ended()
     story.begin(None, keep_s=0.0)

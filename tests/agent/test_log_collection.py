@@ -25,8 +25,8 @@ from agent.supervision.redo import RedoLog
 from agent.supervisor import Log
 from cluster.records.logs import DAY_MS, GroupRules
 from tests.dockerd import Dockerd
-from tests.harness.sets import in_ci
-from tests.support.agent.docker import ended, host, started
+from tests.harness.sets import in_ci, long
+from tests.support.agent.docker import ended, started, unbridged
 from tests.support.agent.log_keeper import Machine, Spooled, awslogs, no_room, process
 from tests.support.agent.processes import local_task
 
@@ -246,9 +246,9 @@ def test_a_pass_costs_what_is_new_and_marks_what_is_gone() -> None:
 BOTH = "seq 1 20000 & seq 20001 40000 >&2; wait; head -c 300000 /dev/zero | tr '\\0' y; printf '\\nend'"
 
 
-@pytest.mark.parametrize("logs", [awslogs(), None], ids=["awslogs", "none"])
+@pytest.mark.parametrize("logs", [awslogs(), long(None)], ids=["awslogs", "none"])
 async def test_a_container_is_paged_while_it_writes(docker: Dockerd, tmp_path: Path, logs: Any) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = here.task("sh", "-c", BOTH, log_configuration=logs)
         runtime = here.agent(logs=LogDefaults(LogLimits(1 << 17, 64, 1 << 23)))
         machine, found = Machine(tmp_path, local, of_engine(here.api)), list[str]()
@@ -268,7 +268,7 @@ async def test_a_container_is_paged_while_it_writes(docker: Dockerd, tmp_path: P
 
 
 async def test_a_container_with_a_terminal_is_read(docker: Dockerd, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         script = "echo one; head -c 40000 /dev/zero | tr '\\0' y; printf '\\nend'"
         local, runtime = here.task("sh", "-c", script, pseudo_terminal=True), here.agent()
         await started(runtime, local)
@@ -279,7 +279,7 @@ async def test_a_container_with_a_terminal_is_read(docker: Dockerd, tmp_path: Pa
 
 
 async def test_a_containers_files_are_bounded_and_the_loss_is_marked(docker: Dockerd, tmp_path: Path) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local, runtime = here.task("seq", "20000"), here.agent(logs=LogDefaults(LogLimits(50_000, 2)))
         await started(runtime, local)
         await ended(runtime, local)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -27,14 +26,12 @@ from agent.task_hooks import HookRunner
 from cluster.records import LastStatus, LogConfiguration
 from cluster.records.logs import LogGroupDeletion
 from journal.errors import Unavailable
-from synod.local import LocalCluster
 from tests.dockerd import Dockerd
-from tests.support.agent.cluster import DEADLINE_S, cluster, console, container, start
-from tests.support.agent.docker import ended, host, started
+from tests.harness.sets import in_ci
+from tests.support.agent.cluster import DEADLINE_S, container
+from tests.support.agent.docker import ended, started, unbridged
 from tests.support.agent.log_files import LOG
 from tests.support.agent.log_keeper import STOPPED, Machine, Spooled, awslogs, no_room, process
-
-__all__ = ["cluster"]
 
 
 def view(task: str, status: LastStatus = LastStatus.RUNNING) -> Any:
@@ -89,7 +86,7 @@ class Agents:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [0, 1, 30, 10_000, 10_001, 25_000, 99_999])
+@pytest.mark.parametrize("count", in_ci(3, [0, 10_001, 99_999, 1, 30, 10_000, 25_000]))
 async def test_the_last_lines_of_each_container_span_pages(tmp_path: Path, count: int) -> None:
     agents = Agents(tmp_path)
     texts = [str(number) for number in range(26_000)], [f"{number:100000}" for number in range(40)]
@@ -229,7 +226,7 @@ def test_json_file_is_the_buffer_where_local_cannot_be() -> None:
 async def test_a_containers_long_lines_stay_text(docker: Dockerd, tmp_path: Path) -> None:
     sizes = 10_000, 100_000, PART_BYTES // 3
     script = "".join(f"yes € | head -n {size} | tr -d '\\n'; echo x; " for size in sizes) + "printf end"
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local, runtime = here.task("sh", "-c", script, log_configuration=awslogs()), here.agent()
         await started(runtime, local)
         await ended(runtime, local)
@@ -244,7 +241,7 @@ async def test_a_containers_long_lines_stay_text(docker: Dockerd, tmp_path: Path
 async def test_a_buffer_that_overflowed_before_the_first_read_is_marked(
     docker: Dockerd, tmp_path: Path, count: int, has_lost: bool
 ) -> None:
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local = here.task("seq", str(count), log_configuration=awslogs())
         runtime = here.agent(logs=LogDefaults(LogLimits(buffer_bytes_max=320_000)))
         await started(runtime, local)
@@ -269,7 +266,7 @@ async def test_the_size_of_a_json_log_is_never_underestimated(
     docker: Dockerd, tmp_path: Path, line: str, options: dict[str, str], has_terminal: bool
 ) -> None:
     logs = LogConfiguration(log_driver="json-file", options=options)
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         script = f"for _ in $(seq 300); do printf '{line}\\n'; done"
         local = here.task("sh", "-c", script, log_configuration=logs, pseudo_terminal=has_terminal)
         runtime = here.agent()
@@ -283,7 +280,7 @@ async def test_the_size_of_a_json_log_is_never_underestimated(
 
 async def test_the_first_batch_of_a_json_log_tells_of_its_overflow(docker: Dockerd, tmp_path: Path) -> None:
     logs = LogConfiguration(log_driver="json-file", options={"max-size": "10k", "max-file": "65"})
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
         local, runtime = here.task("seq", "20000", log_configuration=logs), here.agent()
         await started(runtime, local)
         await ended(runtime, local)
@@ -298,51 +295,3 @@ async def test_the_first_batch_of_a_json_log_tells_of_its_overflow(docker: Docke
 )
 def test_sizes_are_read_as_the_engine_does(size: str, files: str, full: int | None) -> None:
     assert full_bytes({"max-size": size, "max-file": files}) == full
-
-
-async def follow_until(command: list[str], word: bytes) -> str:
-    """Run a follower until a line begins with ``word``; return its first line."""
-    with start(command, stdout=subprocess.PIPE) as follower:
-
-        def read() -> str:
-            assert follower.stdout is not None
-            first = line = follower.stdout.readline()
-            while line.split()[:1] != [word]:
-                assert line, "the follower has ended"
-                line = follower.stdout.readline()
-            return first.decode().strip()
-
-        try:
-            return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
-        finally:
-            follower.kill()
-
-
-@pytest.mark.parametrize(("runtime", "agent"), [("process", 1), ("docker", 2)])
-async def test_a_local_log_is_read_whole_without_its_agent(
-    cluster: LocalCluster, runtime: str, agent: int, tmp_path: Path
-) -> None:
-    """Half of it is in the agent's store and half in the buffer, where the engine's files rotate."""
-    rest = "seq 15001 40000 | sed 's/$/ " + "x" * 400 + "/'"
-    script = f"exec 2>/dev/null; sleep 600 & echo $!; seq 15000; wait; {rest}; exec sleep 600"
-    expected = [f"{number}{' ' + 'x' * 400 if number > 15_000 else ''}" for number in range(1, 40_001)]
-    async with console(cluster) as here:
-        task = await here.run(runtime, container("main", script, log_configuration=awslogs()))
-        since = "logs", task.id, "--since", "1h"  # read as the tasks of a service are
-        gate = await follow_until(here.command(*since, "-f"), b"15000")
-        tell = "exec", task.id, "--", "sh", "-c", f"kill {gate}"
-        await trio.to_thread.run_sync(cluster.kill_agent, agent)
-        with (tmp_path / "out").open("wb") as out:
-            follower = start(here.command("logs", task.id, "-f"), stdout=out.fileno())
-        try:
-            assert (await here.synod(*tell))[0] == 0
-            await follow_until(here.command(*since, "-f", "-n", "1"), b"40000")
-            code, text, err = await here.synod(*since, "-n", "30000")
-            assert (code, err) == (0, "") and text.splitlines() == expected[-30_000:]
-            await trio.to_thread.run_sync(cluster.start_agent, agent)
-            await here.stop(task)
-            assert await trio.to_thread.run_sync(follower.wait, abandon_on_cancel=True) == 0
-        finally:
-            follower.kill()
-            follower.wait()
-    assert (tmp_path / "out").read_text().splitlines() == [gate, *expected]

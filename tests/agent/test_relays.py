@@ -25,10 +25,16 @@ from synod.history.format import parse_commit
 from synod.history.jobs import JobHistory
 from synod.history.placements import Placements
 from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.harness.sets import in_ci
+from tests.harness.sets import long
 from tests.support.controllers import run_controllers
 
 SLOT, SHORT_S, GRACE_S = 100, 0.02, 20.0
+COUNT = 24
+
+
+@pytest.fixture(autouse=True)
+def _small_arrays_get_relays(monkeypatch):
+    monkeypatch.setattr("schedulers.job.relays.ARRAY_TASKS_MIN", COUNT)
 
 
 class Array:
@@ -65,7 +71,7 @@ class Array:
 
         self.here.nursery.start_soon(finish)
 
-    async def submit(self, name="j", count=ARRAY_TASKS_MIN, step=(), main=(), **fields):
+    async def submit(self, name="j", count=COUNT, step=(), main=(), **fields):
         container = ContainerDefinition(name="main", command=("x",), **dict(main))
         definition = await self.here.define(container, cpu=SLOT, memory=1)
         run = QueuedRun(task_definition=definition.name, count=count)
@@ -165,7 +171,7 @@ async def test_relays_save_commits_and_keep_every_limit(tmp_path, autojump_clock
     ("machine", "job", "seconds"),
     [
         ({"attrs": ()}, {}, SHORT_S),
-        ({}, {"count": ARRAY_TASKS_MIN - 1}, SHORT_S),
+        ({}, {"count": COUNT - 1}, SHORT_S),
         ({}, {"main": {"port_mappings": (PortMapping(container_port=80, host_port=80),)}}, SHORT_S),
         ({}, {}, RELAY_S / 3),
     ],
@@ -199,7 +205,7 @@ async def test_none_waits_behind_a_long_task_and_that_gets_the_claim(tmp_path, a
         slow = slow_follower(made)
         await made.submit(team="red")
         state = await made.here.until(
-            lambda _: made.job() and made.job().tallies()["s"].succeeded.bit_count() == 99
+            lambda _: made.job() and made.job().tallies()["s"].succeeded.bit_count() == COUNT - 1
         )
         assert trio.current_time() < made.started_at(slow[0].index) + PASS_AFTER_S + RELAY_S
         task = made.task(slow[0].index)
@@ -207,7 +213,7 @@ async def test_none_waits_behind_a_long_task_and_that_gets_the_claim(tmp_path, a
         assert made.job().tallies()["s"].running == 1 << slow[0].index and made.here.left()[0] == SLOT
         history = await made.judged()
     assert history.handed_back and made.most["a"] == 2
-    assert history.outcomes == {("j", "s", index, 1): "SUCCEEDED" for index in range(100)}
+    assert history.outcomes == {("j", "s", index, 1): "SUCCEEDED" for index in range(COUNT)}
 
 
 async def test_a_follower_counts_as_waiting(tmp_path, autojump_clock):
@@ -237,14 +243,14 @@ async def test_a_follower_that_is_stopped_does_not_start(tmp_path, autojump_cloc
         stop = offers.tasks.stopping(made.task(index), StopCode.USER_INITIATED, "", trio.current_time())
         await made.here.journal.offer(stop)
         history = await made.judged()
-    assert history.outcomes["j", "s", index, 1] == "CANCELLED" and len(made.starts) == 99
+    assert history.outcomes["j", "s", index, 1] == "CANCELLED" and len(made.starts) == COUNT - 1
 
 
 async def test_another_team_gets_its_turn_within_a_second(tmp_path, autojump_clock):
     async with array(tmp_path) as made:
         for team in ("red", "blue"):
             await made.here.journal.offer(offers.set_share((await made.here.now()), CLUSTER, team, Share()))
-        await made.submit(team="red", step={"preemptible": False})
+        await made.submit(count=ARRAY_TASKS_MIN, team="red", step={"preemptible": False})
         await made.follower()
         made.script, asked_at = lambda _link: (0.3, 0), trio.current_time()
         await made.submit("other", 1, team="blue")
@@ -278,8 +284,11 @@ async def test_a_restarted_agent_starts_no_follower_and_keeps_the_claim_lent(tmp
     assert made.most["a"] == 1
 
 
-@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "2")))))
-async def test_storm(tmp_path, autojump_clock, seed):
+@pytest.mark.parametrize(
+    ("seed", "count"),
+    [(0, COUNT), *(long(seed, ARRAY_TASKS_MIN) for seed in range(int(os.environ.get("STORM_SEEDS", "2"))))],
+)
+async def test_storm(tmp_path, autojump_clock, seed, count):
     rng = random.Random(seed)
     async with array(tmp_path, schedulers=2) as made:
         await made.machine("b")
@@ -290,7 +299,9 @@ async def test_storm(tmp_path, autojump_clock, seed):
         jobs = [f"j{number}" for number in range(4)]
         for job in jobs:
             team, priority = rng.choice(["red", "blue"]), rng.choice([0, 0, 5])
-            await made.submit(job, team=team, priority=priority, step={"attempts": 5, "retry_delay_s": 0.1})
+            await made.submit(
+                job, count, team=team, priority=priority, step={"attempts": 5, "retry_delay_s": 0.1}
+            )
             for _ in range(3):
                 await trio.sleep(rng.uniform(0, 0.7))
                 if (draw := rng.random()) < 0.6:

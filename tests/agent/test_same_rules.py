@@ -21,7 +21,7 @@ from agent.docker.api import DockerApi
 from agent.host.cgroups import UNLIMITED_V1, Cgroups, remove_group
 from agent.process import ProcessRuntime
 from agent.supervision.reasons import CHILD_OUT_OF_MEMORY, OUT_OF_MEMORY
-from cluster.records import LinuxParameters
+from cluster.records import LinuxParameters, NetworkMode
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE
 from tests.support.agent.processes import DEADLINE_S, PAUSE, end_pause, local_task
@@ -73,7 +73,12 @@ class Host:
         linux = LinuxParameters(init_process_enabled=True, max_swap=swap)
         local = local_task("sh", "-c", script, task=self.task, image=IMAGE)
         container = replace(local.containers[0], memory=memory, linux_parameters=linux)
-        definition = replace(local.definition, memory=task_memory, container_definitions=(container,))
+        definition = replace(
+            local.definition,
+            memory=task_memory,
+            network_mode=NetworkMode.HOST,
+            container_definitions=(container,),
+        )
         return replace(local, definition=definition)
 
     @property

@@ -17,6 +17,7 @@ from agent.images.archive import ImageError, parts_of
 from agent.mesos.unpack import Writer
 from agent.volumes.archive import checksum, unpack
 from agent.volumes.store import VolumeError
+from tests.harness.sets import long
 
 END = bytes(1024)
 
@@ -86,11 +87,12 @@ async def test_a_link_that_cannot_be_made_is_an_error(kind, call, tmp_path, monk
         await unpack(tmp_path, stream(TOP + FIRST + entry("data/link", type=kind, linkname="data/a") + END))
 
 
-def test_a_mutated_archive_is_read_or_refused():
+@pytest.mark.parametrize("count", [500, long(3000)])
+def test_a_mutated_archive_is_read_or_refused(count):
     rng = random.Random(48)
     holes = {"GNU.sparse.map": "0,3", "GNU.sparse.size": "9"}
     whole = entry("data/" + "é" * 80, b"one") + entry("data/holes", b"two", pax=holes) + END
-    for _ in range(3000):
+    for _ in range(count):
         data = bytearray(whole[: rng.choice([len(whole), rng.randrange(1, len(whole))])])
         places = [at for at, byte in enumerate(data) if byte]
         data[rng.choice(places)] = rng.choice(b"-019 =\n\xff")

@@ -14,7 +14,15 @@ from pathlib import Path
 
 from cluster import keys, offers
 from cluster.kinds import Kind
-from cluster.records import ContainerDefinition, LastStatus, StopCode, Task, TaskDefinition, TaskStatus
+from cluster.records import (
+    ContainerDefinition,
+    LastStatus,
+    NetworkMode,
+    StopCode,
+    Task,
+    TaskDefinition,
+    TaskStatus,
+)
 from cluster.records.clusters import QueuedRun
 from cluster.records.jobs import Attempt, Dependency, Job, JobStatus, Outcome, Step, StepProgress
 from cluster.records.tasks import JobTask, task_of
@@ -33,6 +41,14 @@ class Machines(LocalCluster):
 
     options: dict[str, tuple[str, ...]]
     agent_prefix: tuple[str, ...]
+
+    def replace_agent(self, agent):
+        """Start a new instance in the place of one that was removed."""
+        shutil.rmtree(self.agent_folder(agent))
+        with self._file.changing() as state:
+            state.agent(agent).gone = False
+        self.start_agent(agent)
+        self.wait_agents(120)
 
     def _command(self, name, command):
         prefix = self.agent_prefix if name in self.options else ()
@@ -85,7 +101,13 @@ class Driven:
             name="main", image=IMAGE, command=("sh", "-ec", script), stop_timeout=1, cpu=10, **fields
         )
         family = f"family-{next(_numbers)}"
-        definition = TaskDefinition(family=family, revision=1, memory=64, container_definitions=(container,))
+        definition = TaskDefinition(
+            family=family,
+            revision=1,
+            memory=64,
+            network_mode=NetworkMode.HOST,
+            container_definitions=(container,),
+        )
         at = self.journal.offer(offers.register_task_definition(definition))
         after = self.job.step(name).after
         job = JobTask(

@@ -102,9 +102,9 @@ def test_jobs_and_shares_go_on_in_a_restored_cluster(submit, synod, cluster, mon
 
 class TestNotRoot:
     @pytest.fixture
-    def cluster(self, docker):
+    def cluster(self, with_gvisor):
         options = dict.fromkeys((1, 2), ("--cgroup-parent", "", "--keep-stopped-hours", "0"))
-        with machines(options, {2: docker.socket}, agent_prefix=NOT_ROOT, schedulers=1) as cluster:
+        with machines(options, {2: with_gvisor.socket}, agent_prefix=NOT_ROOT, schedulers=1) as cluster:
             yield cluster
 
     def test_directories_work_and_a_sandbox_does_in_docker_only(self, submit, synod, cluster):

@@ -210,6 +210,7 @@ def test_a_result_outlives_its_machine_though_a_clean_up_follows_it(submit, syno
     assert [Path(f"report/{index}/f").read_text() for index in range(3)] == ["0\n", "1\n", "2\n"]
 
 
+@pytest.mark.long
 def test_a_result_outlives_both_machines_that_had_it_first(submit, synod, cluster):
     submit("twice", "--wait", make={"command": 'echo 6 > "$SYNOD_OUTPUT/f"', "count": 3, **on(ALONE)})
     agents = {cluster.instance_of(agent): agent for agent in (SHARING, ALSO_SHARING, ALONE)}
@@ -297,3 +298,4 @@ def test_what_a_lost_machine_had_is_computed_again_unless_it_was_shared(submit, 
     gate.touch()
     assert synod("job", "wait", name).code == 0
     assert outcomes(synod, name).count(("make", "SUCCEEDED")) == made
+    cluster.replace_agent(lost)

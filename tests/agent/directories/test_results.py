@@ -8,6 +8,7 @@ import pytest
 from agent.client.ask import Agents
 from tests.agent.directories.driven import DOCKER, PLAIN, machines
 from tests.dockerd import IMAGE
+from tests.harness.sets import long
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
 
@@ -51,7 +52,7 @@ def test_an_attempt_says_what_it_used_and_so_does_its_team(run, synod, image):
     assert synod("quota", "usage", "--month", "2026-13").code == 64
 
 
-@RUNTIMES
+@pytest.mark.parametrize("image", [long({}), {"image": IMAGE}], ids=["process", "docker"])
 def test_logs_outlive_their_tasks_and_come_in_one_request(run, synod, cluster, monkeypatch, image):
     job = run(command="echo task $SYNOD_TASK_INDEX; exit 1", count=3, **image)
     until(lambda: not [path for it in (PLAIN, DOCKER) for path in cluster.agent_folder(it).glob("tasks/*")])

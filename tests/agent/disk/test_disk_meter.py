@@ -19,12 +19,13 @@ from tests.support.agent.processes import local_task
 from tests.support.waiting import until
 
 LOCAL = local_task("true")
+NOISE = os.urandom(MIB)
 
 
 def put(path, mib=1):
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("ab") as file:
-        file.write(os.urandom(mib * MIB))
+        file.writelines([NOISE] * mib)
     return path
 
 

@@ -5,14 +5,17 @@ import os
 import shutil
 import threading
 from contextlib import ExitStack
+from functools import cache
 
 import pytest
 
 from agent.disk.created import TEMPORARY
 from journal.sync import connect
 from synod.local.aws import client
-from tests.dockerd import IMAGE, dockerd
+from tests.dockerd import IMAGE
+from tests.harness.sets import long
 from tests.registry import registry
+from tests.support.agent.engines import plain_dockerd
 from tests.support.small_disk import free_mib, is_taken, small_ext4
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
@@ -32,9 +35,8 @@ def running(tmp_path_factory):
     disk = tmp_path_factory.mktemp("greedy") / "disk"
     with ExitStack() as stack:
         stack.enter_context(small_ext4(disk, 400, 8000))
-        engine = stack.enter_context(dockerd(options=("--data-root", str(disk / "docker"))))
-        cluster = stack.enter_context(local_cluster(disk, [None], "off"))
-        cluster.stop(only={"agent-1"}, tasks=False)
+        engine = stack.enter_context(plain_dockerd(options=("--data-root", str(disk / "docker"))))
+        cluster = stack.enter_context(local_cluster(disk, [], "off"))
         cluster.start_agent(1, docker_socket=str(engine.socket), runtime="process,docker")
         cluster.wait_agents(120)
         yield Machine(cluster, disk, stack.enter_context(connect(cluster.endpoints, **cluster.terms)))
@@ -57,6 +59,11 @@ class Machine:
         (log,) = self.cluster.folder.glob(f"*/{program}.log")
         return log.read_text().count(f"event='{event}'")
 
+    def until_recorded(self, holds):
+        """Ask again only when the journal has changed: asking costs a command."""
+        at = cache(lambda _revision: holds())
+        until(lambda: at(self.journal.revision()))
+
     def attempts(self):
         return self.synod("job", "attempts", "job", "--json").out
 
@@ -75,7 +82,7 @@ class Machine:
         evicted, full = self.logged("agent-1", "task.evicted"), self.logged("node-1", "disk.full")
         self.submit(command, **step)
         until(lambda: self.logged("agent-1", "task.evicted") > evicted)
-        until(lambda: "FAILED" in self.attempts())
+        self.until_recorded(lambda: "FAILED" in self.attempts())
         assert is_taken(self.journal, b"probe") and self.logged("node-1", "disk.full") == full
         return self.attempts()
 
@@ -88,10 +95,10 @@ def machine(running, synod, monkeypatch):
     monkeypatch.setenv("SYNOD_DIR", str(running.cluster.folder))
     running.synod = synod
     yield running
-    until(lambda: not running.is_short())
+    until(lambda: is_taken(running.journal, b"probe") and not running.is_short())
 
 
-@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
+@pytest.mark.parametrize("runtime", [long(OWN), CONTAINER], ids=["process", "container"])
 def test_a_task_is_stopped_at_its_limit(machine, runtime):
     reason = machine.fails(f"{BLOCK.format(3)} > big; sleep 600", disk="2M", **runtime)
     assert "DiskLimitError: the task wrote" in reason and "its limit is 2 MiB" in reason
@@ -99,7 +106,7 @@ def test_a_task_is_stopped_at_its_limit(machine, runtime):
 
 @pytest.mark.parametrize(
     ("runtime", "command", "unit"),
-    [(OWN, APPEND, "MiB"), (CONTAINER, FILES, "inodes")],
+    [(OWN, APPEND, "MiB"), long(CONTAINER, FILES, "inodes")],
     ids=["process-bytes", "container-inodes"],
 )
 def test_an_endless_writer_is_stopped_and_its_files_go(machine, runtime, command, unit):
@@ -112,6 +119,7 @@ def test_an_endless_writer_is_stopped_and_its_files_go(machine, runtime, command
         assert "began" in machine.synod("job", "logs", "job").out
 
 
+@pytest.mark.long
 def test_files_in_its_real_directory_stay_and_temporary_ones_go(machine):
     big, temporary = machine.job.with_name("big"), machine.disk / "big"
     assert str(temporary).startswith(TEMPORARY)
@@ -123,11 +131,12 @@ def test_files_in_its_real_directory_stay_and_temporary_ones_go(machine):
 def test_a_task_that_makes_empty_files_in_its_real_directory_is_stopped(machine):
     touching = "mkdir out; for n in $(seq 999); do seq -f out/$n.%g 100 | xargs touch; sleep 0.1; done"
     machine.submit(touching)
-    until(lambda: "new files were filling it" in machine.attempts())
+    machine.until_recorded(lambda: "new files were filling it" in machine.attempts())
     assert "inodes free" in machine.attempts()
     shutil.rmtree(machine.job.with_name("out"))
 
 
+@pytest.mark.long
 def test_a_pinned_volume_stays(machine):
     jump = "fallocate -l 150000000 $SYNOD_VOLUME_DATA/big; sleep 600"
     assert "it wrote to" in machine.fails(jump, volumes={"data": {"pinned": True}})
@@ -138,7 +147,8 @@ def test_a_pinned_volume_stays(machine):
 
 
 @pytest.mark.parametrize(
-    ("then", "step"), [("sleep 600", {"attempts": 2, "timeout": "1s"}), ("true", {"count": 2, "parallel": 1})]
+    ("then", "step"),
+    [long("sleep 600", {"attempts": 2, "timeout": "1s"}), ("true", {"count": 2, "parallel": 1})],
 )
 def test_the_successor_of_a_task_that_was_too_quick_to_be_killed_waits_until_its_file_is_deleted(
     machine, then, step
@@ -146,9 +156,9 @@ def test_the_successor_of_a_task_that_was_too_quick_to_be_killed_waits_until_its
     big = machine.job.with_name("big")
     big.with_name("done").unlink(missing_ok=True)
     machine.submit(f"[ -e done ] || {{ touch done; fallocate -l 150000000 big; {then}; }}", **step)
-    until(lambda: "filled the disk of instance" in machine.synod("job", "show", "job").out)
+    machine.until_recorded(lambda: "filled the disk of instance" in machine.synod("job", "show", "job").out)
     big.unlink()
-    until(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
+    machine.until_recorded(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
     assert len(json.loads(machine.attempts())["attempts"]) == 2
 
 
@@ -158,24 +168,24 @@ def test_a_pull_is_cancelled_when_the_disk_fills(machine):
         machine.submit("true", image=source.image("large"))
         until(source.asked.is_set)
         layer = machine.fill("layer", left_mib=120)
-        until(lambda: "was fetching its image" in machine.attempts())
+        machine.until_recorded(lambda: "was fetching its image" in machine.attempts())
     machine.synod("job", "cancel", "job")  # a failed start is tried again
     layer.unlink()
 
 
-@pytest.mark.parametrize("runtime", [OWN, CONTAINER], ids=["process", "container"])
+@pytest.mark.parametrize("runtime", [OWN, long(CONTAINER)], ids=["process", "container"])
 def test_a_task_that_takes_the_last_byte_at_once_is_stopped_and_the_cluster_recovers(machine, runtime):
     machine.submit(f"fallocate -l 1073741824 big; {BLOCK.format(999)} >> big; sleep 600", **runtime)
-    until(lambda: "DiskPressureError" in machine.attempts())
+    machine.until_recorded(lambda: "DiskPressureError" in machine.attempts())
     until(lambda: is_taken(machine.journal, b"probe"))
 
 
 def test_a_job_is_cancelled_on_a_disk_that_somebody_else_has_filled(machine):
     machine.submit("sleep 600", **OWN)
-    until(lambda: "RUNNING" in machine.attempts())
+    machine.until_recorded(lambda: "RUNNING" in machine.attempts())
     filler = machine.fill("filler", left_mib=30)
     until(lambda: not is_taken(machine.journal, b"probe"))
     machine.synod("job", "cancel", "job")
-    until(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
+    machine.until_recorded(lambda: machine.synod("job", "list", "--active", "--json").json["jobs"] == [])
     assert "DiskPressureError" not in machine.attempts()
     filler.unlink()

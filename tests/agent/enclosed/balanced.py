@@ -18,7 +18,8 @@ from synod.local import LocalCluster
 from synod.local.aws import client
 from tests.agent.enclosed.conftest import OUTSIDE, run
 from tests.balancer.world import World, ask, ask_on, connection_to, forward, until
-from tests.dockerd import IMAGE, dockerd
+from tests.dockerd import IMAGE
+from tests.support.agent.engines import plain_dockerd
 
 SYNOD = (sys.executable, "-m", "synod")
 OWN_NETWORK = {"networkConfiguration": {"awsvpcConfiguration": {"subnets": ["any"]}}}
@@ -67,9 +68,14 @@ def addresses(world, **which):
     return {container["networkInterfaces"][0]["privateIpv4Address"] for container in containers}
 
 
+@pytest.mark.long
 def test_tasks_with_addresses_of_their_own_are_updated_and_no_request_fails(world):
     serves = (sys.executable, "-I", "-S", "-c", SERVES)
-    world.ecs.create_service(serviceName="web", desiredCount=2, **define(world, "web", *serves, "web 1"))
+    earlier = {each["TargetGroupArn"] for each in world.elb.describe_target_groups()["TargetGroups"]}
+    here = [{"type": "memberOf", "expression": "attribute:runtime == process"}]
+    world.ecs.create_service(
+        serviceName="web", desiredCount=2, placementConstraints=here, **define(world, "web", *serves, "web 1")
+    )
     world.synod("expose", "web", "--port", 8080, "--wait")
     load = Load([Route("127.0.0.1", 8080, "web")], 50)
     try:
@@ -79,8 +85,10 @@ def test_tasks_with_addresses_of_their_own_are_updated_and_no_request_fails(worl
     finally:
         outcomes = load.stop()
     assert outcomes and not [outcome for outcome in outcomes if outcome.failure]
-    (group,) = world.elb.describe_target_groups()["TargetGroups"]
-    targets = world.elb.describe_target_health(TargetGroupArn=group["TargetGroupArn"])
+    (group,) = {
+        each["TargetGroupArn"] for each in world.elb.describe_target_groups()["TargetGroups"]
+    } - earlier
+    targets = world.elb.describe_target_health(TargetGroupArn=group)
     ids = {each["Target"]["Id"] for each in targets["TargetHealthDescriptions"]}
     assert len(ids) == 2 and ids == addresses(world, serviceName="web")
 
@@ -120,7 +128,7 @@ def test_an_address_that_docker_gave_stays_taken_while_a_balancer_holds_it(world
     run("ip", "link", "add", "engine", "up", "type", "bridge")
     run("ip", "addr", "add", "172.30.0.1/24", "dev", "engine")
     there = {"placementConstraints": [{"type": "memberOf", "expression": "attribute:engine == docker"}]}
-    with dockerd([], "engine") as engine, ExitStack() as stack:
+    with plain_dockerd([], "engine") as engine, ExitStack() as stack:
 
         def running():
             return len(

@@ -31,7 +31,8 @@ from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, OUTSIDE, run
 from tests.agent.enclosed.firewall import NODE, SYNOD
 from tests.agent.enclosed.machines import SERVES, defined
-from tests.dockerd import Dockerd, dockerd
+from tests.dockerd import Dockerd
+from tests.support.agent.engines import plain_dockerd
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST
 
@@ -106,7 +107,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     run("ip", "addr", "add", "172.30.0.1/24", "dev", BRIDGE)
     run("iptables", "-P", "FORWARD", "DROP")
     with ExitStack() as stack:
-        engine = stack.enter_context(dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
+        engine = stack.enter_context(plain_dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
         stack.callback(handover.dismiss, folder / "agent")
         commands = {
             "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE} {' '.join(FAST)}",
@@ -130,7 +131,14 @@ def web(worker: Worker) -> Web:
     return trio.run(worker.place, "first")
 
 
-def test_no_request_fails_while_docker_restarts(worker: Worker, web: Web, outside: str) -> None:
+def test_a_container_stays_reachable(worker: Worker, web: Web, outside: str, tmp_path: Path) -> None:
+    no_request_fails_while_docker_restarts(worker, web)
+    dockers_rules_come_back_after_a_flush(worker, web, outside)
+    a_closed_machine_serves_containers_and_balancers_but_no_outsider(worker, web)
+    trio.run(rules_that_were_never_seen_need_a_restart_of_docker, worker, tmp_path)  # which ends the agent
+
+
+def no_request_fails_while_docker_restarts(worker: Worker, web: Web) -> None:
     until(lambda: web.sees(OUTSIDE) and "-pub" in run("iptables", "-t", "nat", "-S"))
     is_back = threading.Event()
 
@@ -151,7 +159,7 @@ def test_no_request_fails_while_docker_restarts(worker: Worker, web: Web, outsid
         asking.result()
 
 
-def test_dockers_rules_come_back_after_a_flush(worker: Worker, web: Web, outside: str) -> None:
+def dockers_rules_come_back_after_a_flush(worker: Worker, web: Web, outside: str) -> None:
     before = dockers_rules(read_rules(), [BRIDGE])
     run("nft", "flush ruleset")
     run("iptables", "-P", "FORWARD", "DROP")
@@ -166,9 +174,7 @@ def test_dockers_rules_come_back_after_a_flush(worker: Worker, web: Web, outside
     until(lambda: second.sees(OUTSIDE))
 
 
-def test_a_closed_machine_serves_containers_and_balancers_but_no_outsider(
-    worker: Worker, web: Web, outside: str
-) -> None:
+def a_closed_machine_serves_containers_and_balancers_but_no_outsider(worker: Worker, web: Web) -> None:
     run(*ELSEWHERE, "ip", "addr", "add", f"{BALANCER}/24", "dev", "sytnout")
     trio.run(worker.hold, "first", BALANCER)
     run("iptables", "-A", "INPUT", "-i", "lo", "-j", "ACCEPT")
@@ -189,7 +195,7 @@ def test_a_closed_machine_serves_containers_and_balancers_but_no_outsider(
         run("iptables", "-P", "INPUT", "ACCEPT")
 
 
-async def test_rules_that_were_never_seen_need_a_restart_of_docker(worker: Worker, tmp_path: Path) -> None:
+async def rules_that_were_never_seen_need_a_restart_of_docker(worker: Worker, tmp_path: Path) -> None:
     worker.agent.terminate()
     assert await trio.to_thread.run_sync(worker.agent.wait) == 0
     run("nft", "flush ruleset")

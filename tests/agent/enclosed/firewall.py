@@ -26,11 +26,13 @@ from cluster.records import task_of
 from journal.client import connect
 from tests.agent.enclosed.conftest import DEADLINE_S, run
 from tests.agent.enclosed.processes import task_of as awsvpc_task
+from tests.support.agent.prepared import prepared
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST
 
 NODE = "127.0.0.1:28001"
 SYNOD = (sys.executable, "-m", "synod")
+HURRIES = "from agent.features import firewall; firewall.INSPECT_S = 2"
 DROPS = (
     "add table inet other; add chain inet other passing { type filter hook forward priority 0; policy drop; }"
 )
@@ -87,9 +89,12 @@ def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
         for name, options in commands.items():
             with (folder / f"{name}.log").open("wb") as log:
                 words = [*SYNOD, name, "--dir", str(folder / name), *options.split()]
+                if name == "agent":
+                    words = prepared(HURRIES, *words[len(SYNOD) :])
                 processes.append(subprocess.Popen(words, stdout=log, stderr=log))
         until(lambda: "agent.connected" in (folder / "agent.log").read_text())
         task = Task(folder)
+        assert "network.repaired" not in task.log()
         yield task
         run(*SYNOD, "stop", "--endpoints", NODE, task.id)
         until(lambda: "container.stopped" in task.log())
@@ -101,10 +106,10 @@ def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
 
 def test_rules_come_back_after_a_flush(task: Task, outside: str) -> None:
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
-    assert "network.repaired" not in task.log()
+    repairs = task.log().count("network.repaired")
     run("nft", "flush ruleset; add table ip filter")
     run("iptables", "-P", "FORWARD", "DROP")
-    until(lambda: "network.repaired" in task.log())
+    until(lambda: task.log().count("network.repaired") > repairs)
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
 
 
@@ -138,6 +143,7 @@ def test_another_tables_drop_is_reported_with_a_remedy_that_works(task: Task, ou
     run("sh", "-ec", block.remedy("sytn*"))
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
     assert not task.blocks()
+    run("nft", "delete table inet other")
 
 
 def blocked(hook: str, rules: str) -> set[Block]:

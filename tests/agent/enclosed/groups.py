@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import dns.query
+import pytest
 import trio
 from dns.message import make_query
 
@@ -174,7 +175,14 @@ class Stage(ExitStack):
         return Peer(self.enter_context(Path(path).open("rb")).fileno(), *rest)
 
 
-async def test_groups_restrict_tasks(machines):
+@pytest.mark.timeout(900)
+async def test_names_groups_and_routes_across_three_machines(machines, nursery):
+    await shared.containers_of_every_kind_find_a_service_by_its_names(machines, nursery)
+    await groups_restrict_tasks(machines)
+    await shared.every_machine_reaches_every_task(machines)  # which removes a machine
+
+
+async def groups_restrict_tasks(machines):
     docker = ("--runtime", "docker", "--docker-socket", str(machines.docker), "--pull", "prefer-cached")
     machines.start_agent(4, "off", *docker, name="engine-addresses", inside=3)
     async with (
@@ -329,7 +337,9 @@ async def aliased_service(it):
     backend = await it.running(task.id)
     connect = {"serviceConnectConfiguration": {"enabled": True, "namespace": "n", "services": [alias]}}
     await it.put(keys.service(CLUSTER, "back"), replace(service, extra=connect))
-    aliases = await it.until(lambda state: state.names.aliases.get(CLUSTER))
+    aliases = await it.until(
+        lambda state: (at := state.names.aliases.get(CLUSTER)) and "back" in at.record.numbers and at
+    )
     yield backend, addresses_of(aliases.record.numbers["back"])[1]
     await it.put(keys.service(CLUSTER, "back"), replace(service, desired_count=0))
     await it.until(lambda state: state.task(CLUSTER, task.id).stopped)
@@ -444,7 +454,8 @@ async def a_load_balancer_has_rules_of_its_own(it, backend, machines):
 
 
 async def rules_outlive_the_agent_and_fail_closed(it, machines):
-    for machine, options in ((1, ()), (3, ("--runtime", "docker", "--docker-socket", str(machines.docker)))):
+    docker = ("--runtime", "docker", "--docker-socket", str(machines.docker), "--pull", "prefer-cached")
+    for machine, options in ((1, ()), (3, docker)):
         db, web, other = [await it.running(f"{name}{machine}") for name in ("db", "web", "other")]
         await it.group("db", {"group_id": "web"})
         await web.comes_to_reach(db)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from agent.process import ProcessRuntime
@@ -22,6 +23,7 @@ STEPS: list[Step] = [
 ]
 
 
+@pytest.mark.long
 async def test_a_killed_agent_leaves_no_network_and_breaks_none(tmp_path: Path) -> None:
     before = traces()
     cluster = LocalCluster.create(tmp_path / "c", nodes=1, node_args=("--election-timeout-ms", "300"))

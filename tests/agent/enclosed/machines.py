@@ -1,4 +1,7 @@
-"""Three machines in one network, each with an agent and a subnet: all reach every task, also by name."""
+"""Three machines in one network, each with an agent and a subnet: all reach every task, also by name.
+
+``groups.py`` runs these steps and its own on one cluster.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,10 @@ from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
 from synod.local.balancers import stop_proxies
 from tests.agent.enclosed.conftest import run
-from tests.dockerd import IMAGE, dockerd
+from tests.dockerd import IMAGE
 from tests.names.world import BEYOND, SHOP, WEB, Beyond
+from tests.support.agent.engines import plain_dockerd
+from tests.support.agent.prepared import prepared
 from tests.support.waiting import eventually
 
 CLUSTER = "default"
@@ -64,6 +69,11 @@ tries 'wget -qO- http://web.shop.test:8080/cgi-bin/who' 10. 2
 tries 'wget -qO- http://shop/cgi-bin/who' 10. 3
 """
 SYNOD = (sys.executable, "-m", "synod")
+ENTERS = """
+from agent.supervision.isolation import join_network
+with open("/run/netns/sytnm{}") as network:
+    join_network(network.fileno())
+"""
 
 
 class Machines:
@@ -73,7 +83,7 @@ class Machines:
         self.folder = folder
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         first = ("--cluster", "c", "--members", f"1={NODE}", "--dir", str(folder / "node"))
-        told = json.loads(run(*SYNOD, "init", *first, "--agents", "4", "--json"))
+        told = json.loads(run(*SYNOD, "init", *first, "--agents", "5", "--json"))
         self.operator = Path(told["operator"])
         self.as_operator = ("--endpoints", NODE, "--identity", told["operator"])
         self.commands: dict[str, list[list[str]]] = {}
@@ -101,6 +111,8 @@ class Machines:
     def start(self, name: str, *command: str, inside: int = 0) -> subprocess.Popen[bytes]:
         with self.log(name).open("ab") as log:
             words = [*(self.inside(inside) if inside else []), *command]
+            if inside and command[: len(SYNOD)] == SYNOD:
+                words = prepared(ENTERS.format(inside), *command[len(SYNOD) :])
             process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.processes[name] = process
         return process
@@ -164,7 +176,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     )
     machines.start("node", *SYNOD, *machines.commands["node 1"][0], "--election-timeout-ms", "300")
     try:
-        with dockerd(machines.inside(3), "engine") as engine:
+        with plain_dockerd(machines.inside(3), "engine") as engine:
             machines.docker = engine.socket
             run(*SYNOD, "status", "--wait", str(DEADLINE_S), *machines.as_operator)
             own = ("--identity", str(machines.folder / "scheduler"))
@@ -286,7 +298,7 @@ def defined(family: str, script: str, mode: str = "awsvpc") -> TaskDefinition:
     )
 
 
-async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Machines, nursery) -> None:
+async def containers_of_every_kind_find_a_service_by_its_names(machines: Machines, nursery) -> None:
     await nursery.start(Beyond().serve, LAN, 53)
     alias = {"portName": "http", "clientAliases": [{"port": 80, "dnsName": "shop"}]}
     service = Service.from_map(
@@ -343,9 +355,10 @@ async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Ma
             await feed.until(lambda state: not state.counts(CLUSTER).live and not state.names.published)
             while (await query(make_query("web.shop.test", "SRV"))).answer:
                 pass
+            await journal.delete(keys.listener("l"))
 
 
-async def test_every_machine_reaches_every_task(machines: Machines) -> None:
+async def every_machine_reaches_every_task(machines: Machines) -> None:
     second, definition = machines.processes["agent-2"], defined("f", SERVES)
     async with (
         connect([NODE], identity=machines.operator) as journal,

@@ -33,25 +33,14 @@ from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTE
 from journal.client import Journal, connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place
-from tests.dockerd import IMAGE, Dockerd, dockerd
+from tests.dockerd import Dockerd
 from tests.names.world import BEYOND, Beyond
-from tests.support.waiting import eventually
+from tests.support.agent.engines import plain_dockerd
+from tests.support.waiting import until
 
 SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
 FETCHES = "until timeout 1 wget -qO- {}:8080; do sleep 0.1; done"
 LOOKS_UP = "nslookup -type=a {}. | sed -n '/^Name/,$s/^Address: //p' | sort"
-COMPOSE = f"""
-x-server: &server
-  image: {IMAGE}
-  init: true
-  mem_limit: 32m
-  command: [sh, -c, "{SERVES.replace("$", "$$")}"]
-  healthcheck: {{test: "true", interval: 500ms}}
-services:
-  web: {{<<: *server, networks: [front, back]}}
-  db: {{<<: *server, networks: {{back: {{aliases: [sql]}}}}}}
-networks: {{front: , back: {{internal: true}}}}
-"""
 
 
 class Engines(Machines):
@@ -77,12 +66,17 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
                 run("ip", "-n", f"sytnm{number}", "addr", "add", "172.30.0.1/24", "dev", "engine")
                 run(*machines.inside(number), "iptables", "-P", "FORWARD", "DROP")
                 usual = ("--iptables=true", "--ip-masq=true")
-                engine = stack.enter_context(dockerd(machines.inside(number), "engine", usual))
+                engine = stack.enter_context(plain_dockerd(machines.inside(number), "engine", usual))
                 machines.engines[number], machines.sockets[number] = engine, engine.socket
                 if number == 1:
                     machines.start_worker(number)
             own = ("--identity", str(machines.folder / "scheduler"))
             machines.start("scheduler", *SYNOD, *machines.commands["scheduler"][0], *own)
+            # As if both had chosen the same subnet at once.
+            until(lambda: "agent.connected" in machines.said("agent-1"))
+            (machines.folder / "agent-2").mkdir()
+            shutil.copy(machines.folder / "agent-1" / NOTE, machines.folder / "agent-2")
+            machines.start_worker(2)
             yield machines
         finally:
             for process in reversed(machines.processes.values()):
@@ -195,15 +189,16 @@ class Project:
             return set(heard)
 
 
-async def test_members_find_and_reach_each_other_across_machines(machines: Engines, nursery) -> None:
+@pytest.mark.timeout(600)
+async def test_a_network_is_open_to_its_members_only(machines: Engines, nursery) -> None:
+    await members_find_and_reach_each_other_across_machines(machines, nursery)
+    await the_networks_of_one_engine_are_closed_too(machines)
+
+
+async def members_find_and_reach_each_other_across_machines(machines: Engines, nursery) -> None:
     await nursery.start(Beyond().serve, LAN, 53)
     async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
         with trio.fail_after(4 * DEADLINE_S):
-            # As if both had chosen the same subnet at once.
-            await feed.until(lambda state: state.instance_count(CLUSTER) == 1)
-            (machines.folder / "agent-2").mkdir()
-            shutil.copy(machines.folder / "agent-1" / NOTE, machines.folder / "agent-2")
-            machines.start_worker(2)
             await feed.until(lambda state: len(state.instances_with(CLUSTER, REACH, ROUTED)) == 2)
             subnets = {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
             it = Project(machines, journal, feed)
@@ -283,37 +278,7 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
                 await trio.to_thread.run_sync(machines.engines[2].start)
 
 
-async def test_two_projects_of_one_file_span_the_machines_and_follow_a_move(machines: Engines) -> None:
-    if "agent-2" not in machines.processes:
-        machines.start_worker(2)
-    machines.start("api", *SYNOD, *machines.commands["api"][0], "--identity", str(machines.folder / "api"))
-    (file := machines.folder / "compose.yaml").write_text(COMPOSE)
-    api = ("--endpoint-url", "https://127.0.0.1:8400", "--identity", str(machines.operator))
-    await eventually(lambda: any(it.laddr.port == 8400 for it in psutil.net_connections("tcp")))
-    async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
-        with trio.fail_after(3 * DEADLINE_S):
-            await feed.until(lambda state: len(state.instances_with(CLUSTER, REACH, ROUTED)) == 2)
-            async with trio.open_nursery() as both:
-                for name in ("shop", "blog"):
-                    both.start_soon(trio.run_process, (*SYNOD, "apply", "--wait", "-p", name, file, *api))
-            it = Project(machines, journal, feed)
-            on = {name: await it.adopt(name) for name in ("shop-web", "shop-db", "blog-web", "blog-db")}
-
-            async def answers(name: str, other: str) -> list[str]:
-                return await it.says(name, FETCHES.format(other))
-
-            for name in ("shop", "blog"):
-                assert await answers(f"{name}-web", "sql") == [it.tasks[f"{name}-db"]]
-                assert await answers(f"{name}-db", "web") == [it.tasks[f"{name}-web"]]
-            assert it.heard("shop-db", it.address("shop-db"), "blog-web", "shop-web") == {"shop-web"}
-
-            await trio.run_process((*SYNOD, "instance", "drain", on["shop-db"], *machines.as_operator))
-            for name in ("shop-db", "shop-web"):
-                await it.adopt(name, but=on["shop-db"])
-            assert await answers("shop-web", "db") == [it.tasks["shop-db"]]
-
-
-async def test_the_networks_of_one_engine_are_closed_too(machines: Engines) -> None:
+async def the_networks_of_one_engine_are_closed_too(machines: Engines) -> None:
     """Its agent has no subnet. It is the third one, on the first machine."""
     docker = ("--docker-socket", str(machines.sockets[1]), "--pull", "prefer-cached")
     machines.sockets[3] = machines.sockets[1]

@@ -30,7 +30,9 @@ from journal.offers import Delete, DeleteRange, Offer, prefix_range
 from synod.local import LocalCluster
 from tests.agent.executors.puppets import FRAMEWORK, Events, Puppet, eventually, place_puppet, status
 from tests.dockerd import Dockerd
+from tests.harness.sets import long
 from tests.support.agent.cluster import CLUSTER, DEADLINE_S, Console, console
+from tests.support.agent.prepared import prepared
 
 pytestmark = pytest.mark.system
 
@@ -44,8 +46,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterat
     folder = tmp_path_factory.mktemp("executors")
     for each in (folder, *folder.parents[:2]):  # for a tenant's process
         each.chmod(each.stat().st_mode | 0o011)
-    fast = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
-    local = LocalCluster.create(folder, nodes=1, node_args=fast, agent_args=("--pull", "prefer-cached"))
+    local = LocalCluster.create(folder, nodes=1, agent_args=("--pull", "prefer-cached"))
     try:
         local.start()
         local.wait_ready(DEADLINE_S)
@@ -259,7 +260,7 @@ async def test_an_update_outlives_the_journal_and_the_agent(cluster: LocalCluste
         await trio.to_thread.run_sync(cluster.wait_agents, DEADLINE_S)
 
 
-@both
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_after_a_crash_of_the_agent_nothing_is_lost_or_launched_twice(
     cluster: LocalCluster, docker: Dockerd, runtime: str
 ) -> None:
@@ -417,14 +418,12 @@ async def test_limits_grow_and_shrink_with_the_tasks(
 
 
 @pytest.fixture
-def impatient(request: pytest.FixtureRequest, cluster: LocalCluster, tmp_path: Path) -> Iterator[None]:
+def impatient(request: pytest.FixtureRequest, cluster: LocalCluster) -> Iterator[None]:
     """Run the agent of processes with one time limit at 0."""
-    (tmp_path / "sitecustomize.py").write_text(
-        f"from agent.executors import limits\nlimits.{request.param} = 0"
-    )
+    hurries = f"from agent.executors import limits; limits.{request.param} = 0"
     cluster.kill_agent(1)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", f"{tmp_path}:{Path(__file__).parents[3]}")
+        patch.setattr(cluster, "_command", lambda _name, words: prepared(hurries, *words))
         cluster.start_agent(1)
     cluster.wait_agents(DEADLINE_S)
     yield

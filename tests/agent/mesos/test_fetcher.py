@@ -24,6 +24,7 @@ from agent.mesos.fetcher import shown
 from agent.mesos.unpack import Unfetchable, Writer
 from cluster.records import KeyValue, NetworkMode
 from cluster.records.definitions import Download
+from tests.harness.sets import long
 from tests.support.agent.downloads import Server, happened, serving
 from tests.support.agent.mesos import RUNTIMES, site
 
@@ -117,7 +118,7 @@ async def test_a_container_without_a_network_fetches_nothing(
         assert str(state.reason).startswith("ResourceInitializationError") and not server.heard
 
 
-@both
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_https_needs_a_certificate_that_the_task_trusts(
     request: pytest.FixtureRequest,
     runtime: str,
@@ -192,7 +193,7 @@ async def test_a_stop_interrupts_it(request: pytest.FixtureRequest, runtime: str
         await happened(server.left)
 
 
-@both
+@pytest.mark.parametrize("runtime", [long("process"), "docker"])
 async def test_the_next_agent_fetches_into_a_new_sandbox(
     request: pytest.FixtureRequest, runtime: str, server: Server
 ) -> None:

@@ -34,6 +34,7 @@ from synod.local import LocalCluster
 from synod.local.dialects import plan_dialect, wait_dialects
 from synod.local.state import free_ports
 from tests.dockerd import Dockerd
+from tests.harness.sets import long
 from tests.support.agent.cluster import CLUSTER, DEADLINE_S, Console, console, container
 from tests.support.agent.downloads import happened, serving
 from tests.support.agent.mesos import RUNTIMES
@@ -82,7 +83,7 @@ async def get(address: str, operation: str, **query: Any) -> httpx.Response:
         return await http.get(f"http://{address}/files/{operation}", params=query)
 
 
-@pytest.mark.parametrize("runtime", RUNTIMES)
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_a_sandbox_is_read_at_its_agent_and_at_the_master(served: Served, runtime: str) -> None:
     script = (
         "cd $MESOS_SANDBOX; echo $HOST; echo né >&2; mkdir d; seq 400000 >d/big; mkfifo pipe;"
@@ -131,7 +132,7 @@ async def test_a_sandbox_is_read_at_its_agent_and_at_the_master(served: Served, 
         assert (await get(address, "browse")).status_code == 400
 
 
-@pytest.mark.parametrize("runtime", RUNTIMES)
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_an_agent_is_killed_during_a_fetch_and_between_probes(served: Served, runtime: str) -> None:
     cluster, agent = served[0], RUNTIMES.index(runtime) + 1
     web = container(

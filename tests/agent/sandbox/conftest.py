@@ -21,7 +21,7 @@ def kind(request):
 
 @pytest.fixture
 def engine(request, kind) -> Dockerd | None:
-    return None if kind == "bubblewrap" else request.getfixturevalue("docker")
+    return None if kind == "bubblewrap" else request.getfixturevalue("with_gvisor")
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from agent.sandbox.task import user_of
 from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import KeyValue, MountPoint, Volume
 from cluster.records.tasks import JobTask
+from tests.harness.sets import long
 from tests.support.agent.processes import PAUSE, end_pause
 from tests.support.waiting import eventually
 
@@ -22,6 +23,10 @@ READ_ONLY = {
     "definition": {"volumes": (Volume(name="d", efs_volume_configuration={"fileSystemId": "fs-1"}),)},
     "container": {"mount_points": (MountPoint(source_volume="d", container_path="/data", read_only=True),)},
 }
+
+
+GUARDS = pytest.mark.parametrize("kind", ["bubblewrap", "docker", long("gvisor")])
+"""For what the guard does, which is the same under Docker and gVisor."""
 
 
 def reached(limit):
@@ -56,6 +61,7 @@ async def test_it_has_its_own_user_and_only_scratch_space_to_write_to(boxes, kin
     assert (state.exit_code, state.reason) == (3, None)
 
 
+@GUARDS
 async def test_time_ends_while_no_agent_looks(boxes):
     local = await boxes.start(
         "exec >&- 2>&-; trap '' TERM; setsid sleep 1000 & while :; do :; done", timeout=1
@@ -66,7 +72,10 @@ async def test_time_ends_while_no_agent_looks(boxes):
     assert (state.exit_code, state.reason) == reached("time limit of 1 s")
 
 
-@pytest.mark.parametrize("script", ["yes", "printf %600s; printf %401s >&2"], ids=["endless", "one more"])
+@pytest.mark.parametrize(
+    "script", [long("yes"), "printf %600s; printf %401s >&2"], ids=["endless", "one more"]
+)
+@GUARDS
 async def test_output(boxes, kind, script):
     local = await boxes.start(script, output=1000)
     state = await boxes.ended(local)
@@ -120,6 +129,7 @@ async def test_scratch(boxes, kind):
     ],
     ids=["bytes", "entries"],
 )
+@GUARDS
 async def test_a_job_s_directories_count_as_scratch(boxes, script):
     local = boxes.task(f"touch $SYNOD_INPUTS/x && exit; {script}", scratch=1)
     job = JobTask(job="j", step="s", index=0, attempt=1, directories=True)
@@ -137,6 +147,7 @@ async def test_sigterm_reaches_the_command(boxes):
     assert (state.exit_code, state.reason) == (7, None)
 
 
+@GUARDS
 async def test_a_sandbox_does_not_outlive_its_guard(boxes):
     local = await boxes.start("echo ready; sleep 1000")
     await boxes.until_said(local, "ready")

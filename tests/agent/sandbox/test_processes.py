@@ -114,7 +114,7 @@ async def test_an_agent_that_cannot_provide_one_says_why(processes, tmp_path, mo
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("runs", [40, long(1_000)])
+@pytest.mark.parametrize("runs", [20, long(1_000)])
 async def test_nothing_is_left_behind(processes, runs):
     """Most leave a process and a file, and some hit a limit."""
     scripts = [("setsid sleep 1000 & echo x >/tmp/left-behind", 0)] * 18

@@ -19,6 +19,7 @@ from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.agent.directories.driven import CLUSTER, CONFINED, DOCKER, PLAIN, connected, machines
 from tests.dockerd import IMAGE
+from tests.harness.sets import long
 from tests.support.agent.processes import local_task
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import synod
@@ -95,7 +96,7 @@ def blobs(cluster, content):
 
 @pytest.mark.parametrize(
     ("agent", "key"),
-    [(PLAIN, ()), (CONFINED, ()), (PLAIN, ("--profile", "ann"))],
+    [long(PLAIN, ()), (CONFINED, ()), (PLAIN, ("--profile", "ann"))],
     ids=["plain", "confined", "key"],
 )
 def test_they_reach_a_machine_without_the_directory(project, synod, agent, key):
@@ -234,7 +235,6 @@ def test_the_copy_does_not_count_against_a_limit_on_disk():
 
 
 def test_a_lost_machine_costs_only_what_came_after_the_last_checkpoint(project, synod, cluster):
-    """Last, since it ends a machine."""
     command = "cat $SYNOD_CHECKPOINT/n && exit; echo saved > $SYNOD_CHECKPOINT/n; exec sleep 600"
     step = f"command: '{command}', checkpoint_every: 1s, grace: 0s"
     assert synod("job", "run", job_file(project, step, "files: true", name="train")).code == 0
@@ -247,3 +247,5 @@ def test_a_lost_machine_costs_only_what_came_after_the_last_checkpoint(project, 
         os.kill(task.pid, 9)
     assert synod("job", "wait", "train").code == 0
     assert synod("job", "logs", "train", "--attempt", "2").out.endswith("saved\n")
+    cluster.start_agent(lost)
+    cluster.wait_agents(DEADLINE_S)

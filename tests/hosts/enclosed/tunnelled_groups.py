@@ -6,4 +6,4 @@ from tests.agent.enclosed import groups
 
 pytestmark = pytest.mark.usefixtures("always")
 machines = groups.machines
-test_groups_restrict_tasks = groups.test_groups_restrict_tasks
+test_groups_restrict_tasks = groups.groups_restrict_tasks

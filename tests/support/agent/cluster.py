@@ -15,7 +15,7 @@ import trio
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import stop_task
-from cluster.records import ContainerDefinition, KeyValue, LinuxParameters, TaskDefinition
+from cluster.records import ContainerDefinition, KeyValue, LinuxParameters, NetworkMode, TaskDefinition
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal, connect
 from schedulers.run_task import RunRequest, run_tasks
@@ -29,9 +29,8 @@ _revisions = iter(range(1, 100))
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterator[LocalCluster]:
-    fast = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
     pull = ("--pull", "prefer-cached")
-    local = LocalCluster.create(tmp_path_factory.mktemp("inside"), nodes=1, node_args=fast, agent_args=pull)
+    local = LocalCluster.create(tmp_path_factory.mktemp("inside"), nodes=1, agent_args=pull)
     try:
         local.start()
         local.wait_ready(DEADLINE_S)
@@ -49,8 +48,14 @@ class Console:
 
     async def run(self, runtime: str, *containers: ContainerDefinition) -> TaskView:
         """Run a task of these containers, and return it when it is running or has stopped."""
+        mode = None if any(each.port_mappings for each in containers) else NetworkMode.HOST  # it costs less
         definition = TaskDefinition(
-            family="inside", revision=next(_revisions), cpu=100, memory=64, container_definitions=containers
+            family="inside",
+            revision=next(_revisions),
+            cpu=100,
+            memory=64,
+            network_mode=mode,
+            container_definitions=containers,
         )
         await self.feed.reached(await self.journal.offer(offers.register_task_definition(definition)))
         request = RunRequest(definition=definition, attributes={"runtime": runtime})

@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from agent.docker import DockerRuntime, Pull
 from agent.docker import spec as docker_spec
 from agent.docker.api import DockerApi
 from agent.logs.engine import EngineLog
-from cluster.records import LinuxParameters
+from cluster.records import LinuxParameters, NetworkMode
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE, Dockerd
 from tests.support.agent.processes import local_task
@@ -30,7 +31,8 @@ _ids = (f"d{number}" for number in itertools.count())
 class Host:
     """One agent's folder and engine; ``agent()`` is a runtime that knows nothing but these."""
 
-    def __init__(self, folder: Path, api: DockerApi) -> None:
+    def __init__(self, folder: Path, api: DockerApi, mode: NetworkMode | None = None) -> None:
+        self.mode = mode
         self.folder = folder
         self.api = api
         self.tasks: list[LocalTask] = []
@@ -42,7 +44,7 @@ class Host:
 
     def task(self, *command: str, **fields: Any) -> LocalTask:
         given = {"image": IMAGE, "linux_parameters": INIT, **fields}
-        self.tasks.append(local_task(*command, task=next(_ids), **given))
+        self.tasks.append(of_task(local_task(*command, task=next(_ids), **given), network_mode=self.mode))
         return self.tasks[-1]
 
     async def logs(self, local: LocalTask) -> str:
@@ -55,11 +57,11 @@ class Host:
 
 
 @asynccontextmanager
-async def host(docker: Dockerd, folder: Path) -> AsyncIterator[Host]:
+async def host(docker: Dockerd, folder: Path, mode: NetworkMode | None = None) -> AsyncIterator[Host]:
     api = DockerApi(docker.socket)
     try:
         with trio.fail_after(DEADLINE_S):
-            made = Host(folder, api)
+            made = Host(folder, api, mode)
             yield made
             for local in made.tasks:
                 for container in local.containers:
@@ -68,6 +70,10 @@ async def host(docker: Dockerd, folder: Path) -> AsyncIterator[Host]:
                     await api.remove_volume(volume)
     finally:
         await api.aclose()
+
+
+unbridged = partial(host, mode=NetworkMode.HOST)
+"""Where the network is not the subject: one of its own nearly doubles what a container costs."""
 
 
 async def started(runtime: DockerRuntime, local: LocalTask) -> ContainerState:

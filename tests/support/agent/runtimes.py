@@ -15,9 +15,10 @@ from agent.docker import DockerRuntime, Pull
 from agent.docker.api import DockerApi
 from agent.process import ProcessRuntime
 from agent.runtime import Runtime
-from cluster.records import LinuxParameters
+from cluster.records import LinuxParameters, NetworkMode
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE, Dockerd
+from tests.support.agent.docker import of_task
 from tests.support.agent.processes import local_task
 
 
@@ -53,4 +54,6 @@ class docker:
 def local(task: str, *command: str) -> LocalTask:
     # A container's first process ignores SIGTERM unless it says otherwise; Docker's own init does.
     init = LinuxParameters(init_process_enabled=command[0] == "sleep")
-    return local_task(*command, task=task, image=IMAGE, linux_parameters=init)
+    return of_task(
+        local_task(*command, task=task, image=IMAGE, linux_parameters=init), network_mode=NetworkMode.HOST
+    )

@@ -7,6 +7,7 @@ import os
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import psutil
 import trio
@@ -27,6 +28,8 @@ from tests.support.agent.processes import local_task
 DEADLINE_S = 90.0
 PARENT = "synod-test-sandbox"
 _numbers = itertools.count()
+_tried = set()
+"""The kinds whose trial has passed. It costs as much as a test."""
 
 
 class Boxes:
@@ -115,7 +118,9 @@ def _groups():
 @asynccontextmanager
 async def of_processes(folder):
     with _groups() as groups:
-        assert probe(groups) == {ATTRIBUTE: "bubblewrap"}
+        if "bubblewrap" not in _tried:
+            assert probe(groups) == {ATTRIBUTE: "bubblewrap"}
+            _tried.add("bubblewrap")
         runtime = ProcessRuntime(folder, cgroups=groups, file_systems={"fs-1": str(folder / "fs")})
         boxes = Boxes(folder, groups, runtime)
         try:
@@ -132,9 +137,12 @@ async def at_engine(docker, folder, kind):
             runtime = here.agent(cgroups=groups, file_systems={"fs-1": str(folder / "fs")})
             info = await here.api.info()
             if kind == "docker":
-                del info["Runtimes"]["runsc"]
+                info["Runtimes"].pop("runsc", None)
+            if kind in _tried:
+                runtime.sandboxes._try_gvisor = AsyncMock(return_value=None)
             found = await runtime.sandboxes.probe(info, "i-docker")
             assert found == {ATTRIBUTE: kind}, runtime.sandboxes.gvisor_error
+            _tried.add(kind)
             nursery.start_soon(runtime.run)
             boxes = Boxes(folder, groups, runtime, here.api)
             try:
