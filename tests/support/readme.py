@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.dockerd import IMAGE, Dockerd
+from tests.synod.cli.conftest import Done
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
@@ -52,29 +53,39 @@ def adapted(command: str) -> str:
     return command.replace("8080", "10880").replace("curl", "curl --fail --noproxy localhost")
 
 
-def follow(docker: Dockerd, folder: Path, venv: str, words_for: Callable[[str], list[str]]) -> None:
-    """Run the commands in ``folder`` and check their output. ``words_for`` says how to start each one."""
+def furnish(docker: Dockerd, folder: Path, venv: str) -> dict[str, str]:
+    """Write the files that the commands need, and return their variables."""
     (folder / ".venv").symlink_to(venv)
     for name, text in FILES.items():
         (folder / name).write_text(text)
         (folder / name).chmod(0o755)
-    environment = os.environ | {
+    return {
         "PATH": f"{venv}/bin:{os.environ['PATH']}",
         "DOCKER_HOST": f"unix://{docker.socket}",
         "SYNOD_DETECT": "1",
     }
 
-    def run(command: str) -> subprocess.CompletedProcess[str]:
-        words = words_for(command)
-        return subprocess.run(words, cwd=folder, env=environment, input="", capture_output=True, text=True)
 
+def follow(docker: Dockerd, folder: Path, venv: str, words_for: Callable[[str], list[str]]) -> None:
+    """Run the commands in ``folder`` and check their output. ``words_for`` says how to start each one."""
+    environment = os.environ | furnish(docker, folder, venv)
+
+    def run(command: str) -> Done:
+        words = words_for(command)
+        done = subprocess.run(words, cwd=folder, env=environment, input="", capture_output=True, text=True)
+        return Done(done.returncode, done.stdout, done.stderr)
+
+    check_steps(docker, run)
+
+
+def check_steps(docker: Dockerd, run: Callable[[str], Done]) -> None:
     assert dict(STEPS)["python claim.py"]
     try:
         for command, shown in STEPS:
             if not command.startswith(ELSEWHERE):
                 done = run(adapted(command))
-                assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-                assert not shown or done.stdout.strip() == shown.strip(), done
+                assert done.code == 0, f"{command}\n{done.out}{done.err}"
+                assert not shown or done.out.strip() == shown.strip(), done
     finally:
         run("synod down")
         docker.remove_containers()

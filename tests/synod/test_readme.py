@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 
-from tests.support.readme import follow
+from tests.support.readme import check_steps, furnish
+from tests.support.typed import typed
+from tests.synod.cli.conftest import synod as synod
 
 
-def forked(command: str) -> list[str]:
-    """The harness forks ``python -m synod`` from a server that has done its imports."""
-    program, *arguments = shlex.split(command)
-    return [sys.executable, "-m", "synod", *arguments] if program.endswith("synod") else ["sh", "-c", command]
-
-
-def test_the_readme(docker, tmp_path):
-    follow(docker, tmp_path, sys.prefix, forked)
+def test_the_readme(docker, synod, tmp_path, monkeypatch):
+    for name, value in furnish(docker, tmp_path, sys.prefix).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.chdir(tmp_path)
+    check_steps(docker, lambda command: typed(synod, command.removeprefix(".venv/bin/")))

@@ -28,8 +28,9 @@ from cluster.records.backups import Action, BackupPlan, BackupRun
 from journal import sync
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Done, Synod
+from tests.volumes.repository import create_repository
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
 pytestmark = pytest.mark.system
@@ -128,6 +129,7 @@ def running(
     folder = tmp_path_factory.mktemp("restic")
     (folder / "restic").write_text(RESTIC.format(folder=folder, real=shutil.which("restic")))
     (folder / "restic").chmod(0o755)
+    create_repository(folder / "repository", PASSWORD)
     with pytest.MonkeyPatch.context() as patch, dockerd(bridge="none") as one, dockerd(bridge="none") as two:
         patch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
         with local_cluster(
@@ -236,6 +238,15 @@ def test_only_a_whole_dump_is_a_backup_and_pushes_out_an_old_one(site: Machines,
     assert second != first and loaded.read_text().split() == [str(n + 1) for n in range(100000)]
 
 
+def test_a_tasks_dump_makes_no_set_id_program(site: Machines) -> None:
+    data = site.serve("tarred")
+    (data / "tool").write_text("#!/bin/sh\n")
+    (data / "tool").chmod(0o4751)
+    assert site.back_up("tarred", "--dump", f"tar -C {data} -c .").code == 0
+    site.must("volume", "restore", "tarred", "--overwrite")
+    assert stat.S_IMODE((data / "tool").stat().st_mode) == 0o751
+
+
 def test_nothing_is_stopped_for_a_backup_that_cannot_work(site: Machines, tmp_path: Path) -> None:
     site.must("secret", "put", "needed", "-", stdin="x")
     data = site.serve("wary", secrets=[{"name": "X", "valueFrom": "needed"}])
@@ -266,6 +277,7 @@ def test_nothing_is_stopped_for_a_backup_that_cannot_work(site: Machines, tmp_pa
     assert fails(site.back_up("wary", "--dump", f"tar -C {data.parent} -c data"), "would not restore it")
 
 
+@pytest.mark.long
 def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(site: Machines) -> None:
     script = "trap exit TERM; echo start >> /data/rows; sleep 3600 & wait"
     db = {"image": IMAGE, "command": ["sh", "-c", script], "network_mode": "none", "volumes": ["data:/data"]}

@@ -17,13 +17,14 @@ from agent.docker.api import DockerApi
 from agent.volumes.engine import EngineStore
 from cluster import keys
 from cluster.feed import follow
+from cluster.records import VolumeHome
 from journal import sync
 from journal.client import connect
 from journal.offers import prefix_range
 from journal.security.access import find_access
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd, image_tar
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
@@ -107,9 +108,14 @@ def test_data_stays_with_its_service_through_releases_a_drain_and_a_move(site: M
     fill(site.data(home, "shop_data"))
     before = content(site.data(home, "shop_data"))
 
+    def all_on(instance: str) -> list[str]:
+        """Other tests leave volumes too."""
+        return sorted(name for name, row in site.volumes().items() if row.get("instance") == instance)
+
     drained = site.synod("instance", "drain", home, "--wait")
     assert drained.code == 2 and "of service shop-db cannot leave" in drained.err, drained
-    assert f"synod volume move {' '.join(names)} --to" in drained.err
+    assert {*names} <= {*all_on(home)}
+    assert f"synod volume move {' '.join(all_on(home))} --to" in drained.err
     assert (
         f"does not have volume shop_data, which is on instance {home[:8]}"
         in site.synod("plan", "shop-db").out
@@ -127,12 +133,14 @@ def test_data_stays_with_its_service_through_releases_a_drain_and_a_move(site: M
     assert used.code == 2 and "in use by service shop-db" in used.err
     site.stop_service("shop-db")
     held = site.synod("instance", "remove", other)
-    assert held.code == 2 and "has the data of volume shop_data" in held.err
+    assert held.code == 2 and f"has the data of volume {', '.join(all_on(other))}" in held.err
+    assert {*names} <= {*all_on(other)}
     for name in names:
         site.must("volume", "rm", name)
         assert not site.data(other, name).exists() and name not in site.volumes("--all")
 
 
+@pytest.mark.long
 def test_the_volume_of_an_image_survives_updates_a_move_and_being_listed(site: Machines) -> None:
     image = "with-volumes:1"
     for engine in site.engines:
@@ -172,6 +180,7 @@ def test_the_volume_of_an_image_survives_updates_a_move_and_being_listed(site: M
     assert not data.exists() and name not in site.volumes("--all")
 
 
+@pytest.mark.long
 def test_diverged_copies_wait_for_a_choice_and_a_vanished_one_is_not_replaced(site: Machines) -> None:
     stale, chosen = site.instances[:2]
     for instance in (stale, chosen):
@@ -207,6 +216,7 @@ def test_diverged_copies_wait_for_a_choice_and_a_vanished_one_is_not_replaced(si
     site.stop_service("wiki-db")
 
 
+@pytest.mark.long
 def test_an_anonymous_volume_of_the_earlier_release_keeps_its_data(site: Machines) -> None:
     site.apply(*unlabelled("blog", {"name": "db--d", "host": {}})[:1])
     docker = [{"type": "memberOf", "expression": "attribute:runtime == docker"}]
@@ -313,7 +323,11 @@ def test_an_agent_may_list_the_volumes_that_wait_for_a_tasks_data(site: Machines
             found = journal.scan(*prefix_range(keys.within("default", keys.Kind.VOLUME)))
         return [key for key, _ in found.items]
 
-    assert listed("agent-1") == listed("operator")
+    with sync.connect(site.cluster.endpoints, **site.cluster.terms) as journal:
+        key = keys.volume("default", "listed")
+        journal.put(key, VolumeHome(name="listed", instance=site.instances[1]).pack())
+        assert key in listed("agent-1") == listed("operator")
+        journal.delete(key)
 
 
 def test_an_agent_serves_volumes_to_operators_only(site: Machines) -> None:

@@ -25,7 +25,7 @@ from schedulers.run_task import RunRequest, run_tasks
 from schedulers.sdk import open_scheduler
 from synod.admin.volumes import Volumes
 from synod.local import LocalCluster
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, schedule_soon
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
@@ -188,6 +188,15 @@ def test_a_half_filled_volume_is_no_copy_and_its_mark_deletes_no_later_one(site:
     until(lambda: rows(site.data(other, "half")) == ["row", "row"])
 
 
+def test_a_move_overwrites_no_other_copy(site: Machines) -> None:
+    other = site.other(site.serve("twice"))
+    site.data(other, "twice").mkdir(parents=True)
+    (site.data(other, "twice") / "rows").write_text("theirs")
+    onto = site.synod("volume", "move", "twice", "--to", other)
+    assert onto.code == 2 and "would be overwritten" in onto.err, onto
+    assert rows(site.data(other, "twice")) == ["theirs"]
+
+
 def test_run_task_start_task_and_programs_obey(site: Machines) -> None:
     names = ("ran", "started", "filled", "typed")
     for name in names:
@@ -257,8 +266,8 @@ def test_what_does_not_exist_is_named(site: Machines, words: tuple[str, ...]) ->
     assert done.code == 2 and "has no volume" in done.err
 
 
-def test_a_lost_machine_is_not_claimed_to_be_cleaned(site: Machines) -> None:
-    """The last test here: an agent stays away."""
+def test_a_lost_machine_is_not_claimed_to_be_cleaned(site: Machines, request: pytest.FixtureRequest) -> None:
+    request.addfinalizer(lambda: (site.cluster.start(), site.cluster.wait_agents(120)))
     home = site.serve("lost")
     site.stop_service("lost")
     site.cluster.kill_agent(site.instances.index(home) + 1)

@@ -16,7 +16,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.aws import client
 from synod.local.state import free_ports
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Done, Synod
 
 

@@ -8,10 +8,12 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
+from botocore.loaders import create_loader
 
 from synod.cli.app import run
 from synod.local import LocalCluster
@@ -19,7 +21,7 @@ from tests.support.waiting import until
 
 READY_S = 120.0
 FAST = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
-PATIENT = ("--election-timeout-ms", "2000", "--heartbeat-interval-ms", "50")
+PATIENT = ("--election-timeout-ms", "2000", "--heartbeat-interval-ms", "200")
 """A leader that hears of nobody stays one for so long: a call to it waits."""
 
 
@@ -39,6 +41,9 @@ class Done:
 
 Synod = Callable[..., Done]
 
+_shared_loader = cache(create_loader)
+"""Each session of botocore would parse the models of AWS again."""
+
 
 @pytest.fixture
 def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Synod:
@@ -50,6 +55,7 @@ def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
         capfd.readouterr()
         with file.open() as stream, monkeypatch.context() as patch:
             patch.setattr(sys, "stdin", stream)
+            patch.setattr("botocore.session.create_loader", _shared_loader)
             code = run(arguments)
         out, err = capfd.readouterr()
         return Done(code, out, err)

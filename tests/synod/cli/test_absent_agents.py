@@ -19,7 +19,7 @@ from journal.types import Revision
 from synod.admin import absent_agents
 from synod.local import LocalCluster
 from synod.machine.leaving import Known
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
 
 

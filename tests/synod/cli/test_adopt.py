@@ -60,6 +60,7 @@ def running(synod: Synod, *where: str) -> dict[str, dict[str, Any]]:
     return {task["task"]: task for task in tasks if task["last_status"] == "RUNNING"}
 
 
+@pytest.mark.long
 def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_path: Path) -> None:
     old = LocalCluster.create(
         tmp_path / "old", nodes=1, agents=2, schedulers=1, node_args=FAST, agent_args=("--lease-ttl", "300")

@@ -14,7 +14,7 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.api.world import DEADLINE_S, client_of, define
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod
 
 pytestmark = pytest.mark.system

@@ -26,7 +26,7 @@ from synod.cli.by_key import image_keepers
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Done
 from tests.volumes.world import Site, local_cluster
 
@@ -97,7 +97,16 @@ def site(running, synod, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Mac
     return Machines(cluster, synod, builder, tuple(engines), tmp_path)
 
 
-def test_an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site: Machines) -> None:
+def test_images_travel_between_a_builder_and_the_agents(
+    site: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site)
+    with monkeypatch.context() as patch:
+        an_access_key_sends_the_images_of_what_it_may_deploy(site, patch)
+    an_agent_packs_again_what_its_store_has_lost(site)
+
+
+def an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site: Machines) -> None:
     first, late = site.engines
     assert site.apply_web("--dry-run").code == 0 and not built(first)
     done = site.apply_web()
@@ -124,9 +133,10 @@ def test_an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site: M
     assert [*site.cluster.agent_folder(2).glob("store/*/blobs/*")]
     site.until_logged("hello two")
     site.must("instance", "activate", site.instances[0])
+    site.ecs.update_service(service="shop-web", desiredCount=0)  # its check starts a process each second
 
 
-def test_an_access_key_sends_the_images_of_what_it_may_deploy(
+def an_access_key_sends_the_images_of_what_it_may_deploy(
     site: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
@@ -160,7 +170,7 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
         site.must("quota", "rm", "shop")
 
 
-def test_an_agent_packs_again_what_its_store_has_lost(site: Machines) -> None:
+def an_agent_packs_again_what_its_store_has_lost(site: Machines) -> None:
     assert site.apply_web("-p", "packed", scale=0).code == 0
     [image] = (each for each in built(site.engines[0]) if "packed-web" in each)
     site.builder.call(lambda api: api.remove_image(image))

@@ -13,11 +13,11 @@ from cluster import offers
 from cluster.records.events import Delivery
 from journal import sync
 from journal.offers import prefix_range
-from synod.cli.app import app
+from synod.cli.app import app, run
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, Done, Synod, synod_alone
+from tests.support.paced import until
+from tests.synod.cli.conftest import FAST, Done, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -253,8 +253,7 @@ def furnished(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster
             "user create bob --admin --no-profile",
             "token create reader --name alice",
         ):
-            done = synod_alone(*line.split(), "--dir", str(cluster.folder))
-            assert done.code == 0, done
+            assert run([*line.split(), "--dir", str(cluster.folder)]) == 0, line
         yield cluster
     finally:
         cluster.stop()
@@ -272,18 +271,23 @@ def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pyte
     (tmp_path / "job.yaml").write_text("tasks: {a: {task_definition: web}}")
     places = {"node": furnished.endpoint(1), "dead": f"127.0.0.1:{free_ports(1)[0]}"}
 
-    def run(line: str, options: str = "") -> Done:
+    def run_line(line: str, options: str = "") -> Done:
         words, depth = shlex.split(line.format(**places)), len(command_of(line)[0])
         typed = "a password" if words[:2] == ["secret", "login"] else ""
         return synod(*words[:depth], *options.format(**places).split(), *words[depth:], stdin=typed)
 
-    return run
+    return run_line
 
 
-def records(cluster: LocalCluster) -> dict[bytes, int]:
+@pytest.fixture(scope="module")
+def journal(furnished: LocalCluster) -> Iterator[sync.SyncJournal]:
+    with sync.connect(furnished.endpoints, **furnished.terms) as connected:
+        yield connected
+
+
+def records(journal: sync.SyncJournal) -> dict[bytes, int]:
     """Return when each record was changed. A run registers its task definition before it is placed."""
-    with sync.connect(cluster.endpoints, **cluster.terms) as journal:
-        stored = journal.scan(b"", b"").items
+    stored = journal.scan(b"", b"").items
     return {key: record.mod for key, record in stored if not key.startswith(b"taskdef/")}
 
 
@@ -293,11 +297,11 @@ def test_every_command_has_a_case_or_a_reason() -> None:
 
 
 @pytest.mark.parametrize("line", REFUSES)
-def test_what_does_not_exist_is_refused(line: str, say: Synod, furnished: LocalCluster) -> None:
-    before = records(furnished)
+def test_what_does_not_exist_is_refused(line: str, say: Synod, journal: sync.SyncJournal) -> None:
+    before = records(journal)
     done = say(line)
     assert done.code != 0 and REFUSES[line] in done.err, done
-    assert records(furnished) == before
+    assert records(journal) == before
 
 
 @pytest.mark.parametrize("line", lines_with("--timeout"))
@@ -308,11 +312,11 @@ def test_nothing_succeeds_at_a_dead_endpoint(line: str, say: Synod, furnished: L
 
 
 @pytest.mark.parametrize("line", lines_with("--cluster"))
-def test_nothing_succeeds_in_another_cluster(line: str, say: Synod, furnished: LocalCluster) -> None:
-    before = records(furnished)
+def test_nothing_succeeds_in_another_cluster(line: str, say: Synod, journal: sync.SyncJournal) -> None:
+    before = records(journal)
     done = say(line, "--cluster staging --timeout 5")
     assert done.code != 0 and "staging" in done.out + done.err, done
-    assert records(furnished) == before
+    assert records(journal) == before
 
 
 @pytest.mark.parametrize("line", ["ps", "queue", "cron list", "events", "plan --cpu 1"])
@@ -400,8 +404,14 @@ def test_an_identity_of_another_role_is_not_overwritten(say: Synod, furnished: L
     assert "holds the identity operator/ann" in say(issue.format("reader")).err
 
 
-def test_a_running_cluster_is_not_secured_under_another_id(synod: Synod, cluster: LocalCluster) -> None:
-    folder = cluster.node_folder(1)
-    done = synod("init", "--cluster", "typo", "--members", f"1={cluster.endpoint(1)}", "--dir", str(folder))
+def test_a_running_cluster_is_not_secured_under_another_id(synod: Synod, tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path / "plain", nodes=1)
+    folder, members = cluster.node_folder(1), f"1={cluster.endpoint(1)}"
+    try:
+        cluster.start()
+        cluster.wait_ready(READY_S)
+        done = synod("init", "--cluster", "typo", "--members", members, "--dir", str(folder))
+    finally:
+        cluster.stop()
     assert done.code == 64 and f"is node 1 of cluster {cluster.cluster_id}" in done.err, done
     assert not (folder / "identity").exists()

@@ -24,20 +24,21 @@ from journal.sync import connect
 from synod.local.state import free_ports
 from tests.released.conftest import SECOND, Released
 from tests.support.metrics import ROOT, fetch
-from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, synod_alone
+from tests.support.paced import until
+from tests.synod.cli.conftest import FAST, Synod
 
 MONTH_S = 30 * 86_400
 
 
 class Process:
-    """A `synod` process with a clock of its own."""
+    """A `synod` process with a clock of its own; with the machine's if the offset is None."""
 
-    def __init__(self, folder: Path, offset_s: float, words: list[str], source: Path) -> None:
+    def __init__(self, folder: Path, offset_s: float | None, words: list[str], source: Path) -> None:
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
         self._offset, self._log = folder / "offset", folder / "log"
-        self.set_clock(offset_s)
-        command = [sys.executable, "-m", "synod.chaos.clock", str(self._offset), *words]
+        self.set_clock(offset_s or 0)
+        program = ["synod"] if offset_s is None else ["synod.chaos.clock", str(self._offset)]
+        command = [sys.executable, "-m", *program, *words]
         with self._log.open("w") as log:
             self.process = subprocess.Popen([*command, "--http-listen", self.http], stderr=log, cwd=source)
 
@@ -68,11 +69,12 @@ class Process:
 
 
 class Machines:
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
+    def __init__(self, folder: Path, stack: ExitStack, synod: Synod) -> None:
+        self._synod = synod
         self._folder, self._stack, self._started = folder, stack, 0
         self.endpoints = ""
 
-    def start(self, *words: str, offset_s: float = 0, source: Path = ROOT) -> Process:
+    def start(self, *words: str, offset_s: float | None = None, source: Path = ROOT) -> Process:
         self._started += 1
         folder = self._folder / str(self._started)
         folder.mkdir()
@@ -81,7 +83,7 @@ class Machines:
         self._stack.callback(process.kill)
         return process
 
-    def nodes(self, *offsets_s: float, source: Path = ROOT) -> list[Process]:
+    def nodes(self, *offsets_s: float | None, source: Path = ROOT) -> list[Process]:
         endpoints = [f"127.0.0.1:{port}" for port in free_ports(len(offsets_s))]
         self.endpoints = ",".join(endpoints)
         peers = ",".join(f"{number}={endpoint}" for number, endpoint in enumerate(endpoints, 1))
@@ -95,7 +97,7 @@ class Machines:
         self.journal.offer(offers.create_cluster("default"), timeout_s=60)
         return nodes
 
-    def api(self, offset_s: float = 0, source: Path = ROOT):
+    def api(self, offset_s: float | None = None, source: Path = ROOT):
         address = f"127.0.0.1:{free_ports(1)[0]}"
         process = self.start("api", "--listen", address, offset_s=offset_s, source=source)
         process.logged("api.serves")
@@ -111,7 +113,7 @@ class Machines:
         return process, sqs
 
     def synod(self, *words: str) -> str:
-        done = synod_alone(words[0], "--endpoints", self.endpoints, *words[1:])
+        done = self._synod(words[0], "--endpoints", self.endpoints, *words[1:])
         assert done.code == 0, done
         return done.out + done.err
 
@@ -133,9 +135,9 @@ class Machines:
 
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[Machines]:
+def machines(tmp_path: Path, synod: Synod) -> Iterator[Machines]:
     with ExitStack() as stack:
-        yield Machines(tmp_path, stack)
+        yield Machines(tmp_path, stack, synod)
 
 
 def is_now(moment: float) -> bool:
@@ -187,9 +189,9 @@ def test_beside_one_node_a_process_that_starts_with_a_wrong_clock_waits_and_reco
     assert "node 1: its clock is 30 days ahead of this machine's" in machines.synod("status")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time(machines, tmp_path):
-    machines.nodes(MONTH_S, 0, 0)
+    machines.nodes(MONTH_S, None, None)
     machines.schedule("late", changed_at=time.time() - 120)
     scheduler = machines.start("scheduler", offset_s=MONTH_S)
     options = ("--dir", str(tmp_path / "agent"), "--task-subnet", "off", "--dns", "off")
@@ -218,10 +220,10 @@ def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time
     assert "node 1: its clock is 30 days ahead of the other nodes'" in machines.synod("status")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_status_names_missing_processes_but_not_while_older_ones_may_run(machines, tmp_path_factory):
     older = Released(SECOND, tmp_path_factory.mktemp("older")).source()
-    machines.nodes(0)
+    machines.nodes(None)
     scheduler = machines.start("scheduler", source=older)
     api, _ = machines.api(source=older)
     scheduler.readyz("ok")
@@ -243,7 +245,7 @@ def test_status_names_missing_processes_but_not_while_older_ones_may_run(machine
 
 @pytest.mark.slow
 def test_beside_older_nodes_processes_work_and_nothing_is_claimed(machines, tmp_path_factory):
-    machines.nodes(0, source=Released(SECOND, tmp_path_factory.mktemp("older")).source())
+    machines.nodes(None, source=Released(SECOND, tmp_path_factory.mktemp("older")).source())
     machines.schedule("late", changed_at=time.time() - 120)
     machines.start("scheduler").readyz("ok")
     until(lambda: machines.progress("late").through)

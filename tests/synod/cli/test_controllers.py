@@ -14,7 +14,7 @@ from cluster.records import Cluster, QueuedRun
 from journal.sync import connect
 from synod.local import LocalCluster
 from tests.support.metrics import ROOT, families, fetch, value
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 pytestmark = pytest.mark.slow

@@ -13,10 +13,10 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
-pytestmark = [pytest.mark.slow, pytest.mark.unforked]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -47,9 +47,14 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture(autouse=True)
-def here(fleet: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
+def here(fleet: LocalCluster, monkeypatch: pytest.MonkeyPatch, synod: Synod) -> Iterator[LocalCluster]:
+    """Each test begins with two agents and no service."""
     monkeypatch.setenv("SYNOD_DIR", str(fleet.folder))
-    return fleet
+    yield fleet
+    for row in synod("service", "list", "--json").json["services"]:
+        assert synod("service", "rm", row["service"], "--force", "--wait").code == 0
+    if len(fleet.agents) < 2:
+        assert synod("up", "--detach", "--agents", "2", "--timeout", "120").code == 0
 
 
 def ecs(cluster: LocalCluster, operation: str, **params: Any) -> Any:
@@ -57,22 +62,6 @@ def ecs(cluster: LocalCluster, operation: str, **params: Any) -> Any:
     asked = urllib.request.Request(f"http://{cluster.api_endpoint}/", json.dumps(params).encode(), target)
     with urllib.request.urlopen(asked, timeout=READY_S) as reply:
         return json.loads(reply.read())
-
-
-def test_up_starts_schedulers_anew_for_another_setting_and_only_then(
-    synod: Synod, fleet: LocalCluster
-) -> None:
-    def scheduler() -> psutil.Process:
-        return psutil.Process(fleet.running()["scheduler-1"])
-
-    before = scheduler()
-    assert synod("up", "--detach", "--healthy-after", "0.5").code == 0
-    assert scheduler().pid == before.pid
-    assert synod("up", "--detach", "--healthy-after", "0.75").code == 0
-    words = scheduler().cmdline()
-    assert words[words.index("--healthy-after") + 1] == "0.75"
-    refused = synod("up", "--detach", "--healthy-after", "-1")
-    assert refused.code == 64 and "--healthy-after" in refused.err
 
 
 def test_a_service_is_scaled_updated_rolled_back_and_removed(synod: Synod, fleet: LocalCluster) -> None:
@@ -101,45 +90,45 @@ def test_a_service_is_scaled_updated_rolled_back_and_removed(synod: Synod, fleet
     assert kept.code == 2 and "web has a desired count of 2" in kept.err and "--force" in kept.err
     assert synod("service", "rm", "web", "--force", "--wait").code == 0
     assert synod("service", "list", "--json").json["services"] == []
-    assert [row["status"] for row in synod("service", "list", "--all", "--json").json["services"]] == [
-        "INACTIVE"
-    ]
+    every = synod("service", "list", "--all", "--json").json["services"]
+    assert [row["status"] for row in every if row["service"] == "web"] == ["INACTIVE"]
     assert synod("ps", "--json").json["tasks"] == []
 
 
 def test_an_instance_is_drained_and_removed_and_an_absent_agent_is_told(
     synod: Synod, fleet: LocalCluster
 ) -> None:
-    instances = {number: str(fleet.instance_of(number)) for number in (1, 2)}
+    one, two = fleet.agents
+    instances = {number: str(fleet.instance_of(number)) for number in (one, two)}
     listed = synod("instance", "list", "--json").json["instances"]
     assert {row["instance"] for row in listed} == set(instances.values())
     assert {(row["cpu"], row["cpu_left"], row["status"]) for row in listed} == {(1000, 1000, "ACTIVE")}
     ecs(fleet, "CreateService", serviceName="moves", taskDefinition="web:1", desiredCount=2)
     assert synod("service", "scale", "moves", "2", "--wait").code == 0
 
-    first = instances[1][:8]
+    first = instances[one][:8]
     refused = synod("instance", "remove", first)
     assert refused.code == 2 and f"container instance {first} has 1 task\n" in refused.err
     drained = synod("instance", "drain", first, "--wait")
     assert drained.code == 0 and "synod: moves: " in drained.err, "it says what it waits for"
     rows = synod("ps", "--json").json["tasks"]
-    assert {row["instance"] for row in rows} == {instances[2]}, "its tasks went elsewhere"
+    assert {row["instance"] for row in rows} == {instances[two]}, "its tasks went elsewhere"
     activated = synod("instance", "activate", first, "--json").json["instances"]
     assert [row["status"] for row in activated] == ["ACTIVE"]
 
-    fleet.kill_agent(2)
-    while not all(row.get("agent_away_since") for row in rows):  # pytest's timeout is the deadline
-        rows = synod("ps", "--json").json["tasks"]
+    fleet.kill_agent(two)
+    until(lambda: all(row.get("agent_away_since") for row in synod("ps", "--json").json["tasks"]))
+    rows = synod("ps", "--json").json["tasks"]
     assert {(row["last_status"], row["agent_away"]) for row in rows} == {("RUNNING", True)}
     assert "agent away since " in synod("ps").out and "away since " in synod("instance", "list").out
-    fleet.start_agent(2)
+    fleet.start_agent(two)
     fleet.wait_agents(READY_S)
     assert not any(row["agent_away"] for row in synod("ps", "--json").json["tasks"])
 
-    done = synod("instance", "remove", instances[2], "--force", "--wait", "--json")
+    done = synod("instance", "remove", instances[two], "--force", "--wait", "--json")
     assert [row["status"] for row in done.json["instances"]] == ["INACTIVE"]
-    assert fleet.agents == [1] and fleet.first_agents(2) == [1, 3], "another one takes its place"
-    again = synod("instance", "activate", instances[2])
+    assert fleet.agents == [one] and fleet.first_agents(2) == [one, two + 1], "another one takes its place"
+    again = synod("instance", "activate", instances[two])
     assert again.code == 2 and "removed permanently" in again.err
 
 
@@ -176,3 +165,20 @@ def test_an_agent_whose_instance_was_removed_by_the_api_is_not_in_the_way(
     assert number not in fleet.agents and len(fleet.agents) == len(before), "another one takes its place"
     listed = {row["instance"] for row in synod("instance", "list", "--json").json["instances"]}
     assert listed == {fleet.instance_of(each) for each in fleet.agents}
+
+
+@pytest.mark.unforked
+def test_up_starts_schedulers_anew_for_another_setting_and_only_then(
+    synod: Synod, fleet: LocalCluster
+) -> None:
+    def scheduler() -> psutil.Process:
+        return psutil.Process(fleet.running()["scheduler-1"])
+
+    before = scheduler()
+    assert synod("up", "--detach", "--healthy-after", "0.5").code == 0
+    assert scheduler().pid == before.pid
+    assert synod("up", "--detach", "--healthy-after", "0.75").code == 0
+    words = scheduler().cmdline()
+    assert words[words.index("--healthy-after") + 1] == "0.75"
+    refused = synod("up", "--detach", "--healthy-after", "-1")
+    assert refused.code == 64 and "--healthy-after" in refused.err

@@ -26,8 +26,9 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
+from tests.harness.sets import in_ci
 from tests.registry import registry
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod
 
 SERVER = ("--", "sh", "-c", "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait")
@@ -154,6 +155,7 @@ def test_routes_follow_a_changed_port_and_its_rollback_and_go_with_their_service
     giving_up = operator("service", "rm", "stays").err.partition("give that up: synod ")[2]
     assert len(routes()) == 2 and operator(*giving_up.split()).code == 0
     assert not routes()
+    until(lambda: not {"moves", "stays"} & {*stored(operator)[0]})
 
 
 def test_a_route_that_expose_added_waits_for_the_service_to_come_back(operator, ecs):
@@ -183,7 +185,7 @@ def test_a_wait_that_stalls_says_what_it_waits_for(operator, monkeypatch):
     options = f"--image {IMAGE} --port 8000 --expose {free_ports(1)[0]}"
     with pytest.raises(Said, match="deaf: waiting for the container to answer GET / at port 8000"):
         operator("service", "create", "deaf", *options.split(), *SERVER)
-    assert operator("service", "rm", "deaf", "--force").code == 0
+    assert operator("service", "rm", "deaf", "--force", "--wait").code == 0
 
 
 def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
@@ -207,7 +209,7 @@ def test_a_service_keeps_its_grace_until_it_is_given_another(operator, site):
     assert created.code == 0 and grace_s() == 600
     assert operator("service", "update", "patient", "--healthy-after", "1").code == 0 and grace_s() == 600
     assert operator("service", "update", "patient", "--grace", "0").code == 0 and grace_s() == 0
-    assert operator("service", "rm", "patient", "--force").code == 0
+    assert operator("service", "rm", "patient", "--force", "--wait").code == 0
 
 
 def test_added_tasks_are_waited_for_until_their_checks_pass(operator):
@@ -296,7 +298,7 @@ def test_a_user_is_shown_and_started_only_what_its_policy_allows(operator, tmp_p
     assert done.code == 1 and "ecs:StopTask" in done.err and "stopping task" not in done.err, done
     done = operator("service", "create", "shy", "--profile", "bob", "--image", IMAGE, "echo", "hidden")
     assert "must keep running" in done.err and "hidden" not in done.err, done
-    assert operator("service", "rm", "shy", "--force").code == 0
+    assert operator("service", "rm", "shy", "--force", "--wait").code == 0
 
 
 def test_members_of_a_network_reach_a_service_by_its_name(tenant):
@@ -322,7 +324,7 @@ def test_run_takes_an_image(tenant, missing):
     assert done.code == 1 and "CannotPullContainerError" in done.out and "1 failed" in done.err, done
 
 
-@pytest.fixture(params=["operator", "tenant"])
+@pytest.fixture
 def environment(request, site, tmp_path) -> dict[str, str]:
     """Of a command that reaches the engine itself, and of one that goes through the API and the agent."""
     if request.param == "operator":
@@ -362,6 +364,7 @@ def ad_hoc(operator) -> list:
     return [task for task in operator("ps", "--json").json["tasks"] if "run-" in task["definition"]]
 
 
+@pytest.mark.parametrize("environment", in_ci(1, ["operator", "tenant"]), indirect=True)
 def test_a_container_gets_pipes_from_its_first_byte(environment, operator):
     script = "echo first; wc -c; echo oops >&2; exit 3"
     done = piped(environment, "--image", IMAGE, "--", "sh", "-c", script, text="hello")
@@ -379,6 +382,7 @@ def test_a_container_that_never_starts_says_why(operator, tenant, missing):
     assert "need --image" in operator("run", "-i", "true").err
 
 
+@pytest.mark.parametrize("environment", in_ci(1, ["tenant", "operator"]), indirect=True)
 def test_a_container_gets_a_terminal_and_ends_with_it(environment, operator):
     with shell(environment) as (process, say):
         say(b"stty size\n", b"31 97")

@@ -19,6 +19,7 @@ from cluster.records import Sandbox
 from cluster.records.jobs import STEPS_MAX, Dependency, Outcome, RetryRule, When
 from synod.jobs.file import read_job
 from synod.jobs.script import SCRIPT_BYTES_MAX
+from tests.harness.sets import in_ci
 
 NIGHTLY = """\
 name: nightly
@@ -224,7 +225,8 @@ def test_json_has_lines_too():
             read(text % key, "job.json")
 
 
-def test_the_limits_of_a_graph(monkeypatch):
+@pytest.mark.parametrize("steps_max", in_ci(1, [150, STEPS_MAX]))
+def test_the_limits_of_a_graph(monkeypatch, steps_max):
     def tasks(count, after):
         return json.dumps(
             {
@@ -235,12 +237,13 @@ def test_the_limits_of_a_graph(monkeypatch):
             }
         )
 
-    assert len(read(tasks(STEPS_MAX, 1)).steps) == STEPS_MAX
-    with pytest.raises(InputInvalid, match=f"expected 1 to {STEPS_MAX} tasks"):
-        read(tasks(STEPS_MAX + 1, 1))
-    monkeypatch.setattr("synod.jobs.file.DEPENDENCIES_MAX", 10_000)
-    with pytest.raises(InputInvalid, match="at most 10000 dependencies"):
-        read(tasks(150, 150))
+    monkeypatch.setattr("synod.jobs.file.STEPS_MAX", steps_max)
+    assert len(read(tasks(steps_max, 1)).steps) == steps_max
+    with pytest.raises(InputInvalid, match=f"expected 1 to {steps_max} tasks"):
+        read(tasks(steps_max + 1, 1))
+    monkeypatch.setattr("synod.jobs.file.DEPENDENCIES_MAX", 1_000)
+    with pytest.raises(InputInvalid, match="at most 1000 dependencies"):
+        read(tasks(50, 50))
 
 
 @pytest.mark.parametrize("command", ["pwd; echo $0 >/dev/null", ["pwd"], "#!/bin/bash -e\n[[ a ]]\npwd"])
@@ -350,7 +353,9 @@ PIECES = (
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("text", "name"), [(NIGHTLY, "a.yaml"), (EVERYTHING, "a.yaml"), (SCRIPT, "a.sh")])
+@pytest.mark.parametrize(
+    ("text", "name"), in_ci(2, [(EVERYTHING, "a.yaml"), (SCRIPT, "a.sh"), (NIGHTLY, "a.yaml")])
+)
 def test_a_mutated_file_is_a_valid_job_or_is_refused_by_name(text, name):
     rng, words, accepted = random.Random(1), re.findall(r"\[[^][]*]|{[^{}]*}|\w+|.", text, re.DOTALL), 0
     for _ in range(1_000):

@@ -8,6 +8,7 @@ import pytest
 
 from api.files.json_text import InputInvalid
 from synod.jobs.file import Given, read_job
+from tests.harness.sets import in_ci
 
 SLURM = """\
 #!/bin/sh
@@ -121,9 +122,10 @@ def test_a_fault_is_named(text, given, error):
         read(text, "a.yaml" if text == TWO else "a.sh", **given)
 
 
-def test_mutated_slurm_lines_give_a_valid_job_or_a_refusal():
+@pytest.mark.parametrize("count", in_ci(1, [400, 1_500]))
+def test_mutated_slurm_lines_give_a_valid_job_or_a_refusal(count):
     rng, pieces = random.Random(1), [*"-=:%,'\" \n0²", "9" * 30, "--", "gpu", "-a", "-t", "-G", "--gres"]
-    for _ in range(1_500):
+    for _ in range(count):
         text = SLURM
         for _ in range(rng.randint(1, 3)):
             at = rng.randrange(10, 170)

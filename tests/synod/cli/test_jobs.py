@@ -9,7 +9,7 @@ import shlex
 import signal
 import sqlite3
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -22,7 +22,9 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
-from tests.support.waiting import DEADLINE_S, until
+from tests.harness.sets import in_ci
+from tests.support.paced import until
+from tests.support.waiting import DEADLINE_S
 from tests.synod.cli.conftest import FAST, synod_process
 
 pytestmark = pytest.mark.slow
@@ -87,7 +89,7 @@ def test_the_examples_of_the_manual(job):
             assert done.code == 0 and done.out == (printed or done.out), done
 
 
-@pytest.mark.parametrize("key", ["", "--profile ann"])
+@pytest.mark.parametrize("key", in_ci(1, ["--profile ann", ""]))
 def test_a_failure_stops_what_depends_on_it_and_a_retry_runs_only_that(job, key):
     Path("fetch.sh").write_text("#!/bin/sh\necho fetch >>ran\n")
     Path("fetch.sh").chmod(0o755)
@@ -144,25 +146,41 @@ def test_the_columns_of_attempts_fit_later_steps(job, monkeypatch, page_rows):
     assert [row.index("SUCCEEDED") for row in rows] == [head.index("state")] * 2
 
 
+@contextmanager
+def started(folder, *agent_args):
+    cluster = LocalCluster.create(folder, nodes=1, agents=1, schedulers=1, agent_args=agent_args)
+    try:
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        yield cluster
+    finally:
+        cluster.stop()
+
+
 @pytest.fixture
-def own(job, tmp_path, monkeypatch):
-    """Start a cluster for this test alone, with these options for its agents."""
-    with ExitStack() as stack:
-
-        def start(*agent_args):
-            options = {"nodes": 1, "agents": 1, "schedulers": 1, "node_args": FAST, "agent_args": agent_args}
-            cluster = LocalCluster.create(tmp_path / "cluster", **options)
-            monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
-            stack.callback(cluster.stop)
-            cluster.start()
-            cluster.wait_ready(DEADLINE_S)
-            return cluster
-
-        yield start
+def forgetful(job, tmp_path, monkeypatch):
+    """Send jobs to a cluster whose agent keeps no stopped task."""
+    with started(tmp_path / "cluster", "--keep-stopped-hours", "0") as cluster:
+        monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+        yield cluster
 
 
-def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, own, synod):
-    folder = own("--keep-stopped-hours", "0").agent_folder(1)
+@pytest.fixture(scope="module")
+def mixed(docker, tmp_path_factory):
+    with started(tmp_path_factory.mktemp("mixed"), "--pull", "prefer-cached") as cluster:
+        cluster.start_agent(2, docker_socket=str(docker.socket))
+        cluster.wait_agents(DEADLINE_S)
+        yield cluster
+
+
+@pytest.fixture
+def both_runtimes(job, mixed, monkeypatch):
+    """Send jobs to a cluster with an agent for processes and one for containers."""
+    monkeypatch.setenv("SYNOD_DIR", str(mixed.folder))
+
+
+def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, forgetful, synod):
+    folder = forgetful.agent_folder(1)
     kept = "{logConfiguration: {logDriver: awslogs, options: {awslogs-group: jobs}}}"
     file = f"tasks:\n a: {{command: exit 3}}\n b: {{command: echo kept, container: {kept}}}"
     assert job("run old.yaml --wait", file).code == 1
@@ -175,10 +193,7 @@ def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, own,
     assert "exit code 3" in shown and "its log has expired" in shown
 
 
-def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job, own, docker):
-    cluster = own("--pull", "prefer-cached")
-    cluster.start_agent(2, docker_socket=str(docker.socket))
-    cluster.wait_agents(DEADLINE_S)
+def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job, both_runtimes):
     where = f"test -d {Path.cwd()} && echo machine || echo container"
     tasks = {"a": {"command": where, "count": 3}, "b": {"command": where, "image": IMAGE, "count": 3}}
     assert job("run both.json --wait", json.dumps({"tasks": tasks})).code == 0
@@ -194,10 +209,7 @@ TEE = "(sleep 0.3; echo last line) & echo first line"
 DAEMON = "trap '' TERM; sleep 600 & exit 0"
 
 
-def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, own, docker):
-    cluster = own("--pull", "prefer-cached")
-    cluster.start_agent(2, docker_socket=str(docker.socket))
-    cluster.wait_agents(DEADLINE_S)
+def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, both_runtimes):
 
     def in_both(name, command, **keys):
         tasks = {"a": {"command": command, **keys}, "b": {"command": command, "image": IMAGE, **keys}}
@@ -221,10 +233,7 @@ def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, own, docker)
     assert "killed 1 process still running" in job("logs daemon a").out
 
 
-def test_a_hidden_kill_for_memory_fails_an_attempt_and_the_next_gets_more(job, own, docker):
-    cluster = own("--pull", "prefer-cached")
-    cluster.start_agent(2, docker_socket=str(docker.socket))
-    cluster.wait_agents(DEADLINE_S)
+def test_a_hidden_kill_for_memory_fails_an_attempt_and_the_next_gets_more(job, both_runtimes):
     step = {"command": "dd if=/dev/zero of=/dev/null bs=40M count=1 | cat; sleep 0.5", "attempts": 2}
     step |= {"memory": 32, "max_memory": "1G", "retry_delay": 0}
     tasks = {"a": step, "b": step | {"image": IMAGE}}
@@ -280,7 +289,10 @@ def test_waiting_survives_the_api_and_ctrl_c_leaves_the_job_running(job, site, t
 
 @pytest.mark.parametrize(
     ("key", "restarted"),
-    [("--profile ann", "api"), ("--profile ann", "agent-1"), ("--profile ann", "node-1"), ("", "node-1")],
+    in_ci(
+        2,
+        [("--profile ann", "api"), ("", "node-1"), ("--profile ann", "agent-1"), ("--profile ann", "node-1")],
+    ),
 )
 def test_logs_and_waits_go_on_through_a_restart_with_each_line_once(job, site, key, restarted):
     gated = "seq 3; until [ -e open ]; do sleep 0.1; done; seq 4 6; touch end"
@@ -313,7 +325,7 @@ def test_logs_and_waits_go_on_through_a_restart_with_each_line_once(job, site, k
     assert sorted(lines, key=lambda line: line[:4]) == ["a[0]#1 | early\n", *counted, "c[0]#1 | late\n"]
 
 
-@pytest.mark.parametrize("options", ["-f", "-n 2"])
+@pytest.mark.parametrize("options", in_ci(1, ["-f", "-n 2"]))
 def test_logs_are_the_same_wherever_they_are_cut_off(job, monkeypatch, options):
     tasks = "tasks: {a: {count: 2, attempts: 2, retry_delay: 0s, command: 'seq 3; [ $SYNOD_ATTEMPT = 2 ]'}}"
     assert job("run cut.yaml --wait", tasks).code == 0
@@ -333,9 +345,9 @@ def test_logs_are_the_same_wherever_they_are_cut_off(job, monkeypatch, options):
     assert (done.code, done.out) == (0, whole) and len(arrived) == whole.count("\n") >= 8
 
 
-def test_a_read_may_have_parameters_that_fit_no_url(job):
+def test_a_read_may_have_parameters_that_fit_no_url(job, synod):
     """So do the places where ``logs`` and ``fetch`` go on in large arrays."""
-    done = job(f"list --team {'x' * 300_000} --json --profile ann")
+    done = synod("job", "list", "--team", "x" * 300_000, "--json", "--profile", "ann")
     assert (done.code, done.json["jobs"]) == (0, [])
 
 
@@ -381,7 +393,7 @@ def test_a_member_is_charged_to_the_team_and_sees_only_its_jobs(job, synod):
     assert job("list --json").json["jobs"] == before
 
 
-@pytest.mark.parametrize("key", ["", "--profile ann"])
+@pytest.mark.parametrize("key", in_ci(1, ["--profile ann", ""]))
 def test_a_held_job_is_changed_and_released_and_another_waits_for_it(job, key):
     script = 'echo "$1 $DAY $SYNOD_TASK_INDEX" >>ran'
     first = job(f"run align.sh sample7 -e DAY=monday --count 2 --hold --id {key}", script).out.strip()
@@ -421,12 +433,18 @@ def test_a_change_that_would_do_nothing_says_so(job):
     assert "those tasks had already ended" in job("cancel idle --step a").err
     slip = job("update idle --parallel 2 --timeout 90")
     assert "--task-timeout" in slip.err
-    assert job("cancel idle").code == 0
+    assert job("cancel idle").code == 0 and job("wait idle").code == 1
 
 
-def test_refusals_and_the_warning_that_no_scheduler_runs(job, site):
+def test_refusals_and_the_warning_that_no_scheduler_runs(job, site, synod):
     done = job("run a.yaml --json", "tasks:\n  a: {command: x, after: a}")
     assert done.code == 64 and json.loads(done.err)["error"]["message"].startswith("a.yaml:2: ")
     assert "did you mean default?" in job("run a.yaml --cluster-name defualt", "tasks: {a: {command: x}}").err
     site.kill("scheduler-1", signal.SIGTERM)
-    until(lambda: "no scheduler" in job("run a.yaml").err.lower())
+    try:
+        until(lambda: "No scheduler" in synod("status").err)
+        until(lambda: "no scheduler" in job("run a.yaml").err.lower())
+    finally:
+        site.start_schedulers()
+    left = [each["job"] for each in job("list --json").json["jobs"] if each["job"].startswith("a-")]
+    assert job(f"cancel {' '.join(left)} --wait").code == 0

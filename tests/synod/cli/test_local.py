@@ -20,6 +20,7 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.cluster import LocalClusterError, NoCluster, NotReady, PortInUse
 from synod.local.processes import ProcessRef
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_alone, synod_process
 
 
@@ -85,7 +86,7 @@ def test_up_down_and_up_again_keeps_the_data(synod: Synod, folder: Path) -> None
     assert synod("get", "key", *where).out == "value"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_up_lets_a_cluster_grow_running_or_not(synod: Synod, folder: Path) -> None:
     where = ("--dir", str(folder))
     cluster = LocalCluster.create(folder, nodes=1, node_args=FAST)
@@ -348,8 +349,8 @@ def test_ctrl_c_while_it_starts_leaves_nothing(folder: Path) -> None:
     with synod_process("up", "--dir", str(folder)) as process:
         assert process.stderr is not None
         assert process.stderr.readline() == "starting 3 nodes\n"
-        while len(cluster.running()) < 3:
-            assert process.poll() is None
+        until(lambda: len(cluster.running()) == 3 or process.poll() is not None)
+        assert process.poll() is None
         process.send_signal(signal.SIGINT)
         _, err = process.communicate(timeout=60)
     assert process.returncode == 130

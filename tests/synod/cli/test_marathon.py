@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import signal
 import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import httpx
 import pytest
 
+from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.api.world import DEADLINE_S, ROOT
 from tests.dockerd import IMAGE
-from tests.support.waiting import until
+from tests.support.paced import until
 
 pytestmark = pytest.mark.system
 
@@ -26,7 +28,7 @@ pytestmark = pytest.mark.system
 CLIENT = ROOT / "tests/support/api/marathon_client.py"
 WEB = {
     "id": "/shop/web",
-    "cmd": "python3 -m http.server $PORT0",
+    "cmd": "echo >index.html; busybox httpd -f -p $PORT0",
     "cpus": 0.1,
     "mem": 64,
     "instances": 3,
@@ -39,12 +41,6 @@ class Served:
         self.folder, self.url = folder, f"http://127.0.0.1:{port}"
         self.http = httpx.Client(base_url=f"{self.url}/v2/", timeout=DEADLINE_S, trust_env=False)
 
-    def synod(self, *arguments: str) -> str:
-        command = [sys.executable, "-m", "synod", *arguments, "--dir", str(self.folder)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
     def __call__(self, method, path, body=None):
         return self.http.request(method, path, json=body).raise_for_status().json()
 
@@ -54,13 +50,15 @@ class Served:
 
 
 @pytest.fixture(scope="module")
-def marathon(tmp_path_factory):
+def served(tmp_path_factory):
     node, api, port = free_ports(3)
     served = Served(tmp_path_factory.mktemp("marathon"), port)
     ports = ("--base-port", str(node - 1), "--api-port", str(api), "--marathon-port", str(port))
     try:
-        said = served.synod("up", "--detach", "--timeout", "120", "--nodes", "1", "--agents", "2", *ports)
-        assert f"{port}/v2/apps" in said
+        up = ["up", "--detach", "--timeout", "120", "--nodes", "1", "--agents", "2"]
+        with redirect_stdout(io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True)) as said:
+            assert run([*up, *ports, "--dir", str(served.folder)]) == 0
+        assert f"{port}/v2/apps" in said.buffer.getvalue().decode()
         with served.http:
             yield served
         assert "api.bug" not in LocalCluster.load(served.folder).log("marathon").read_text()
@@ -68,7 +66,26 @@ def marathon(tmp_path_factory):
         LocalCluster.load(served.folder).stop()
 
 
-def test_a_balancer_that_follows_the_events_loses_no_request_during_an_update(marathon):
+@pytest.fixture
+def marathon(served):
+    """Each test finds a Marathon process, and no apps."""
+    yield served
+    LocalCluster.load(served.folder).start_extras()
+    for group in until(lambda: served("GET", "groups"), ignoring=(httpx.HTTPError,))["groups"]:
+        served.deployed("DELETE", f"groups{group['id']}?force=true")
+
+
+@pytest.fixture
+def must(served, synod):
+    def output(*arguments: str) -> str:
+        done = synod(*arguments, "--dir", str(served.folder))
+        assert done.code == 0, done.out + done.err
+        return done.out
+
+    return output
+
+
+def test_a_balancer_that_follows_the_events_loses_no_request_during_an_update(marathon, must):
     """Like Traefik, it lists the running tasks after each event, and never retries."""
     marathon.deployed("POST", "apps", WEB)
     host = marathon("GET", "tasks")["tasks"][0]["host"]
@@ -92,7 +109,7 @@ def test_a_balancer_that_follows_the_events_loses_no_request_during_an_update(ma
     with marathon.http.stream("GET", "events") as stream, ThreadPoolExecutor(1) as pool:
         sending = pool.submit(send)
         try:
-            slow = "echo $MARATHON_APP_ID $GREETING >index.html; sleep 1; exec python3 -m http.server $PORT0"
+            slow = "echo $MARATHON_APP_ID $GREETING >index.html; sleep 1; exec busybox httpd -f -p $PORT0"
             more = {"env": {"GREETING": "hello"}, "constraints": [["hostname", "IS", host]]}
             update = marathon("PUT", "apps/shop/web", {"cmd": slow, **more})
             for line in stream.iter_lines():
@@ -109,7 +126,7 @@ def test_a_balancer_that_follows_the_events_loses_no_request_during_an_update(ma
         sending.result()
     assert reached == {*old, *running()} and len(reached) == 6
     assert httpx.get(running()[0], trust_env=False).text == "/shop/web hello\n"
-    assert "shop--web" in marathon.synod("service", "list")
+    assert "shop--web" in must("service", "list")
 
 
 def test_the_python_client(marathon):
@@ -127,6 +144,7 @@ def test_the_python_client(marathon):
     ]
 
 
+@pytest.mark.long
 def test_docker_apps_are_reached_at_their_ports_in_order(marathon, docker):
     cluster = LocalCluster.load(marathon.folder)
     serve = "mkdir /{0} && echo {0} >/{0}/index.html && httpd -h /{0} -p {1}; "
@@ -165,8 +183,7 @@ def test_docker_apps_are_reached_at_their_ports_in_order(marathon, docker):
         docker.remove_containers()
 
 
-def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(marathon, tmp_path):
-    """It comes last: it kills that process."""
+def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(marathon, must, tmp_path):
     ready, seen, file = tmp_path / "ready", tmp_path / "seen", tmp_path / "group.json"
     check = {"protocol": "COMMAND", "command": {"value": f"test -e {ready}"}, "intervalSeconds": 1}
     small = {"cpus": 0.1, "mem": 32, "ports": []}
@@ -179,19 +196,19 @@ def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(maratho
     until(lambda: seen.exists() and seen.read_text() == f"{ready}\n")
 
     file.write_bytes(json.dumps(group, indent=1).replace("\n", "\r\n").encode("utf-8-sig"))
-    assert marathon.synod("apply", str(file)).endswith("app /file/web: unchanged\nnothing to change\n")
-    marathon.synod("service", "scale", "file--web", "2")
+    assert must("apply", str(file)).endswith("app /file/web: unchanged\nnothing to change\n")
+    must("service", "scale", "file--web", "2")
     file.write_text(
         json.dumps({"id": "/file", "apps": [{**web, "cmd": f"echo new >{seen}; exec sleep 600"}]})
     )
-    assert "app /file/web: to update\n  cmd: " in marathon.synod("apply", str(file), "--dry-run")
-    (_, step) = json.loads(marathon.synod("apply", str(file), "--json", "--wait"))["steps"]
+    assert "app /file/web: to update\n  cmd: " in must("apply", str(file), "--dry-run")
+    (_, step) = json.loads(must("apply", str(file), "--json", "--wait"))["steps"]
     assert [change["place"] for change in step["changes"]] == ["cmd"], "the count stays"
     assert seen.read_text() == "new\n"
-    assert "file--db" in marathon.synod("service", "list"), "nothing is deleted"
+    assert "file--db" in must("service", "list"), "nothing is deleted"
 
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "backoffSeconds": 5}]}))
-    assert "nothing to change" in marathon.synod("apply", str(file))
+    assert "nothing to change" in must("apply", str(file))
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "tty": True}]}))
     with pytest.raises(AssertionError, match=r"group.json:/apps\(0\)/tty: not supported"):
-        marathon.synod("apply", str(file))
+        must("apply", str(file))

@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 from collections import Counter
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import httpx
@@ -14,8 +16,10 @@ from synod.local.aws import client
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd
+from tests.harness.sets import in_ci
 from tests.registry import registry
-from tests.support.waiting import until
+from tests.support import waiting
+from tests.support.paced import until
 from tests.volumes.world import Site, local_cluster
 
 pytestmark = pytest.mark.system
@@ -152,7 +156,7 @@ def test_a_stopped_project_keeps_the_volume_of_its_image(shop):
         assert shop.docker("inspect", "-f", "{{.Author}}", image) == ""
 
 
-@pytest.mark.parametrize("source", ["shared", "host-path", "bound"])
+@pytest.mark.parametrize("source", in_ci(1, ["bound", "shared", "host-path"]))
 def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_path):
     data = mounted = str(tmp_path / "data") if source == "host-path" else source
     if source == "bound":
@@ -174,6 +178,7 @@ def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_
     shop.must("project", "down", source)
 
 
+@pytest.mark.long
 def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
     with registry() as images:
         app = {"image": images.image("app")}
@@ -206,6 +211,7 @@ def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
         assert shop.docker("exec", shop.container("tags-app"), "sh", "-c", "echo $LEVEL") == "3"
 
 
+@pytest.mark.long
 def test_a_renamed_service_stops_only_for_one_that_can_start_and_keeps_its_image(shop, monkeypatch):
     monkeypatch.setattr("synod.cli.apply_files.socket.gethostname", lambda: "laptop")
     Path("key").touch(0o600)
@@ -353,18 +359,24 @@ SITE = (
 
 class Visitors:
     def __init__(self, port):
-        self.url = f"http://127.0.0.1:{port}/cgi-bin/r"
+        self.port = port
 
     def ask(self, count=40):
         """Return how often each status and release has answered."""
-        with httpx.Client(trust_env=False, timeout=60) as browser:
-            answers = (browser.get(self.url) for _ in range(count))
-            return Counter((answer.status_code, answer.text.strip()) for answer in answers)
+        seen, headers = Counter(), {}
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as browser:
+            for _ in range(count):
+                browser.request("GET", "/cgi-bin/r", headers=headers)
+                answer = browser.getresponse()
+                seen[answer.status, answer.read().decode().strip()] += 1
+                if cookies := answer.headers.get_all("set-cookie"):
+                    headers = {"cookie": "; ".join(each.partition(";")[0] for each in cookies)}
+        return seen
 
     def until(self, holds):
         """Return all answers until a condition holds."""
         seen = Counter()
-        until(lambda: seen.update(self.ask(20)) or holds())
+        waiting.until(lambda: seen.update(self.ask(10)) or holds())
         return seen
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,7 +11,7 @@ import pytest
 from cluster.records.shares import Hold
 from synod.cli.queue import _hold_cells
 from synod.local import LocalCluster
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, schedule_soon, synod_process
 
 SLEEP = ("--", "sleep", "300")
@@ -40,12 +39,12 @@ def here(agents: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
 
 def queued(synod: Synod, count: int) -> list[dict[str, Any]]:
     """Return the queue once it holds ``count`` runs, each with the reason why it waits."""
-    deadline = time.monotonic() + READY_S
-    while True:
-        runs: list[dict[str, Any]] = synod("queue", "--json").json["runs"]
-        if len(runs) == count and all(run.get("reason") for run in runs):
-            return runs
-        assert time.monotonic() < deadline, runs
+
+    def explained() -> list[dict[str, Any]]:
+        runs = synod("queue", "--json").json["runs"]
+        return runs if len(runs) == count and all(run.get("reason") for run in runs) else []
+
+    return until(explained)
 
 
 def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:

@@ -9,10 +9,14 @@ import pytest
 
 from synod.chaos.control import steady
 from synod.local import LocalCluster
+from synod.local.api import wait_api
 from synod.local.aws import client
 from synod.local.state import free_ports
-from tests.balancer.world import OFTEN, WITHIN_S, until
+from tests.balancer.world import OFTEN, WITHIN_S
 from tests.registry import registry
+from tests.support.paced import until
+
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
@@ -31,8 +35,8 @@ def docked(docker, tmp_path_factory):
         cluster.start_api(free_ports(1)[0])
         cluster.wait_ready(WITHIN_S)
         cluster.wait_agents(WITHIN_S)
+        wait_api(cluster, WITHIN_S)
         with closing(client(cluster, "ecs")) as ecs:
-            until(ecs.list_clusters)
             yield cluster, ecs
     finally:
         cluster.stop()

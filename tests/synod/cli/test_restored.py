@@ -20,7 +20,7 @@ from journal.security.credentials import Credentials
 from journal.security.records import issued_key
 from synod.local.commands import overridden
 from synod.local.state import free_ports
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 
 pytestmark = pytest.mark.slow

@@ -16,9 +16,9 @@ from cluster.records.events import Routed
 from journal.sync import connect
 from synod.local import LocalCluster
 from synod.local.state import free_ports
+from tests.support.paced import until
 from tests.support.small_disk import churn, is_filled, is_taken, small_disk
-from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, READY_S, synod_alone
+from tests.synod.cli.conftest import FAST, READY_S
 
 
 def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tmp_path):
@@ -75,13 +75,13 @@ def test_compact_waits_until_events_are_routed(synod, tmp_path, monkeypatch):
 
 
 @pytest.mark.system
-def test_what_frees_things_works_on_a_full_disk(tmp_path):
+def test_what_frees_things_works_on_a_full_disk(synod, tmp_path):
     """With an access key, whose signatures cannot be entered in the journal then."""
     disk, port = tmp_path / "disk", free_ports(1)[0]
     here = ("--dir", str(disk / "c"))
 
     def run(*words):
-        done = synod_alone(*words, *here, timeout_s=120)
+        done = synod(*words, *here)
         assert done.code == 0, done
         return done.out
 
@@ -141,4 +141,4 @@ def test_what_frees_things_works_on_a_full_disk(tmp_path):
             (disk / "rubbish").unlink()  # the agent needs more room than the journal
             until(lambda: ecs.run_task(taskDefinition="f")["tasks"])
         finally:
-            synod_alone("down", *here)
+            synod("down", *here)

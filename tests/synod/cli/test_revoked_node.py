@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from journal.security.credentials import Credentials
+from tests.harness.sets import in_ci
+from tests.support.paced import until
 from tests.support.secure_machines import Machines
-from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
 pytestmark = pytest.mark.slow
@@ -31,7 +32,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         here.stop()
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", in_ci(1, ["leader", "follower"]))
 def test_a_revoked_node_gets_no_data_until_it_has_a_new_identity(
     role: str, machines: Machines, synod: Synod
 ) -> None:

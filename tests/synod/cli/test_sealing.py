@@ -17,11 +17,12 @@ from journal.rpc.client.ask import ask
 from journal.rpc.pb.vault_pb2 import KeysRequest
 from journal.security.vault import SEALING, Vault, key_id_of
 from synod.admin import sealing
+from synod.cli.app import run
 from synod.local import LocalCluster
 from tests.released.conftest import Released, second  # noqa: F401
 from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, Synod, synod_alone
+from tests.synod.cli.conftest import FAST, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +45,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory, second: Released) -> Iterato
             "user create worker --admin --role",
             "webhook add chat https://example.com/hook",
         ):
-            assert synod_alone(*line.split(), "--dir", str(cluster.folder)).code == 0
+            assert run([*line.split(), "--dir", str(cluster.folder)]) == 0
         with sync.connect(cluster.endpoints, **cluster.terms) as journal:
             journal.put(b"mine", vault(cluster, 1).seal(b"mine", b"of a program"))
         yield cluster
@@ -89,7 +90,7 @@ def restart(cluster: LocalCluster, node: int) -> None:
 def test_everything_is_encrypted_again_and_every_backup_has_its_keys(
     synod: Synod, nodes: LocalCluster, tmp_path: Path
 ) -> None:
-    before, [old] = opened(nodes), vault(nodes, 1).key_ids
+    before, old = opened(nodes), vault(nodes, 1).key_ids[-1]
     assert len(before) == 6
     shutil.copytree(nodes.identity("node-1"), tmp_path / "old-keys")
     revision = synod("snapshot", "save", str(tmp_path / "old"), "--json").json["revision"]
@@ -115,6 +116,7 @@ def test_everything_is_encrypted_again_and_every_backup_has_its_keys(
         restored = synod("snapshot", "restore", str(tmp_path / file), *where, "--keys", str(keys), *more)
         assert restored.code == code, restored
     assert f"they need the encryption key {done['key']}" in restored.err
+    assert synod("secret", "rm", "new").code == 0
 
 
 def test_a_kill_before_any_request_loses_nothing(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
+import runpy
 import socket
 import subprocess
 import sys
@@ -15,7 +15,7 @@ import pytest
 
 from synod.local import LocalCluster
 from synod.local.processes import ProcessRef
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, READY_S, Done, Synod, synod_process
 
 pytestmark = pytest.mark.slow
@@ -258,7 +258,10 @@ def test_the_process_is_in_a_group_of_its_own(synod: Synod, here: LocalCluster) 
     assert json.loads(synod("ps", "--json").out)["tasks"] == []
 
 
-def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
+@pytest.mark.long
+def test_the_grader_of_the_manual(
+    here: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     programs = {
         "right.py": "import sys; print(sum(map(int, input().split()))); print(1, file=sys.stderr)",
         "wrong.py": "print(3)",
@@ -267,13 +270,19 @@ def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
     }
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
-    here.start_schedulers(1)
-    grader = Path(__file__).parents[3] / "docs" / "examples" / "grader.py"
-    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    said = subprocess.check_output(
-        [sys.executable, grader, *programs], cwd=tmp_path, env=environment, text=True
+    run = subprocess.run
+    monkeypatch.setattr(  # so that the harness forks its commands
+        subprocess, "run", lambda words, **options: run([sys.executable, "-m", *words], **options)
     )
-    assert said.splitlines() == [
+    monkeypatch.setattr(sys, "argv", ["grader.py", *programs])
+    monkeypatch.chdir(tmp_path)
+    here.start_schedulers(1)
+    try:
+        runpy.run_path(str(Path(__file__).parents[3] / "docs/examples/grader.py"), run_name="__main__")
+    finally:
+        here.start_schedulers(0)
+        here.kill("scheduler-1")
+    assert capfd.readouterr().out.splitlines() == [
         "right.py: passed",
         "wrong.py: wrong answer for '-5 5'",
         "crash.py: failed on '1 2': exit code 3",

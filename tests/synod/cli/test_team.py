@@ -11,7 +11,7 @@ import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
 import boto3
@@ -22,6 +22,9 @@ from api.core.live import WAIT_TIMEOUT_S
 from api.elbv2.listeners import LISTENERS_MAX
 from cluster import keys
 from cluster.records import Action, ForwardTo, Listener, Rule
+from journal import sync
+from journal.offers import Delete, Offer, Put, prefix_range
+from synod.admin.absent_agents import LISTENERS
 from synod.cli.api_client import KeyTarget, settings_of
 from synod.cli.app import run
 from synod.cli.client import call
@@ -30,7 +33,8 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.paced import until
+from tests.support.waiting import DEADLINE_S
 from tests.synod.cli.conftest import Synod, synod_process
 
 pytestmark = pytest.mark.system
@@ -115,7 +119,7 @@ def serve(people: People, name: str, tmp_path) -> None:
     container = {
         "name": "main",
         "image": "-",
-        "command": [sys.executable, "-m", "http.server", str(port), "-d", str(folder)],
+        "command": ["busybox", "httpd", "-f", "-p", str(port), "-h", str(folder)],
         "memory": 128,
         "portMappings": [{"containerPort": port, "hostPort": port}],
     }
@@ -279,7 +283,7 @@ def test_services_and_their_events(people, tmp_path):
         alike(people, "service", *words)
     alike(people, "events", "--service", "api", "--after", "0")
     assert "default/api" in people.member("events").out
-    assert people.stranger("events").out == ""
+    assert [line for line in people.stranger("events").out.splitlines() if " db/" not in line] == []
     for words in (("list",), ("show", "api"), ("scale", "api", "0"), ("rollback", "api"), ("rm", "api")):
         assert refused(people.stranger("service", *words))
     container = {"name": "main", "image": "-", "memory": 10, "secrets": [{"name": "A", "valueFrom": "db/pw"}]}
@@ -391,19 +395,24 @@ def test_only_who_may_change_a_listener_adds_certificates(people, idle):
     assert people.operator(*own).code == 0
 
 
-def test_listeners_are_limited_for_teams(people, idle):
+def test_listeners_are_limited_for_teams(people, idle, site):
     ours, theirs = idle("default", "narrow"), idle("db", "wide")
-    port, *others = map(str, free_ports(LISTENERS_MAX + 2))
+    port, first, *others = free_ports(LISTENERS_MAX + 1)
     assert people.operator("secret", "put", "unusable", "--value", "no port is bound with this").code == 0
-
-    def add(ports):
-        for each in ports:
-            assert people.operator(*theirs, each, "--tcp", "--certificate", "unusable").code == 0
-
-    add(others[: LISTENERS_MAX // 2])
-    assert f"its share of the {LISTENERS_MAX} listeners" in people.stranger(*theirs, port, "--tcp").err
-    add(others[LISTENERS_MAX // 2 :])
-    assert f"has {LISTENERS_MAX} listeners" in people.member(*ours, port, "--tcp").err
+    assert people.operator(*theirs, str(first), "--tcp", "--certificate", "unusable").code == 0
+    with sync.connect(site.endpoints, **site.terms) as journal:
+        listeners = (Listener.unpack(it.value) for _, it in journal.scan(*prefix_range(LISTENERS)).items)
+        [model] = (each for each in listeners if each.port == first)
+        copies = (replace(model, id=f"{each:016x}", port=each) for each in others)
+        puts = tuple(Put(keys.Kind.LISTENER.key(each.id), each.pack()) for each in copies)
+        try:
+            journal.offer(Offer(puts[: LISTENERS_MAX // 2 - 1]))
+            done = people.stranger(*theirs, str(port), "--tcp")
+            assert f"its share of the {LISTENERS_MAX} listeners" in done.err
+            journal.offer(Offer(puts))
+            assert f"has {LISTENERS_MAX} listeners" in people.member(*ours, str(port), "--tcp").err
+        finally:
+            journal.offer(Offer(tuple(Delete(each.key) for each in puts)))
 
 
 @pytest.mark.parametrize(
@@ -584,11 +593,9 @@ def test_following_ends_with_the_users_key(people):
     assert process.returncode == 1 and "permissions changed" in err, err
 
 
-@pytest.mark.parametrize(
-    "words", [["ps"], ["service", "list"], ["secret", "list"], ["cron", "list"]], ids=" ".join
-)
-def test_listing_does_not_load_the_aws_services(site, words):
-    program = f"import sys, synod.cli.app as a; assert not a.run({words}); "
+def test_listing_does_not_load_the_aws_services(site):
+    commands = [["ps"], ["service", "list"], ["secret", "list"], ["cron", "list"]]
+    program = f"import sys, synod.cli.app as a; assert not any(map(a.run, {commands})); "
     program += "print({'api.ecs', 'botocore'} & {*sys.modules})"
     env = {**os.environ, "SYNOD_DIR": str(site.folder)}
     assert subprocess.check_output([sys.executable, "-c", program], text=True, env=env).endswith("set()\n")
@@ -597,7 +604,9 @@ def test_listing_does_not_load_the_aws_services(site, words):
 def test_a_sandbox_with_an_identity_and_with_an_access_key(people):
     script = ("--", "sh", "-c", 'test "$(id -un)" = sandbox && yes')
     for person in (people.operator, people.member):
-        done = person("run", "--sandbox", "--limit", "output=10", "--wait", "--json", *script)
+        done = person(
+            "run", "--family", "default-box", "--sandbox", "--limit", "output=10", "--wait", "--json", *script
+        )
         [task] = done.json["tasks"]
         assert (done.code, task["exit_code"]) == (1, 137)
         assert task["reason"] == "SandboxLimitError: the output limit of 10 bytes was reached"

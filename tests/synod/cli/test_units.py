@@ -12,6 +12,7 @@ import pytest
 
 from synod.cli.options import Duration, Size, parse_since
 from synod.jobs import values
+from tests.harness.sets import in_ci
 from tests.support.commands import parameters, parsed
 
 TIMES = re.compile(
@@ -101,11 +102,12 @@ def test_options_read_what_job_files_read(monkeypatch):
         assert Size(1)(text) == values.mib(text, "")
 
 
-def test_any_text_is_read_or_refused():
+@pytest.mark.parametrize("count", in_ci(1, [300, 1_000]))
+def test_any_text_is_read_or_refused(count):
     types = {repr(p.type): p.type for _, p in parameters() if isinstance(p.type, Duration | Size)}
     pieces = [*"0159.smhdgGkbe-+_ \n\0²٣\ud800", "ms", "ib", "inf", "nan", "9" * 12, "9" * 400, "9" * 5_000]
     rng = random.Random(2)
-    for _ in range(1_000):
+    for _ in range(count):
         text = "".join(rng.choices(pieces, k=rng.randrange(5)))
         for read in (*types.values(), parse_since):
             with suppress(click.BadParameter):

@@ -22,7 +22,7 @@ from synod.local.aws import client
 from synod.local.plan import SCHEDULER
 from synod.local.provider import LOCAL_MACHINES_MAX, LocalProvider
 from synod.local.state import free_ports
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
 
 pytestmark = pytest.mark.system

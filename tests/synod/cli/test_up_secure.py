@@ -9,7 +9,7 @@ import shutil
 import ssl
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.client import HTTPSConnection
 from pathlib import Path
 
@@ -26,12 +26,14 @@ from journal.security.credentials import Credentials
 from journal.security.keyring import Keyring
 from journal.security.records import pack_revoked, revoked_key
 from journal.security.vault import Vault
+from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.aws import client
 from synod.local.state import free_ports
+from tests.harness.sets import in_ci
 from tests.journal.security.load import Load
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, synod_alone, synod_process
 
 pytestmark = pytest.mark.slow
@@ -42,10 +44,11 @@ LIFE_H = 0.05
 UP = ("up", "--detach", "--timeout", "120")
 
 
-@pytest.fixture(scope="module")
-def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+@contextmanager
+def started(folder: Path, nodes: int) -> Iterator[LocalCluster]:
     cluster = LocalCluster.create(
-        tmp_path_factory.mktemp("secure"),
+        folder,
+        nodes=nodes,
         agents=1,
         schedulers=1,
         api_port=free_ports(1)[0],
@@ -53,16 +56,29 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         node_args=("--certificate-hours", str(LIFE_H)),
     )
     try:
-        up = synod_alone(*UP, "--tls", "require", "--dir", str(cluster.folder), timeout_s=300)
-        assert up.code == 0, up
+        assert run([*UP, "--tls", "require", "--dir", str(cluster.folder)]) == 0
         yield cluster
     finally:
         cluster.stop()
 
 
-@pytest.fixture(autouse=True)
-def _found(secure: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SYNOD_DIR", str(secure.folder))
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    with started(tmp_path_factory.mktemp("secure"), nodes=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def secure(shared: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
+    monkeypatch.setenv("SYNOD_DIR", str(shared.folder))
+    return shared
+
+
+@pytest.fixture
+def three_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
+    with started(tmp_path / "cluster", nodes=3) as cluster:
+        monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+        yield cluster
 
 
 def states(synod: Synod, *target: str) -> dict[str, str]:
@@ -104,28 +120,6 @@ def test_a_task_gets_its_secret_and_no_process_is_refused_anything(
     assert "hunter2" not in text
 
 
-def test_the_api_serves_the_same_values_after_the_sealing_key_is_rotated(
-    synod: Synod, secure: LocalCluster
-) -> None:
-    key = synod("user", "create", "before", "--admin", "--no-profile", "--json").json
-    ssm = boto3.client(
-        "ssm",
-        endpoint_url=key["endpoint_url"],
-        region_name=key["region"],
-        aws_access_key_id=key["access_key_id"],
-        aws_secret_access_key=key["secret_access_key"],
-        verify=key["ca_bundle"],
-    )
-    with closing(ssm):
-        for value in ("one", "two"):
-            ssm.put_parameter(Name="/kept", Value=value, Type="SecureString", Overwrite=True)
-        before = ssm.get_parameter_history(Name="/kept", WithDecryption=True)["Parameters"]
-        done = synod("secret", "rotate-key", "--json", "--timeout", "60")
-        assert done.code == 0 and done.json["values"] >= 3, done
-        assert ssm.get_parameter_history(Name="/kept", WithDecryption=True)["Parameters"] == before
-    assert [each["Value"] for each in before] == ["one", "two"]
-
-
 def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, secure: LocalCluster) -> None:
     for endpoint in (secure.endpoint(1), secure.direct_endpoint(1)):
         assert "call it with an identity" in synod("get", "a", "--endpoints", endpoint).err
@@ -145,7 +139,36 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
     assert "run `synod down` first" in synod(*UP, "--tls", "off").err
 
 
-def test_the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
+def test_three_nodes_through_rotations_a_revocation_and_a_lost_folder(
+    synod: Synod, three_nodes: LocalCluster, tmp_path: Path
+) -> None:
+    the_api_serves_the_same_values_after_the_sealing_key_is_rotated(synod)
+    the_authority_is_rotated_under_load(synod, three_nodes, tmp_path)
+    revoking_ends_a_tail_at_a_follower(synod, three_nodes, tmp_path)
+    a_node_that_lost_its_folder_rejoins_and_the_cluster_grows(synod, three_nodes)
+
+
+def the_api_serves_the_same_values_after_the_sealing_key_is_rotated(synod: Synod) -> None:
+    key = synod("user", "create", "before", "--admin", "--no-profile", "--json").json
+    ssm = boto3.client(
+        "ssm",
+        endpoint_url=key["endpoint_url"],
+        region_name=key["region"],
+        aws_access_key_id=key["access_key_id"],
+        aws_secret_access_key=key["secret_access_key"],
+        verify=key["ca_bundle"],
+    )
+    with closing(ssm):
+        for value in ("one", "two"):
+            ssm.put_parameter(Name="/kept", Value=value, Type="SecureString", Overwrite=True)
+        before = ssm.get_parameter_history(Name="/kept", WithDecryption=True)["Parameters"]
+        done = synod("secret", "rotate-key", "--json", "--timeout", "60")
+        assert done.code == 0 and done.json["values"] >= 3, done
+        assert ssm.get_parameter_history(Name="/kept", WithDecryption=True)["Parameters"] == before
+    assert [each["Value"] for each in before] == ["one", "two"]
+
+
+def the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
     """Every process renews for that, and none is restarted. A follower makes the new key."""
     follower = min({*secure.nodes} - {secure.leader()})
     until(lambda: sum(not who.startswith("node/") for who in states(synod)) >= len(secure.programs()))
@@ -171,23 +194,34 @@ def test_the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster,
         load.check(journal)
 
 
-def test_a_node_that_lost_its_folder_rejoins_and_the_cluster_grows(
-    synod: Synod, secure: LocalCluster
-) -> None:
+def revoking_ends_a_tail_at_a_follower(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
+    who, leader = issued(synod, secure, tmp_path / "who", "reader"), secure.leader(30)
+    follower = next(secure.endpoint(node) for node in secure.nodes if node != leader)
+    with synod_process("tail", "--after", "0", "--endpoints", follower, "--identity", str(who)) as tail:
+        try:
+            assert tail.stdout is not None and tail.stdout.readline()
+            assert synod("revoke", "reader/guest", "--unlisted").code == 0
+            assert "reader/guest was revoked" in tail.communicate(timeout=60)[1]
+        finally:
+            tail.kill()
+
+
+def a_node_that_lost_its_folder_rejoins_and_the_cluster_grows(synod: Synod, secure: LocalCluster) -> None:
     assert synod("kill", "3").code == 0
     shutil.rmtree(secure.node_folder(3))
-    assert synod_alone(*UP, timeout_s=300).code == 0
+    assert synod(*UP).code == 0
 
     def voters() -> list[int]:
         return [each["node"] for each in synod("member", "list", "--json").json["members"] if each["voter"]]
 
     until(lambda: voters() == [1, 2, 4])
-    assert synod_alone(*UP, "--nodes", "4", timeout_s=300).code == 0
+    assert synod(*UP, "--nodes", "4").code == 0
     until(lambda: voters() == [1, 2, 4, 5])
     assert synod("member", "remove", "5").code == 0
 
 
-def test_the_commands_of_the_readme(synod: Synod) -> None:
+@pytest.mark.long
+def test_the_commands_of_the_readme(synod: Synod, three_nodes: LocalCluster) -> None:
     section = (
         (Path(__file__).parents[3] / "README.md").read_text().partition("$ synod put")[2].partition("```")[0]
     )
@@ -221,7 +255,7 @@ COMMANDS = {
 }
 
 
-@pytest.mark.parametrize("role", sorted(READERS | {"agent"}))
+@pytest.mark.parametrize("role", in_ci(3, ["operator", "reader", "agent", "api", "scheduler", "balancer"]))
 def test_commands_by_role(role: str, synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
     who = issued(synod, secure, tmp_path / "who", role)
     synod("put", "mine", "x")
@@ -269,22 +303,10 @@ def test_a_command_renews_a_certificate_past_half_its_life(
     assert synod("revoke", "reader/guest").code == 0
 
 
-def test_revoking_ends_a_tail_at_a_follower(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
-    who, leader = issued(synod, secure, tmp_path / "who", "reader"), secure.leader(30)
-    follower = next(secure.endpoint(node) for node in secure.nodes if node != leader)
-    with synod_process("tail", "--after", "0", "--endpoints", follower, "--identity", str(who)) as tail:
-        try:
-            assert tail.stdout is not None and tail.stdout.readline()
-            assert synod("revoke", "reader/guest").code == 0
-            assert "reader/guest was revoked" in tail.communicate(timeout=60)[1]
-        finally:
-            tail.kill()
-
-
 @pytest.mark.parametrize(
     "wrong", ["--host node.synod.internal", "--host https://a", "--host a:1", "--name a/b", "--minutes inf"]
 )
-def test_a_token_for_what_cannot_be_is_refused(wrong: str, synod: Synod) -> None:
+def test_a_token_for_what_cannot_be_is_refused(wrong: str, synod: Synod, secure: LocalCluster) -> None:
     done = synod("token", "create", "api", *wrong.split())
     assert done.code == 64
     assert wrong.split()[1] in done.err
