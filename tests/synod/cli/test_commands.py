@@ -351,3 +351,10 @@ def test_a_short_command_imports_little(command: tuple[str, ...], synod: Synod, 
     modules = set(ran.stdout.splitlines()[-1].split())
     assert not (HEAVY | UNNEEDED[command[0]]) & modules
     assert len(modules) <= MODULES_MAX
+
+
+def test_looking_for_a_cluster_loads_botocore_only_for_a_profile() -> None:
+    program = (
+        "import sys, synod.cli.api_client as c; c.settings_of(None); sys.exit('botocore' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], env={}, check=True)
