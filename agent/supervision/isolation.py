@@ -233,7 +233,10 @@ def execute(argv: list[str], env: dict[str, str]) -> NoReturn:
     try:
         os.execvpe(argv[0], argv, env)
     except OSError as error:
-        if error.errno == errno.ENOENT:
+        # A directory of the PATH that may not be searched gives EACCES, whatever it holds.
+        paths = (f"{directory or '.'}/{argv[0]}" for directory in os.get_exec_path(env))
+        is_absent = "/" not in argv[0] and not any(os.access(path, os.F_OK) for path in paths)
+        if error.errno == errno.ENOENT or (error.errno == errno.EACCES and is_absent):
             raise Refused(f"command not found: {argv[0]}", 127) from None
         raise Refused(f"{argv[0]}: {os.strerror(error.errno or 0)}", 126) from None
 

@@ -116,11 +116,15 @@ def awaited_check(state: ClusterState, view: ServiceView) -> str:
 def balancer_checks(state: ClusterState, view: ServiceView) -> str:
     """Return what the balancers expect of a service's container, such as ``answer GET / at port 80``."""
     checks, primary = [], view.service.primary
+    definition = state.definition(view.service.task_definition)
+    containers = definition.record.container_definitions if definition else ()
+    processes = {container.name for container in containers if not container.image}
     for entry in (primary and primary.load_balancers) or view.service.load_balancers:
         at = state.target_groups.get(group_of_arn(entry.target_group_arn))
         is_http = at is not None and at.record.health_check_protocol != "TCP"
         what = f"answer GET {at.record.health_check_path}" if at and is_http else "accept connections"
-        checks.append(f"{what} at port {entry.container_port}")
+        variable = "$SYNOD_PORT_" if entry.container_name in processes else ""
+        checks.append(f"{what} at port {variable}{entry.container_port}")
     return " and ".join(dict.fromkeys(checks))
 
 

@@ -8,6 +8,7 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
 import trio
 import trio.lowlevel
 import trio.testing
@@ -87,6 +88,15 @@ async def test_a_command_that_is_not_found_says_so(machine: Machine) -> None:
     assert state.phase is Phase.STOPPED
     assert state.reason == "CannotStartContainerError: command not found: no-such-command-anywhere"
     assert state.exit_code == 127
+
+
+@pytest.mark.system
+async def test_a_closed_directory_in_the_path_does_not_hide_a_typo(machine: Machine, tmp_path: Path) -> None:
+    (tmp_path / "closed").mkdir(0o700)
+    path = KeyValue(name="PATH", value=f"{tmp_path}/closed:/usr/bin")
+    task = local_task("slepe", user="nobody", environment=(path,), working_directory="/")
+    state = await started(machine.agent(), task)
+    assert (state.reason, state.exit_code) == ("CannotStartContainerError: command not found: slepe", 127)
 
 
 async def test_a_file_that_may_not_be_executed_says_so(machine: Machine, tmp_path: Path) -> None:

@@ -27,4 +27,4 @@ def test_a_failed_check_of_the_balancer_names_the_port_and_no_arn():
     world.run(5)
     assert cause_of(world.truth.tasks(CLUSTER, last=LastStatus.STOPPED)[0]) is Cause.BALANCER_CHECK
     why = keeps_failing(world.truth, world.truth.service(CLUSTER, "web"), 99)
-    assert "did not answer GET / at port 80" in why and "arn:" not in why
+    assert "did not answer GET / at port $SYNOD_PORT_80" in why and "arn:" not in why
