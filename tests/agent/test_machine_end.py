@@ -137,7 +137,7 @@ async def test_a_shutdown_ends_without_a_journal_and_the_next_boot_reports_it(tm
         assert runtime.signals == [(task, "main", False), (task, "main", True)]
         await agent.kill()
         await here.nodes.start(*nodes)
-        slow_inspect = partial(slowly, runtime.inspect)
+        slow_inspect = staticmethod(partial(slowly, runtime.inspect))
         with capture_logs() as logs, patch.object(type(runtime), "inspect", slow_inspect):
             await here.start_agent(runtime, boot="two")
             view = await here.until_status(task, "STOPPED")
