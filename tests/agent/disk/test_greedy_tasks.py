@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import threading
+import time
 from contextlib import ExitStack
 from functools import cache
 
@@ -60,9 +61,9 @@ class Machine:
         return log.read_text().count(f"event='{event}'")
 
     def until_recorded(self, holds):
-        """Ask again only when the journal has changed: asking costs a command."""
-        at = cache(lambda _revision: holds())
-        until(lambda: at(self.journal.revision()))
+        """Asking costs a command. Ask again after a commit, or a second: a retry becomes due without one."""
+        at = cache(lambda _revision, _second: holds())
+        until(lambda: at(self.journal.revision(), int(time.monotonic())))
 
     def attempts(self):
         return self.synod("job", "attempts", "job", "--json").out
