@@ -23,7 +23,7 @@ from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
 
 from tests.dockerd import Dockerd, dockerd
-from tests.sim.determinism import cancelled_in_order, seed_scheduler
+from tests.sim.determinism import cancelled_in_order, jumping_clock, seed_scheduler
 
 pytest_plugins = [
     f"tests.harness.{name}" for name in ("sets", "workers", "timing", "enclosure", "forks", "authorities")
@@ -157,6 +157,11 @@ def _outside_the_checkout() -> Iterator[None]:
     with TemporaryDirectory(prefix="synod-cwd-") as directory, chdir(directory):
         Path(directory).chmod(0o755)  # tasks of other users start in it
         yield
+
+
+@pytest.fixture
+def autojump_clock():
+    return jumping_clock()
 
 
 @pytest.fixture(scope="session")

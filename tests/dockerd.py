@@ -49,12 +49,13 @@ class Dockerd:
             *("--iptables=false", "--ip6tables=false", "--ip-forward=false", "--ip-masq=false"),
             *("--bridge", self.bridge, "--live-restore"),
         )
+        self.runtimes: dict[str, object] = {}
         self._inside = inside
         self._subnet = f"10.{200 + os.getpid() % 50}.{(os.getpid() // 50 + number) % 256}.1/24"
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        (self.folder / "daemon.json").write_text(json.dumps({"runtimes": {"runsc": GVISOR}}))
+        (self.folder / "daemon.json").write_text(json.dumps({"runtimes": self.runtimes}))
         with (self.folder / "dockerd.log").open("ab") as log:
             self._process = subprocess.Popen(
                 [
@@ -147,12 +148,18 @@ class Dockerd:
 
 
 @contextmanager
-def dockerd(inside: Sequence[str] = (), bridge: str = "", options: Sequence[str] = ()) -> Iterator[Dockerd]:
-    """Start an engine with its image; stop it, with all in it, at the end. Arguments as ``Dockerd``."""
+def dockerd(
+    inside: Sequence[str] = (), bridge: str = "", options: Sequence[str] = (), *, gvisor: bool = False
+) -> Iterator[Dockerd]:
+    """Start an engine with its image; stop it, with all in it, at the end. Arguments as ``Dockerd``.
+
+    With ``gvisor``, every start of an agent costs a container, in which it tries that.
+    """
     # Not under pytest's folder: the path of a socket has at most 107 characters.
     folder = Path(tempfile.mkdtemp(prefix="synod-docker-", dir="/tmp"))
     engine = Dockerd(folder, inside, bridge)
     engine.options += tuple(options)
+    engine.runtimes = {"runsc": GVISOR} if gvisor else {}
     if not bridge:
         engine.make_bridge()
     try:

@@ -39,8 +39,13 @@ IMPORTS = {
     " synod.cli.job synod.cli.service botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""
-MODULES = {"synod": None, "tests.agent.mortal": "agent", "synod.history.load": "command"}
-"""What may follow ``-m``, and its server. For ``synod``, the first argument says which."""
+MODULES = {
+    "synod": None,
+    "tests.support.agent.prepared": None,
+    "tests.agent.mortal": "agent",
+    "synod.history.load": "command",
+}
+"""What may follow ``-m``, and its server. None: the first argument says which."""
 READ_AT_START = ("PYTHON", "GRPC_", "LC_", "LANG", "TZ", "LD_")
 """Prefixes of the variables that a fork cannot change."""
 PR_SET_CHILD_SUBREAPER = 36

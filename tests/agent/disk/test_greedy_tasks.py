@@ -13,10 +13,9 @@ import pytest
 from agent.disk.created import TEMPORARY
 from journal.sync import connect
 from synod.local.aws import client
-from tests.dockerd import IMAGE
+from tests.dockerd import IMAGE, dockerd
 from tests.harness.sets import long
 from tests.registry import registry
-from tests.support.agent.engines import plain_dockerd
 from tests.support.small_disk import free_mib, is_taken, small_ext4
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
@@ -36,7 +35,7 @@ def running(tmp_path_factory):
     disk = tmp_path_factory.mktemp("greedy") / "disk"
     with ExitStack() as stack:
         stack.enter_context(small_ext4(disk, 400, 8000))
-        engine = stack.enter_context(plain_dockerd(options=("--data-root", str(disk / "docker"))))
+        engine = stack.enter_context(dockerd(options=("--data-root", str(disk / "docker"))))
         cluster = stack.enter_context(local_cluster(disk, [], "off"))
         cluster.start_agent(1, docker_socket=str(engine.socket), runtime="process,docker")
         cluster.wait_agents(120)

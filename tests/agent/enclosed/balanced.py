@@ -18,8 +18,7 @@ from synod.local import LocalCluster
 from synod.local.aws import client
 from tests.agent.enclosed.conftest import OUTSIDE, run
 from tests.balancer.world import World, ask, ask_on, connection_to, forward, until
-from tests.dockerd import IMAGE
-from tests.support.agent.engines import plain_dockerd
+from tests.dockerd import IMAGE, dockerd
 
 SYNOD = (sys.executable, "-m", "synod")
 OWN_NETWORK = {"networkConfiguration": {"awsvpcConfiguration": {"subnets": ["any"]}}}
@@ -128,7 +127,7 @@ def test_an_address_that_docker_gave_stays_taken_while_a_balancer_holds_it(world
     run("ip", "link", "add", "engine", "up", "type", "bridge")
     run("ip", "addr", "add", "172.30.0.1/24", "dev", "engine")
     there = {"placementConstraints": [{"type": "memberOf", "expression": "attribute:engine == docker"}]}
-    with plain_dockerd([], "engine") as engine, ExitStack() as stack:
+    with dockerd([], "engine") as engine, ExitStack() as stack:
 
         def running():
             return len(

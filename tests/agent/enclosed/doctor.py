@@ -19,8 +19,8 @@ from synod.doctor.trials import TASK_PORT
 from synod.local import LocalCluster
 from synod.local.programs import wait_programs
 from tests.agent.enclosed.conftest import run
+from tests.dockerd import dockerd
 from tests.names.world import SHOP, Beyond
-from tests.support.agent.engines import plain_dockerd
 
 REJECTS = f"""
 table inet test {{
@@ -32,7 +32,7 @@ table inet test {{
 
 @pytest.fixture
 def cluster(tmp_path):
-    with plain_dockerd() as engine:
+    with dockerd() as engine:
         options = ["--runtime", "process,docker", "--docker-socket", str(engine.socket), "--dns", "8600"]
         options += ["--dns-upstream", "127.0.0.53"]
         cluster = LocalCluster.create(tmp_path / "cluster", nodes=1, agents=1, agent_args=options)

@@ -31,8 +31,7 @@ from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, OUTSIDE, run
 from tests.agent.enclosed.firewall import NODE, SYNOD
 from tests.agent.enclosed.machines import SERVES, defined
-from tests.dockerd import Dockerd
-from tests.support.agent.engines import plain_dockerd
+from tests.dockerd import Dockerd, dockerd
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST
 
@@ -107,7 +106,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     run("ip", "addr", "add", "172.30.0.1/24", "dev", BRIDGE)
     run("iptables", "-P", "FORWARD", "DROP")
     with ExitStack() as stack:
-        engine = stack.enter_context(plain_dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
+        engine = stack.enter_context(dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
         stack.callback(handover.dismiss, folder / "agent")
         commands = {
             "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE} {' '.join(FAST)}",

@@ -47,9 +47,8 @@ from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
 from synod.local.balancers import stop_proxies
 from tests.agent.enclosed.conftest import run
-from tests.dockerd import IMAGE
+from tests.dockerd import IMAGE, dockerd
 from tests.names.world import BEYOND, SHOP, WEB, Beyond
-from tests.support.agent.engines import plain_dockerd
 from tests.support.agent.prepared import prepared
 from tests.support.waiting import eventually
 
@@ -176,7 +175,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     )
     machines.start("node", *SYNOD, *machines.commands["node 1"][0], "--election-timeout-ms", "300")
     try:
-        with plain_dockerd(machines.inside(3), "engine") as engine:
+        with dockerd(machines.inside(3), "engine") as engine:
             machines.docker = engine.socket
             run(*SYNOD, "status", "--wait", str(DEADLINE_S), *machines.as_operator)
             own = ("--identity", str(machines.folder / "scheduler"))

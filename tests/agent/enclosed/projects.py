@@ -33,9 +33,8 @@ from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTE
 from journal.client import Journal, connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place
-from tests.dockerd import Dockerd
+from tests.dockerd import Dockerd, dockerd
 from tests.names.world import BEYOND, Beyond
-from tests.support.agent.engines import plain_dockerd
 from tests.support.waiting import until
 
 SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
@@ -66,7 +65,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
                 run("ip", "-n", f"sytnm{number}", "addr", "add", "172.30.0.1/24", "dev", "engine")
                 run(*machines.inside(number), "iptables", "-P", "FORWARD", "DROP")
                 usual = ("--iptables=true", "--ip-masq=true")
-                engine = stack.enter_context(plain_dockerd(machines.inside(number), "engine", usual))
+                engine = stack.enter_context(dockerd(machines.inside(number), "engine", usual))
                 machines.engines[number], machines.sockets[number] = engine, engine.socket
                 if number == 1:
                     machines.start_worker(number)
