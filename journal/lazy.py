@@ -73,12 +73,16 @@ class _Deferred:
         setattr(cls, self.name, value)
         return value.__get__(instance, owner) if callable(value) else value
 
+    def __call__(self, /, *arguments: object, **keywords: object) -> object:
+        """``unittest.mock`` takes a method from the class's dictionary, and asks whether it is callable."""
+        return self.__get__(None, self.cls)(*arguments, **keywords)
+
 
 def _change_frozen(self: Any, name: str, *value: object) -> None:
     """Set or delete an attribute that a plain subclass has besides the fields."""
     from dataclasses import FrozenInstanceError
 
-    if name in self.__dataclass_fields__ or not hasattr(self, "__dict__"):
+    if name in self.__dataclass_fields__ or "__dataclass_fields__" in vars(type(self)):
         raise FrozenInstanceError(f"cannot {'assign to' if value else 'delete'} field {name!r}")
     if value:
         object.__setattr__(self, name, *value)

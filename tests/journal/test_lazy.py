@@ -7,6 +7,7 @@ import itertools
 from abc import ABC
 from importlib import import_module
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -96,3 +97,18 @@ def test_every_dataclass_of_ours_can_be_generated():
         for cls in vars(module).values():
             if isinstance(cls, type) and dataclasses.is_dataclass(cls):
                 assert inspect.isfunction(cls.__init__), cls
+
+
+def test_a_method_can_be_mocked_before_its_first_use_and_a_subclass_has_slots_of_its_own():
+    @lazy.dataclass(frozen=True, slots=True)
+    class Point:
+        x: int
+
+    class Labelled(Point):
+        __slots__ = ("label",)
+
+    with mock.patch.object(Point, "__init__", autospec=True, return_value=None) as init:
+        Point(1)
+    point = Labelled(2)
+    point.label = "here"
+    assert (init.call_count, point.x, point.label) == (1, 2, "here")
