@@ -18,6 +18,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
+import trio
+
 from api.aws.errors import invalid
 from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
@@ -44,6 +46,7 @@ from cluster import keys
 from cluster.network.https import (
     certificate_of,
     hosts_of,
+    is_being_dropped,
     is_served_everywhere,
     is_stuck,
     secured_routes,
@@ -75,6 +78,7 @@ from cluster.storage.volumes import volumes_of_service
 from journal.lazy import dataclass
 from journal.offers import Delete, Mutation
 
+DROP_S_MAX = 10.0
 DRAIN_S = 30
 PORTS = range(1, 65_536)
 SHARED = {"synod": "application", "synod-tcp": "network"}
@@ -181,6 +185,9 @@ async def expose_service(
         port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky, https=https
     )
     await session.permissions.require_all(BALANCERS)
+    if https and wait and not remove:
+        with trio.move_on_after(DROP_S_MAX):  # a report of the removed route would pass for one of the new
+            await (await session.feed()).until(lambda state: not is_being_dropped(state, wish.domain))
     try:
         view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     except ServiceNotFound:

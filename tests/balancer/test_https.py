@@ -19,9 +19,7 @@ import pytest
 from api.elbv2.acme_budget import FIRST_ORDERS_MAX
 from api.elbv2.acme_client import Order
 from api.elbv2.acme_keys import OrderFailed, new_key
-from cluster import keys
 from cluster.kinds import Kind
-from cluster.records.balancing import BalancerProcess
 from cluster.records.certificates import AcmeSettings, Certificate, PlacedOrder
 from journal.sync import connect
 from synod.cli.failures import MISUSE
@@ -73,10 +71,6 @@ def test_a_removed_route_takes_its_redirect_along_and_returns_without_an_order(s
     site.world.synod("expose", "web", "--port", site.https, "--host", "shop.example", "--remove")
     assert site.routes("shop.example") == []
     assert "shop.example" not in str(site.world.synod("lb", "acme")["certificates"])
-    cluster, key = site.world.cluster, keys.balancer_process("balancer-1")
-    # Until the balancer has reported the removal, --wait takes its report of the old route for the new one.
-    with connect(cluster.endpoints, **cluster.terms) as journal:
-        until(lambda: "shop.example" not in BalancerProcess.unpack(journal.get(key).value).secures)
     site.expose("shop.example", "--wait")
     assert site.ask("shop.example") == "ok" and site.ca.orders == orders
 

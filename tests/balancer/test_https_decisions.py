@@ -5,9 +5,12 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from itertools import accumulate
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
+from api.commands import expose
 from api.compose.https import Site, sites_in
 from api.elbv2.acme_budget import WINDOW_S, OverBudget, charge, payer_of
 from api.elbv2.acme_client import RETRY_AFTER_S_MAX, retry_after_s
@@ -209,3 +212,23 @@ def test_an_order_is_charged_to_the_team_of_the_routes_group(journal):
     rule = replace(secure.rules[0], actions=(Action(forward=(ForwardTo(group="web-shop"),)),))
     put(journal, keys.listener("secure"), replace(secure, rules=(rule,)))
     assert payer_of(journal.state(), HOST, {"web-shop": "web"}.get) == "web"
+
+
+@pytest.mark.parametrize(
+    ("host", "waits"), [("removed.example", True), (HOST, False), ("new.example", False)]
+)
+async def test_a_route_returns_only_once_its_removal_was_reported(
+    journal, monkeypatch, autojump_clock, host, waits
+):
+    async def until(condition):
+        if not condition(journal.state()):
+            await trio.sleep_forever()
+
+    put(journal, keys.balancer_process("slow"), BalancerProcess(secures=(HOST, "removed.example")))
+    session = AsyncMock(**{"feed.return_value.until": until})
+    monkeypatch.setattr(expose, "permitted_service", AsyncMock(side_effect=InterruptedError))
+    with pytest.raises(InterruptedError):
+        await expose.expose_service(
+            session, cluster="c", name="web", port=443, host=host, https=True, wait=True
+        )
+    assert trio.current_time() == waits * expose.DROP_S_MAX
