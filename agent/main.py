@@ -159,10 +159,12 @@ async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool)
 
 
 async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has_collided: bool) -> None:
-    program.watched.reasons.append(lambda: "not registered yet")  # the probes are served already
+    context = None  # the probes are served already
+    program.watched.reasons.append(
+        lambda: context.agent.presence.not_ready() if context else "not registered yet"
+    )
     async with AsyncExitStack() as stack:
         context = await assemble(program, options, folder, stack, has_collided)
-        program.watched.reasons[-1] = context.agent.presence.not_ready
         attributes: dict[str, str] = {}
         routes: dict[str, Route] = {}
         for kind in FEATURES:

@@ -1,4 +1,4 @@
-"""What a balancer makes of aliases. tests/agent/enclosed/machines.py has containers connect through them."""
+"""What a balancer makes of aliases. tests/agent/enclosed/groups.py has containers connect through them."""
 
 from dataclasses import replace
 

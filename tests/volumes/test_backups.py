@@ -277,7 +277,7 @@ def test_nothing_is_stopped_for_a_backup_that_cannot_work(site: Machines, tmp_pa
     assert fails(site.back_up("wary", "--dump", f"tar -C {data.parent} -c data"), "would not restore it")
 
 
-@pytest.mark.long
+@pytest.mark.system
 def test_a_lost_machines_volume_is_restored_on_another_and_never_mounted_half(site: Machines) -> None:
     script = "trap exit TERM; echo start >> /data/rows; sleep 3600 & wait"
     db = {"image": IMAGE, "command": ["sh", "-c", script], "network_mode": "none", "volumes": ["data:/data"]}

@@ -166,6 +166,7 @@ def a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, stage):
     expect(me.page.get_by_role("main")).not_to_contain_text("shop-")  # the table goes with its last service
 
 
+@pytest.mark.timeout(900)
 def test_from_an_empty_cluster_to_services_tasks_and_a_project(me, stage):
     an_image_becomes_a_service_with_a_url(me, stage)
     a_containers_log_is_followed_paged_searched_and_downloaded(me)

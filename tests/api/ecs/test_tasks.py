@@ -135,7 +135,7 @@ def test_what_one_process_wrote_the_other_sees(ecs: Ecs, other: Ecs, runs: str) 
     write_and_read_in_turns(ecs, other, runs)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_two_processes_agree_on_three_nodes(tmp_path) -> None:
     with (
         serving(tmp_path, nodes=3, zones=()) as it,

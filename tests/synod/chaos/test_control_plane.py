@@ -22,8 +22,6 @@ from synod.chaos.zones import REASON, ZONE
 from tests.harness.sets import in_ci
 from tests.schedulers.service_world import ServiceWorld, within_bounds
 
-HARM_S = 10.0
-
 
 def has_seen_enough(report: Report) -> bool:
     harm = report.harm
@@ -32,19 +30,22 @@ def has_seen_enough(report: Report) -> bool:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("agents", "schedulers", "harm_s"),
+    in_ci(1, [(len(control.ZONES), 2, 10), (kills.AGENTS, kills.SCHEDULERS, 25)]),
+)
 def test_nothing_that_is_killed_is_noticed_by_the_tasks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, agents: int, schedulers: int, harm_s: float
 ) -> None:
-    """With one agent in each zone. ``make chaos-control`` is the run of full size."""
     for module in (control, kills):
-        monkeypatch.setattr(module, "AGENTS", len(control.ZONES))
-        monkeypatch.setattr(module, "SCHEDULERS", 2)
+        monkeypatch.setattr(module, "AGENTS", agents)
+        monkeypatch.setattr(module, "SCHEDULERS", schedulers)
     chaos = ControlChaos(tmp_path, seed=3)
     try:
         chaos.start()
-        chaos.run(HARM_S)
+        chaos.run(harm_s)
         while not has_seen_enough(chaos.report):  # a busy machine does less in that time
-            chaos.run(HARM_S / 2)
+            chaos.run(harm_s / 2)
         report = chaos.judge()
     finally:
         chaos.stop()

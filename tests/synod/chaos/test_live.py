@@ -20,6 +20,7 @@ from synod.chaos.schedule import MILD, rounds
 from synod.local import LocalCluster
 from synod.local.processes import Children, ProcessRef, wait_ended
 from synod.local.state import free_ports
+from tests.harness.sets import in_ci
 
 ROOT = Path(__file__).resolve().parents[3]
 BOUND_S = 150.0
@@ -28,8 +29,9 @@ SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUND
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", SHORT_EPISODES, "up", "--chaos", "--seed", "1", "--agents", "0"]
+@pytest.mark.parametrize("program", in_ci(1, [["-c", SHORT_EPISODES], ["-m", "synod"]]))
+def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path, program) -> None:
+    command = [sys.executable, *program, "up", "--chaos", "--seed", "1", "--agents", "0"]
     command += ["--dir", str(tmp_path / "c"), "--base-port", str(free_ports(4)[0])]
     up = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     watchdog = threading.Timer(BOUND_S, up.kill)

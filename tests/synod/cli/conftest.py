@@ -8,15 +8,14 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
-from botocore.loaders import create_loader
 
 from synod.cli.app import run
 from synod.local import LocalCluster
+from tests.support.api.models import loader_for
 from tests.support.waiting import until
 
 READY_S = 120.0
@@ -41,9 +40,6 @@ class Done:
 
 Synod = Callable[..., Done]
 
-_shared_loader = cache(create_loader)
-"""Each session of botocore would parse the models of AWS again."""
-
 
 @pytest.fixture
 def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Synod:
@@ -55,7 +51,7 @@ def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
         capfd.readouterr()
         with file.open() as stream, monkeypatch.context() as patch:
             patch.setattr(sys, "stdin", stream)
-            patch.setattr("botocore.session.create_loader", _shared_loader)
+            patch.setattr("botocore.session.create_loader", loader_for)
             code = run(arguments)
         out, err = capfd.readouterr()
         return Done(code, out, err)

@@ -97,6 +97,7 @@ def site(running, synod, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Mac
     return Machines(cluster, synod, builder, tuple(engines), tmp_path)
 
 
+@pytest.mark.timeout(900)
 def test_images_travel_between_a_builder_and_the_agents(
     site: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:

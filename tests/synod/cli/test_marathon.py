@@ -144,7 +144,6 @@ def test_the_python_client(marathon):
     ]
 
 
-@pytest.mark.long
 def test_docker_apps_are_reached_at_their_ports_in_order(marathon, docker):
     cluster = LocalCluster.load(marathon.folder)
     serve = "mkdir /{0} && echo {0} >/{0}/index.html && httpd -h /{0} -p {1}; "

@@ -178,7 +178,6 @@ def test_no_task_starts_on_data_that_another_container_writes(shop, source, tmp_
     shop.must("project", "down", source)
 
 
-@pytest.mark.long
 def test_only_a_release_that_can_start_and_was_asked_for_stops_a_task(shop):
     with registry() as images:
         app = {"image": images.image("app")}

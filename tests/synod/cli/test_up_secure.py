@@ -139,6 +139,7 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
     assert "run `synod down` first" in synod(*UP, "--tls", "off").err
 
 
+@pytest.mark.timeout(900)
 def test_three_nodes_through_rotations_a_revocation_and_a_lost_folder(
     synod: Synod, three_nodes: LocalCluster, tmp_path: Path
 ) -> None:

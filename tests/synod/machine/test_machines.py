@@ -16,7 +16,7 @@ import sys
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import NamedTuple
@@ -29,7 +29,7 @@ from tests.support.waiting import until
 from tests.synod.machine.forked import forked
 from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # it also builds and installs Synod
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]  # it also builds and installs Synod
 
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
@@ -100,30 +100,35 @@ def is_steady(host: Host) -> bool:
 
 
 @contextmanager
-def installed(folder: Path) -> Iterator[tuple[list[Host], Path]]:
-    """Give four machines on which Synod is installed, and its installer."""
+def installed(folder: Path, *, shared: bool = False) -> Iterator[tuple[list[Host], Path]]:
+    """Give four machines on which Synod is installed, and its installer. ``shared``: only one unpacks it."""
     command, quick = [sys.executable, ROOT / "scripts/dist.py", folder], {**os.environ, "CFLAGS": "-O0"}
     built = subprocess.run(command, env=quick, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr
     installer = Path(built.stdout.strip())
     with ExitStack() as stack:
-        stack.enter_context(small_disk(folder / "opt", 1024))  # shared, so that only the first unpacks
+        if shared:
+            stack.enter_context(small_disk(folder / "opt", 1024))
         switch = stack.enter_context(closing(Switch()))
         hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in (1, 2, 3, 4)]
         for host in hosts:
-            host.ok(f"mkdir /opt/synod && mount --bind {folder}/opt /opt/synod && chmod 755 /opt/synod")
+            if shared:
+                host.ok(f"mkdir /opt/synod && mount --bind {folder}/opt /opt/synod && chmod 755 /opt/synod")
             host.ok(manual("sh ", it=installer))
         yield hosts, installer
     installer.unlink()
 
 
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with installed(tmp_path_factory.mktemp("machines")) as (hosts, installer):
+def site(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Site]:
+    """The machines share an installation and a fork server, except in ``make test-hosts``."""
+    shared = request.path == Path(__file__)
+    with installed(tmp_path_factory.mktemp("machines"), shared=shared) as (hosts, installer):
         m1, m2, m3, m4 = hosts
         m2.ok(f"mkdir -p {DATA}/node {DISK}/lost+found && mount --bind {DISK} {DATA}/node")
         m3.ok(f"mkdir -p {DATA} {DISK} && ln -s {DISK} {DATA}/node")
-        with forked(hosts, [*m4.with_its_files, m4.ok("ls /opt/synod/*/bin/python").out.strip()]):
+        python = [*m4.with_its_files, m4.ok("ls /opt/synod/*/bin/python").out.strip()]
+        with forked(hosts, python) if shared else nullcontext():
             created = m1.said(m1.start(manual("synod machine create")))
             [token] = re.findall(r"sudo synod join (\S+)", created)
             yield Site(m1, m2, m3, m4, installer, token)

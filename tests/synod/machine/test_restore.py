@@ -102,6 +102,7 @@ def the_old_server_serves_nobody_of_the_restored_cluster_and_joins_only_anew(sit
     assert nodes == ["102 (learner)", None, "101 (voter)"]
 
 
+@pytest.mark.timeout(900)
 def test_a_cluster_moves_to_a_new_machine(site: Site) -> None:
     a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site)
     a_worker_that_joined_after_the_backup_comes_with_its_task(site)
