@@ -43,11 +43,12 @@ def test_an_older_cluster_keeps_everything_until_one_command_bounds_it(synod, tm
         until(lambda: synod("retention", "show", "--json", *here).json["nodes"][0]["compacted"] == 5)
         assert "the last 2 revisions" in synod("retention", "show", *here).out
 
+        assert synod("retention", "set", "--forever", *here).code == 0  # or the node compacts meanwhile
         assert synod("put", "events/rule/r", "", *here).code == synod("put", "k", "an event", *here).code == 0
-        assert synod("compact", "9", "--keep", "3", "--json", *here).json == {"compacted": 6}
+        assert synod("compact", "10", "--keep", "3", "--json", *here).json == {"compacted": 7}
         stopped = synod("compact", "--json", "--wait", "0", *here)
-        assert (stopped.code, stopped.json) == (2, {"compacted": 8}) and "--force" in stopped.err
-        assert synod("compact", "--json", "--force", *here).json == {"compacted": 9}
+        assert (stopped.code, stopped.json) == (2, {"compacted": 9}) and "--force" in stopped.err
+        assert synod("compact", "--json", "--force", *here).json == {"compacted": 10}
     finally:
         cluster.stop()
 
