@@ -52,6 +52,7 @@ def test_described_with_their_tags_where_asked(ecs: Ecs, arns: dict[str, str]) -
     with_tags = ecs.describe_tasks(cluster="tags", tasks=[arns["task"]], include=["TAGS"])["tasks"][0]["tags"]
     assert {"key": "x", "value": "y"} in with_tags
     assert ecs.describe_tasks(cluster="tags", tasks=[arns["task"]])["tasks"][0]["tags"] == []
+    ecs.untag_resource(resourceArn=arns["task"], tagKeys=["x"])
 
 
 def test_what_has_no_tags(ecs: Ecs, arns: dict[str, str], fails: Fails) -> None:
