@@ -19,12 +19,10 @@ from cluster.records.jobs import Attempt, JobState
 from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, JobView
 from journal.client import Journal
-from journal.client.reads import PAGE_KEYS_MAX
 from journal.offers import prefix_range
 from journal.pages import Page
 
 KEYS_AT_ONCE = 500
-FIRST_PAGE_KEYS, PAGE_GROWTH_MAX, PAGE_S = 100, 8, 1.0
 RANGES_MAX = 200
 """With more, one pass over the whole state is cheaper."""
 _OF_INSTANCES = (Kind.INSTANCE, Kind.SETTINGS, Kind.CAPACITY, Kind.ALIVE, Kind.AWAY)
@@ -184,7 +182,7 @@ class Excerpt:
         pages: dict[tuple[bytes, bytes], Page] = {}
 
         async def read(start: bytes, end: bytes) -> None:
-            pages[start, end] = await self._scan_range(start, end)
+            pages[start, end] = (await self._journal.scan(start, end, at=self.state.revision)).items
 
         try:
             async with trio.open_nursery() as nursery:
@@ -193,18 +191,6 @@ class Excerpt:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # an outage fails them all
         return [pages[bounds] for bounds in ranges]
-
-    async def _scan_range(self, start: bytes | None, end: bytes) -> Page:
-        """Size pages by the link's speed: the client gives up on an answer that takes seconds."""
-        records, size = Page(), FIRST_PAGE_KEYS
-        while start is not None:
-            began = trio.current_time()
-            page = await self._journal.scan_page(start, end, at=self.state.revision, limit_keys=size)
-            growth = PAGE_S / max(trio.current_time() - began, PAGE_S / PAGE_GROWTH_MAX)
-            size = min(max(int(len(page.items) * growth), FIRST_PAGE_KEYS), PAGE_KEYS_MAX)
-            records.extend(page.items)
-            start = page.next_key
-        return records
 
 
 def _ranges_between(prefix: bytes, skipped: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:

@@ -106,7 +106,7 @@ async def job_outputs(journal: Journal, cluster: str, job: str) -> dict[str, lis
     start: bytes | None
     start, end = prefix_range(Kind.ATTEMPT.key(cluster, job))
     while start is not None:
-        _, page, start = await journal.scan_page(start, end, limit_keys=PAGE_TASKS)
+        _, page, start = await journal.scan(start, end, limit=PAGE_TASKS)
         for attempt in decoded_attempts(record.value for _, record in page):
             attempts.setdefault(attempt.step, []).append(attempt)
     return {step: outputs(job, of_step) for step, of_step in attempts.items()}

@@ -8,9 +8,12 @@ revision are exempt: they are about the past on purpose.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
+
+import trio
 
 from journal.client.gather import Gather
 from journal.client.router import Router, StaleAnswer
@@ -31,6 +34,24 @@ from journal.versions import Record
 T = TypeVar("T")
 
 PAGE_KEYS_MAX = 10_000
+PAGE_BYTES_MIN, PAGE_BYTES_MAX = 32 * 1024, 2**30
+PAGE_GROWTH_MAX = 8
+PAGE_S = 1.0
+
+
+class PageSize:
+    """The size of a scan's next page: what the link carries well within the timeout of one attempt."""
+
+    def __init__(self) -> None:
+        self.bytes = PAGE_BYTES_MIN
+        self._fastest_s = math.inf
+
+    def adapt(self, received_bytes: int, took_s: float) -> None:
+        """Aim at ``PAGE_S`` more than the fastest page took: smaller pages do not help against latency."""
+        self._fastest_s = min(self._fastest_s, took_s)
+        target_s = self._fastest_s + PAGE_S
+        growth = target_s / max(took_s, target_s / PAGE_GROWTH_MAX)
+        self.bytes = min(max(int(received_bytes * growth), PAGE_BYTES_MIN), PAGE_BYTES_MAX)
 
 
 class Reads:
@@ -79,14 +100,23 @@ class Reads:
         consistency: Consistency,
         limit_keys: int,
         timeout_s: float | None,
+        size: PageSize | None = None,
     ) -> ScanReply:
-        """Return one page of a range."""
+        """Return one page of a range. Without ``size``, the node decides how many bytes it holds."""
         revision = None if at is None else Revision(at)
         level = self._level(revision, consistency)
         floor = self._floor(level)
 
         async def ask(connection: Connection, wanted: Consistency) -> ScanReply:
-            return await connection.scan(start, end, at=revision, consistency=wanted, limit_keys=limit_keys)
+            began, limit_bytes = trio.current_time(), 0
+            if size is not None:
+                limit_bytes, size.bytes = size.bytes, PAGE_BYTES_MIN  # for the retry, if no answer comes
+            reply = await connection.scan(
+                start, end, at=revision, consistency=wanted, limit_keys=limit_keys, limit_bytes=limit_bytes
+            )
+            if size is not None and reply.next_key is not None:
+                size.adapt(reply.items.size(), trio.current_time() - began)
+            return reply
 
         async def call(connection: Connection) -> ScanReply:
             with _BehindNode(self._router, revision):
@@ -211,6 +241,7 @@ class Pages:
         self._consistency = consistency
         self._left = sys.maxsize if limit is None else limit
         self._timeout_s = timeout_s
+        self._size = PageSize()
 
     def __aiter__(self) -> Pages:
         return self
@@ -221,7 +252,7 @@ class Pages:
             raise StopAsyncIteration
         wanted = min(self._left, PAGE_KEYS_MAX)
         page = await self._reads.page(
-            position, self._end, self._at, self._consistency, wanted, self._timeout_s
+            position, self._end, self._at, self._consistency, wanted, self._timeout_s, self._size
         )
         if page.next_key is not None and (page.next_key <= position or not page.items):
             raise ProtocolViolation(f"a scan makes no progress: its next page starts at {page.next_key!r}")

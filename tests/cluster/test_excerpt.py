@@ -4,7 +4,6 @@ from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pytest
-import trio
 
 from api.commands import job_logs, job_outputs
 from cluster import keys, offers
@@ -12,7 +11,6 @@ from cluster.ops import ClusterError
 from cluster.records import InstanceStatus, Task
 from cluster.records.jobs import Dependency
 from cluster.state.tables import Tables
-from journal.client import ClientConfig
 from journal.connection import GetReply, ScanReply
 from journal.errors import RevisionCompacted, Unavailable
 from journal.offers import Offer, Put
@@ -33,15 +31,13 @@ class Reads:
     async def get_many(self, wanted, at):
         return GetReply(self.space.revision, [self.space.get(key, at) for key in wanted])
 
-    async def scan_page(self, start, end, at=None, limit_keys=100_000, limit=None):
-        records, next_key = self.space.scan(start, end, at, limit_keys=limit_keys, limit_bytes=2**30)
+    async def scan(self, start, end, at=None, limit=None):
+        records, next_key = self.space.scan(start, end, at, limit_keys=limit or 100_000, limit_bytes=2**30)
         page = Page()
         for key, record in records:
             page.append(key, record)
         self.scans, self.records = self.scans + 1, self.records + len(page)
         return ScanReply(self.space.revision, page, next_key)
-
-    scan = scan_page
 
 
 class Command(_Local):
@@ -205,23 +201,7 @@ async def test_the_outputs_of_many_steps_are_listed_in_one_pass(world, monkeypat
 @pytest.mark.parametrize("error", [Unavailable("no leader"), RevisionCompacted(1, 2)])
 async def test_an_outage_is_one_error_and_a_compaction_is_none(world, error):
     command = Command(world)
-    command.journal.scan_page = AsyncMock(side_effect=error)
+    command.journal.scan = AsyncMock(side_effect=error)
     with suppress(Unavailable):
         await command.shows("ListTasks")
     assert bool(command.parts) is isinstance(error, RevisionCompacted)
-
-
-@pytest.mark.parametrize(("bytes_per_s", "scans_max"), [(50_000, 30), (10**9, 3)])
-async def test_pages_are_as_large_as_the_link_carries_in_time(world, autojump_clock, bytes_per_s, scans_max):
-    async def over_the_link(*bounds, **options):
-        page = await Reads.scan_page(command.journal, *bounds, **options)
-        with trio.fail_after(ClientConfig().attempt_timeout_s):
-            await trio.sleep(page.items.size() / bytes_per_s)
-        return page
-
-    for batch in range(30):
-        world.must(Offer(tuple(Put(keys.job(C, f"j{batch}-{n}"), bytes(300)) for n in range(100))))
-    command = Command(world)
-    command.journal.scan = command.journal.scan_page = over_the_link
-    await command.shows("ListJobs")
-    assert command.journal.records == 3_000 and command.journal.scans <= scans_max

@@ -422,10 +422,13 @@ class FakeConnection:
         revision = await self._barrier(at, consistency)
         found = self._node.journal.scan(start, end, revision)
         limit = min(limit_keys, self._node.limits.scan_keys_max)
-        page = Page()
+        bytes_max = self._node.limits.scan_bytes_max
+        page, room = Page(), min(limit_bytes or bytes_max, bytes_max)
         for key, record in found[:limit]:
             page.append(key, record)
-        return ScanReply(revision, page, found[limit][0] if len(found) > limit else None)
+            if (room := room - len(key) - len(record.value)) <= 0:
+                break
+        return ScanReply(revision, page, found[len(page)][0] if len(found) > len(page) else None)
 
     @asynccontextmanager
     async def tail(

@@ -14,7 +14,7 @@ from journal.errors import InvalidRequest, RevisionCompacted, RevisionInFuture, 
 from journal.limits import Limits
 from journal.types import Revision
 
-from .fake import FakeCluster, client
+from .fake import FakeCluster, FakeConnection, client
 
 
 async def test_get_returns_the_record_or_none(autojump_clock: object) -> None:
@@ -131,6 +131,31 @@ async def test_a_scan_is_of_one_revision_while_others_write(autojump_clock: obje
         assert limited.next_key == b"k10"
         page = await journal.scan_page(b"k", b"l", limit_keys=3)
         assert len(page.items) == 3
+
+
+@pytest.mark.parametrize(
+    ("latency_s", "bytes_per_s", "asks_max", "timeouts"),
+    [(0, [10**9], 4, 0), (0, [25_000], 40, 0), (2, [10**9], 9, 0), (0, [10**9, 10**9, 25_000], 60, 1)],
+    ids=["fast", "thin", "distant", "thin from the third page"],
+)
+async def test_pages_are_as_large_as_the_link_carries_in_time(
+    autojump_clock, monkeypatch, latency_s, bytes_per_s, asks_max, timeouts
+):
+    scan, asked, answered = FakeConnection.scan, [], []
+
+    async def over_the_link(*arguments, **options):
+        speed = bytes_per_s[min(len(asked), len(bytes_per_s) - 1)]
+        asked.append(reply := await scan(*arguments, **options))
+        await trio.sleep(latency_s + reply.items.size() / speed)
+        answered.append(reply)
+        return reply
+
+    monkeypatch.setattr(FakeConnection, "scan", over_the_link)
+    async with client(FakeCluster()) as journal:
+        for number in range(200):
+            await journal.put(b"k%03d" % number, bytes(10_000))
+        assert len((await journal.scan(b"k", b"l")).items) == 200
+    assert len(asked) <= asks_max and len(asked) - len(answered) == timeouts
 
 
 async def test_pages_of_a_scan_may_come_from_several_nodes(autojump_clock: object) -> None:
