@@ -89,6 +89,7 @@ class Balancing:
         self._shifts = Shifts()
         self._answers: tuple[str, ...] = ()
         self._secures: tuple[str, ...] = ()
+        self._listeners_revision = 0
         self._lease = 0
         self._told: tuple[int, BalancerProcess] | None = None
         self._leaving_since: dict[Place, float] = {}
@@ -278,6 +279,7 @@ class Balancing:
         if config.structure == self.running.structure:
             self._shifts.served = wanted.splits
             self._answers, self._secures = https.answered(wanted), https.secured(wanted)
+            self._listeners_revision = wanted.listeners_revision
         if self._refused[0]:
             troubles.insert(0, self._refused[0])
 
@@ -373,6 +375,7 @@ class Balancing:
             enforces_groups=True,
             answers=self._answers,
             secures=self._secures,
+            listeners_revision=self._listeners_revision,
             shifts=self._shifts.report(self.meter.totals),
             uid=os.geteuid(),
         )

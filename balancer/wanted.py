@@ -55,6 +55,7 @@ class Wanted(NamedTuple):
     """By host, those from ACME that have a route."""
     http_port: int = 0
     """Where their challenges come in."""
+    listeners_revision: int = 0
     narrowed: Mapping[tuple[int, str], Sequence[str]] = MappingProxyType({})
     """By port and supplied certificate, the hosts left to it, if others of its hosts have one from ACME."""
 
@@ -99,6 +100,7 @@ def wanted_of(state: ClusterState) -> Wanted:
         splits=splits,
         certificates={host: known.record for host in hosts if (known := certificate_of(state, host))},
         http_port=settings_of(state).http_port,
+        listeners_revision=max((at.revision for at in state.listeners.values()), default=0),
     )
 
 

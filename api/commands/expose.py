@@ -18,8 +18,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
-import trio
-
 from api.aws.errors import invalid
 from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
@@ -46,7 +44,6 @@ from cluster import keys
 from cluster.network.https import (
     certificate_of,
     hosts_of,
-    is_being_dropped,
     is_served_everywhere,
     is_stuck,
     secured_routes,
@@ -78,7 +75,6 @@ from cluster.storage.volumes import volumes_of_service
 from journal.lazy import dataclass
 from journal.offers import Delete, Mutation
 
-DROP_S_MAX = 10.0
 DRAIN_S = 30
 PORTS = range(1, 65_536)
 SHARED = {"synod": "application", "synod-tcp": "network"}
@@ -185,9 +181,6 @@ async def expose_service(
         port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky, https=https
     )
     await session.permissions.require_all(BALANCERS)
-    if https and wait and not remove:
-        with trio.move_on_after(DROP_S_MAX):  # a report of the removed route would pass for one of the new
-            await (await session.feed()).until(lambda state: not is_being_dropped(state, wish.domain))
     try:
         view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     except ServiceNotFound:
@@ -207,6 +200,7 @@ async def expose_service(
                 and is_served(state, port, awaited, may_be_starting=_may_be_starting(session, state, view))
             ),
             lambda state: progress_lines(state, cluster, [name]),
+            partial(_explain_lag, port),
         )
     return await list_routes(session, port=port)
 
@@ -227,6 +221,13 @@ def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -
         return False
     began = session.wall() - (now.service.health_check_grace_period_seconds or 0)
     return any(task.task.created_at > began for task in state.service_tasks(view.cluster, view.name))
+
+
+async def _explain_lag(port: int, state: ClusterState) -> list[str]:
+    return [
+        ": ".join((f"balancer {name} has not applied the route yet", *troubles[:1]))
+        for name, troubles in _lagging_balancers(state, port).items()
+    ]
 
 
 async def expose(session: Session, call: Call, view: ServiceView, wish: Exposure) -> str:
@@ -670,6 +671,15 @@ def is_served(state: ClusterState, port: int, group: str, *, may_be_starting: bo
         if has_answered or not may_be_starting:
             hint = "Is --health-path right?" if has_answered else _NO_ANSWER
             raise Failed(f"no task is healthy: {ill['Description']}", hint)
-    return (
-        bool(processes) and all(port in one.ports for one in processes) and (not group or "healthy" in states)
-    )
+    is_open = bool(processes) and all(port in process.ports for process in processes)
+    return is_open and not _lagging_balancers(state, port) and (not group or "healthy" in states)
+
+
+def _lagging_balancers(state: ClusterState, port: int) -> dict[str, tuple[str, ...]]:
+    """Return the troubles of each balancer whose report is older than the port's routes."""
+    changed = max((at.revision for at in state.listeners.values() if at.record.port == port), default=0)
+    return {
+        name: at.record.troubles
+        for name, at in state.balancer_processes.items()
+        if at.record.listeners_revision is not None and at.record.listeners_revision < changed
+    }

@@ -180,12 +180,6 @@ def challenge_mark(certificate: Certificate) -> str:
     return f"{certificate.host} {certificate.thumbprint[:8]}"
 
 
-def is_being_dropped(state: ClusterState, host: str) -> bool:
-    """Say whether a balancer still reports a host whose last HTTPS route was removed."""
-    is_reported = any(host in (process.secures or ()) for process in serving_balancers(state).values())
-    return is_reported and host not in wanted_hosts(state)
-
-
 def is_served_everywhere(state: ClusterState, host: str) -> bool:
     """Balancers of earlier releases do not tell. They redirect nothing, but take what others redirect."""
     told = [process.secures for process in serving_balancers(state).values() if process.secures is not None]

@@ -286,6 +286,8 @@ class BalancerProcess(Record):
     """Whose ACME challenges it answers: see ``cluster.network.https``. None: it is of an earlier release."""
     secures: tuple[str, ...] | None = None
     """The hosts whose certificates from ACME it serves."""
+    listeners_revision: int | None = None
+    """The newest change to a listener that its HAProxy has applied. Earlier releases do not say."""
 
     @property
     def reached_at(self) -> str:

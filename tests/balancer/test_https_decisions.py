@@ -5,10 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from itertools import accumulate
-from unittest.mock import AsyncMock
 
 import pytest
-import trio
 
 from api.commands import expose
 from api.compose.https import Site, sites_in
@@ -214,21 +212,18 @@ def test_an_order_is_charged_to_the_team_of_the_routes_group(journal):
     assert payer_of(journal.state(), HOST, {"web-shop": "web"}.get) == "web"
 
 
-@pytest.mark.parametrize(
-    ("host", "waits"), [("removed.example", True), (HOST, False), ("new.example", False)]
-)
-async def test_a_route_returns_only_once_its_removal_was_reported(
-    journal, monkeypatch, autojump_clock, host, waits
-):
-    async def until(condition):
-        if not condition(journal.state()):
-            await trio.sleep_forever()
+def test_a_report_from_before_a_change_of_the_routes_does_not_end_a_wait(journal):
+    secure = journal.state().listeners["secure"].record
 
-    put(journal, keys.balancer_process("slow"), BalancerProcess(secures=(HOST, "removed.example")))
-    session = AsyncMock(**{"feed.return_value.until": until})
-    monkeypatch.setattr(expose, "permitted_service", AsyncMock(side_effect=InterruptedError))
-    with pytest.raises(InterruptedError):
-        await expose.expose_service(
-            session, cluster="c", name="web", port=443, host=host, https=True, wait=True
-        )
-    assert trio.current_time() == waits * expose.DROP_S_MAX
+    def is_served_at(revision):
+        report = BalancerProcess(ports=(secure.port,), listeners_revision=revision)
+        for name in {"slow", *journal.state().balancer_processes}:
+            put(journal, keys.balancer_process(name), report)
+        return expose.is_served(journal.state(), secure.port, "")
+
+    before = wanted_of(journal.state()).listeners_revision
+    assert is_served_at(before)
+    put(journal, keys.listener("secure"), secure)
+    assert not is_served_at(before)
+    assert is_served_at(wanted_of(journal.state()).listeners_revision)
+    assert is_served_at(None), "a balancer of an earlier release"
