@@ -59,7 +59,9 @@ def _local_mounts(pid: int, watched: Collection[int]) -> dict[str, bool]:
         has_root |= place == "/"
         if kind in LOCAL or os.makedev(*map(int, device.split(":"))) in watched:
             mounts[number] = kind == "overlay"
-    if not has_root:  # the kernel hides the mount that a chroot's directory lies in
+    if not has_root:
+        # The kernel hides the mount that a chroot's directory lies in. Its kind does not matter:
+        # an agent whose own root does not answer hangs anyway.
         mounts.setdefault(_own_root_mount(), False)
     return mounts
 

@@ -201,7 +201,7 @@ async def _until_stopped(session: Session, cluster: str, tasks: Sequence[str]) -
 
 def require_docker(state: ClusterState, cluster: str) -> None:
     if why := no_docker(state, cluster):
-        hint = "`synod doctor` says what is missing. Then restart the agents: `synod down` and `synod up`."
+        hint = "`synod doctor` says what is missing. Then restart the agents, or the local cluster."
         raise Rejected(why, hint)
 
 

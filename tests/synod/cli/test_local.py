@@ -340,7 +340,7 @@ def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: 
         finally:
             process.kill()
     assert process.returncode == 0
-    assert "node-1 exited" in err
+    assert "node-1 was stopped" in err and "restart it" not in err
     assert "all processes have exited" in out
 
 
