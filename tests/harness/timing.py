@@ -13,7 +13,7 @@ from tests.harness import reaper
 
 FILES_SHOWN = 10
 MEASURED_EVERY_S = 1.0
-"""Reading ``/proc`` costs more than most tests. So a quick test's CPU time may go to the next of its file."""
+"""Reading ``/proc`` costs more than most tests. So children's CPU time may go to a later test of the file."""
 
 
 def pytest_addoption(parser):
@@ -45,15 +45,15 @@ class Meter:
 
     def __init__(self):
         self.root = os.getppid() if os.environ.get(reaper.VARIABLE) == str(os.getppid()) else os.getpid()
-        self.measured_at = None
+        self.measured_at, self.others_s, self.total_s = None, 0, 0
 
     def measure(self):
-        before, self.cpu_s, self.measured_at = (
-            getattr(self, "cpu_s", 0),
-            tree_cpu_s(self.root),
-            time.monotonic(),
-        )
-        return max(self.cpu_s - before, 0)  # the processes of a killed PID namespace take their time along
+        """Return the CPU time since the last call."""
+        if self.ends_file or time.monotonic() > (self.measured_at or 0) + MEASURED_EVERY_S:
+            self.others_s = tree_cpu_s(self.root) - sum(os.times()[:2])
+            self.measured_at = time.monotonic()
+        before, self.total_s = self.total_s, self.others_s + time.process_time()
+        return max(self.total_s - before, 0)  # the processes of a killed PID namespace take their time along
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item, nextitem):
@@ -63,9 +63,7 @@ class Meter:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_logreport(self, report):
-        if self.measured_at is None or report.when != "teardown":
-            return
-        if self.ends_file or time.monotonic() > self.measured_at + MEASURED_EVERY_S:
+        if self.measured_at is not None and report.when == "teardown":
             report.cpu_s = self.measure()
 
 
