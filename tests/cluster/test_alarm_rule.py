@@ -7,6 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from cluster.records.alarm_rule import RuleInvalid, parse
+from tests.support.examples import examples
 
 STATES = {"a": "ALARM", 'b ("AND")': "OK"}
 OPERANDS = {
@@ -28,6 +29,7 @@ RULES = st.recursive(
 )
 
 
+@examples(40, 100)
 @given(RULES)
 @example(["TRUE", "OR", "TRUE", "AND", "FALSE"])
 @example(["NOT", "FALSE", "AND", "FALSE"])
@@ -36,6 +38,7 @@ def test_a_rule_means_what_it_does_in_python(words):
     assert parse("\n".join(words)).holds(STATES) is expected
 
 
+@examples(40, 100)
 @given(RULES, st.integers(0, 60), st.integers(0, 5), st.text('()" \\') | st.text())
 def test_a_damaged_rule_is_refused_or_can_be_evaluated(words, place, cut, noise):
     text = " ".join(words)

@@ -297,7 +297,10 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
         assert journal.has_done("healthy")
 
         journal.fault = ""
-        await trio.sleep(BACKOFF_MAX_S + SWEEP_S + 1)
+        for _ in range(int(BACKOFF_MAX_S + SWEEP_S + 1)):
+            await trio.sleep(1)
+            if not runtime.errors() and journal.has_done("faulty"):
+                break
         assert journal.has_done("faulty") and runtime.errors() == []
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import botocore
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.codec import Record, RecordInvalid
@@ -34,6 +34,7 @@ from cluster.records import (
     resources,
     task_of,
 )
+from tests.support.examples import examples
 
 
 def define(*containers: dict[str, Any], **fields: Any) -> TaskDefinition:
@@ -229,8 +230,8 @@ def test_overrides_are_claimed_and_run() -> None:
     assert definition.claim(whole) == Claim(cpu=7, memory=9)
 
 
+@examples(25, 50)
 @given(st.dictionaries(st.sampled_from(["GPU", "cpu", "ports", "x"]), st.integers(0, 9)), st.integers(0, 9))
-@settings(max_examples=50, deadline=None)
 def test_no_further_resource_hides_another_field(named: dict[str, int], cpu: int) -> None:
     capacity = Capacity(cpu=cpu, memory=1, ports=(5,), resources=named)
     back = Capacity.unpack(capacity.pack())

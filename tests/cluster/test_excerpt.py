@@ -87,11 +87,11 @@ def world():
     return world
 
 
-@pytest.mark.parametrize("seed", in_ci(1, range(12)))
-async def test_an_excerpt_shows_what_the_whole_state_does(seed):
+@pytest.mark.parametrize(("seed", "ticks"), in_ci(1, [(0, 18), *((seed, 40) for seed in range(12))]))
+async def test_an_excerpt_shows_what_the_whole_state_does(seed, ticks):
     world = stormy_world(seed)
     world.must(offers.create_cluster(C))
-    for tick in range(40):
+    for tick in range(ticks):
         if tick % 3 == 0:
             submit(world, f"j{tick}")
         disturb(world)

@@ -83,9 +83,9 @@ def test_planted_bugs_are_caught(monkeypatch, name, bug):
 
 
 def test_an_allow_reaches_exactly_what_some_signature_would_fit():
-    rng, signed = Random(1), words("ab", 4)[1:]
+    rng, signed, patterns = Random(1), words("ab", 4)[1:], words("aB*?", 3)
     for _ in range(500):
-        region, account, name = rng.choice(words("aB*?", 3)), rng.choice("12*"), rng.choice("ab?")
+        region, account, name = rng.choice(patterns), rng.choice("12*"), rng.choice("ab?")
         grant = Statement(True, ("*",), (f"arn:aws:*:{region}:{account}:{name}",))
         for regions in (signed, [""]):
             arns = [f"arn:aws:sqs:{it}:1:a" for it in regions]

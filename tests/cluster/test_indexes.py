@@ -39,6 +39,7 @@ from cluster.state import ClusterState, Page, Phase, TaskView
 from cluster.state.indexes import Index
 from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
+from tests.harness.sets import long
 from tests.support.cluster.anarchy import CLUSTER, Anarchy
 
 C = "c"
@@ -285,9 +286,10 @@ def test_a_label_that_is_there_twice_goes_as_one(new: list[tuple[str, ...]]) -> 
 
 
 @pytest.mark.parametrize("lazy", [False, True])
-def test_unfinished_jobs_are_those_of_a_scan(lazy: bool) -> None:
+@pytest.mark.parametrize("seeds", [25, long(100)])
+def test_unfinished_jobs_are_those_of_a_scan(seeds, lazy: bool) -> None:
     steps = (Step(name="s", run=QueuedRun(task_definition="web:1", count=1)),)
-    for rng in map(random.Random, range(100)):
+    for rng in map(random.Random, range(seeds)):
         state = ClusterState(lazy=lazy)
         for revision in range(1, 30):
             team, source = rng.choices(["", "a"], k=2)

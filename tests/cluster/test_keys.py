@@ -8,10 +8,12 @@ from hypothesis import strategies as st
 
 from cluster import keys
 from cluster.keys import Kind, NameInvalid, Parsed
+from tests.support.examples import examples
 
 NAMES = st.from_regex(r"[A-Za-z0-9_-]{1,20}", fullmatch=True)
 
 
+@examples(25, 100)
 @given(NAMES, NAMES, NAMES, st.integers(1, 10**9))
 def test_every_key_comes_apart_as_it_was_made(cluster: str, instance: str, task: str, revision: int) -> None:
     assert keys.parse(keys.cluster(cluster)) == Parsed(Kind.CLUSTER, cluster)

@@ -166,6 +166,13 @@ def check(key: bytes, value: bytes, before: Wanted) -> bool:
     return True
 
 
+@pytest.fixture(scope="module")
+def before():
+    """What the balancer wants of the examples. While their state lives, others share its decoded records."""
+    state = state_of({})
+    yield run_balancer(state, Wanted((), {}, {}, ()))[0]
+
+
 def test_the_examples_are_valid_and_of_every_kind() -> None:
     state = state_of({})
     assert state.invalid == {}
@@ -183,8 +190,7 @@ def test_the_examples_are_valid_and_of_every_kind() -> None:
 @pytest.mark.parametrize(
     "part", [slice(MUTATIONS_IN_CI), long(slice(MUTATIONS_IN_CI, None))], ids=["first", "rest"]
 )
-def test_no_record_ends_a_process_or_stops_traffic(kind: Kind, part: slice) -> None:
-    before, _ = run_balancer(state_of({}), Wanted((), {}, {}, ()))
+def test_no_record_ends_a_process_or_stops_traffic(kind: Kind, part: slice, before: Wanted) -> None:
     for key in keys_of(kind):
         values = list(mutations(RECORDS[key]))
         assert check(key, b"hello", before) is kind.declared.replicated
@@ -229,10 +235,10 @@ def test_a_restarted_balancer_serves_what_it_held_until_that_is_to_stop(key: byt
         (keys.status(C, INSTANCE, "web1"), {"lastStatus": "DEACTIVATING"}, "DEACTIVATING"),
     ],
 )
-def test_impossible_values_and_those_of_later_versions_are_set_aside(key, fields, reason) -> None:
+def test_impossible_values_and_those_of_later_versions_are_set_aside(key, fields, reason, before) -> None:
     value = msgpack.packb(RECORDS[key] | fields)
     assert reason in state_of({key: value}).invalid[key]
-    assert check(key, value, run_balancer(state_of({}), Wanted((), {}, {}, ()))[0])
+    assert check(key, value, before)
 
 
 def test_a_balancer_replaces_its_own_invalid_hold() -> None:

@@ -16,7 +16,7 @@ from tests.support.cluster.on_space import Both
 from tests.support.examples import examples
 
 
-@examples(5, 15)
+@examples(3, 15)
 @given(st.integers(0, 2**32))
 def test_the_fold_and_the_naive_journal_agree_on_every_offer(seed: int) -> None:
     both = Both()

@@ -122,6 +122,12 @@ MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
 
 
 @cache
+def lines_about_keys(role):
+    own = [line for line in roles_page.lines() if line.role is role and line.only != "as a provider"]
+    return {(name, key): [it for it in own if it.means(key, name)] for name, key in product(NAMES, KEYS)}
+
+
+@cache
 def who_writes(how, key, find=policy._who_writes):
     """A part of a refusal's wording that is dear, and the same for every caller."""
     return tuple(find(how, key))
@@ -131,8 +137,7 @@ def who_writes(how, key, find=policy._who_writes):
 @pytest.mark.parametrize("role", Role)
 def test_each_role_writes_what_the_page_says(role, monkeypatch):
     monkeypatch.setattr(policy, "_who_writes", who_writes)
-    own = [line for line in roles_page.lines() if line.role is role and line.only != "as a provider"]
-    about = {(name, key): [it for it in own if it.means(key, name)] for name, key in product(NAMES, KEYS)}
+    about = lines_about_keys(role)
     for ((name, key), lines), how, is_new in product(about.items(), sorted(MUTATIONS), (True, False)):
         wanted = {how, "create"} if is_new and how == "put" else {how}
         # What an offer stands on must be readable, too.
@@ -146,8 +151,8 @@ def test_each_role_writes_what_the_page_says(role, monkeypatch):
 @pytest.mark.parametrize("role", Role)
 def test_each_role_reads_what_the_page_says(role):
     """A key by itself, and all that begins with it."""
+    lines = [line for line in roles_page.lines() if line.role is role and "read" in line.how]
     for name, key in product(NAMES, KEYS):
-        lines = [line for line in roles_page.lines() if line.role is role and "read" in line.how]
         who, point = caller(role, name), key.encode()
         assert (not ROLES.may_read(who, point, point + b"\0")) == any(line.means(key, name) for line in lines)
         if not ROLES.may_read(who, *prefix_range(point)):

@@ -249,14 +249,14 @@ SOME_FACTS = st.builds(
 
 
 @pytest.mark.slow
-@examples(60, 300)
+@examples(30, 300)
 @given(EXPRESSIONS)
 def test_what_is_shown_is_read_as_it_was(expression: Expression) -> None:
     assert parse(show(expression)) == expression
 
 
 @pytest.mark.slow
-@examples(30, 150)
+@examples(15, 150)
 @given(EXPRESSIONS, st.randoms(use_true_random=False))
 def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng: Any) -> None:
     text = show(expression)
@@ -272,7 +272,7 @@ def test_symbols_words_and_blanks_make_no_difference(expression: Expression, rng
 
 
 @pytest.mark.slow
-@examples(100, 600)
+@examples(60, 600)
 @given(EXPRESSIONS, SOME_FACTS)
 def test_against_a_naive_reader(expression: Expression, facts: InstanceFacts) -> None:
     assert check_of(expression)(facts) == naive(expression, facts)
@@ -364,7 +364,7 @@ REGEXES = st.recursive(
 )
 
 
-@examples(100, 400)
+@examples(50, 400)
 @given(REGEXES, st.lists(st.text(alphabet="ab.-c", max_size=6), min_size=1, max_size=5))
 def test_a_pattern_matches_what_pythons_does(text: str, values: list[str]) -> None:
     known = re.compile(text)

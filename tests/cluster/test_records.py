@@ -25,6 +25,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from tests.support.examples import examples
 
 TEXTS = st.text(max_size=8)
 NAMES = st.from_regex(r"[A-Za-z0-9_-]{1,8}", fullmatch=True)
@@ -61,11 +62,13 @@ STATUSES = st.builds(
 )
 
 
+@examples(30, 100)
 @given(TASKS)
 def test_a_task_comes_back_as_it_was(task: Task) -> None:
     assert Task.unpack(task.pack()) == task
 
 
+@examples(30, 100)
 @given(STATUSES)
 def test_a_status_comes_back_as_it_was(status: TaskStatus) -> None:
     assert TaskStatus.unpack(status.pack()) == status

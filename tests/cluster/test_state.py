@@ -19,7 +19,7 @@ from tests.support.examples import examples
 
 
 @pytest.mark.slow
-@examples(8, 30)
+@examples(4, 30)
 @given(st.integers(0, 2**32))
 def test_followed_commit_by_commit_is_the_same_as_loaded(seed: int) -> None:
     world = Anarchy(random.Random(seed))

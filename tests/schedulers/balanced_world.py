@@ -49,6 +49,7 @@ WARM_S = 6.0
 class Proxy:
     state: ClusterState = field(default_factory=ClusterState)
     heard: int = 0
+    holds: Holds | None = None
     is_alive: bool = True
     slots: list[Slot] = field(default_factory=list)
     busy_until: dict[tuple[str, int], float] = field(default_factory=dict)
@@ -179,8 +180,8 @@ class BalancedWorld(ServiceWorld):
             return
         for _ in range(self.rng.randint(0, len(self.history) - proxy.heard)):
             proxy.state.apply(self.history[proxy.heard])
-            proxy.heard += 1
-        holds = Holds(proxy.state, wanted_of(proxy.state), name)
+            proxy.heard, proxy.holds = proxy.heard + 1, None
+        holds = proxy.holds = proxy.holds or Holds(proxy.state, wanted_of(proxy.state), name)
         wanted, admitted, held = (
             {address for _, address in of} for of in (holds.wanted, holds.admitted, holds.held)
         )

@@ -76,8 +76,8 @@ class Instance:
     id: str
     lease: int = 0
     up: bool = True
-    tasks: list[TaskView] = field(default_factory=list)
-    """Those that had not stopped at the revision ``listed``."""
+    tasks: list[tuple[TaskView, bool, bool, bool]] = field(default_factory=list)
+    """Those that had not stopped at the revision ``listed``: whether each is to stop, pending, checked."""
     listed: int = -1
 
 
@@ -124,6 +124,7 @@ class ServiceWorld:
         self._order = itertools.count()
         self._leases = itertools.count(1)
         self._handled: set[tuple[str, str]] = set()
+        self._is_checked: dict[str, bool] = {}
         self.offer(offers.create_cluster(self.cluster))
         for number in range(copies):
             self.later(0.0, lambda n=number: self._schedule(n))  # type: ignore[misc]
@@ -268,11 +269,14 @@ class ServiceWorld:
             return
         if instance.listed != self.truth.revision:
             instance.listed = self.truth.revision
-            instance.tasks = [it for it in self.truth.tasks(self.cluster, instance=name) if not it.stopped]
-        for view in instance.tasks:
-            if view.task.desired_status is DesiredStatus.STOPPED:
+            instance.tasks = [
+                (it, it.task.desired_status == "STOPPED", it.last_status == "PENDING", self.is_checked(it))
+                for it in sorted(self.truth.live_tasks(self.cluster, name), key=lambda it: it.id)
+            ]
+        for view, is_to_stop, is_pending, is_checked in instance.tasks:
+            if is_to_stop:
                 self._once(view, "stop", self.rng.uniform(0, self.slow_s), LastStatus.STOPPED)
-            elif view.last_status is LastStatus.PENDING:
+            elif is_pending:
                 doom = self.doom(view)
                 if doom == 0:
                     self._once(view, "fail", self.rng.uniform(0, self.slow_s), LastStatus.STOPPED)
@@ -282,9 +286,10 @@ class ServiceWorld:
                 doom = self.doom(view)
                 if doom is not None:
                     self._once(view, "die", doom, LastStatus.STOPPED)
-                well = self.well(view) if self.is_checked(view) else None
+                if not is_checked or (well := self.well(view)) is None:
+                    continue
                 health = HealthStatus.HEALTHY if well else HealthStatus.UNHEALTHY
-                if well is not None and view.status and view.status.health_status is not health:
+                if view.status and view.status.health_status is not health:
                     self.report_health(view.id, health)
 
     def _once(self, view: TaskView, what: str, delay: float, status: LastStatus) -> None:
@@ -404,8 +409,10 @@ class ServiceWorld:
         return deployment.id
 
     def is_checked(self, view: TaskView) -> bool:
-        found = self.truth.definition(view.task.task_definition)
-        return found is not None and found.record.container_definitions[0].health_check is not None
+        name = view.task.task_definition
+        if name not in self._is_checked and (found := self.truth.definition(name)):
+            self._is_checked[name] = found.record.container_definitions[0].health_check is not None
+        return self._is_checked.get(name, False)
 
     def _deployment(self, definition: str) -> Deployment:
         return Deployment(

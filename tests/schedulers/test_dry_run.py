@@ -6,12 +6,13 @@ import random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.records import InstanceStatus
 from schedulers.dry_run import Change, DryRun, dry_run
 from schedulers.placement import Request
+from tests.support.examples import examples
 from tests.support.schedulers.placement import plan, request, state_of
 
 ZONE = "ecs.availability-zone"
@@ -94,8 +95,8 @@ def test_an_empty_cluster_needs_an_instance() -> None:
     )
 
 
+@examples(20, 50)
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(0, 99)), min_size=1, max_size=6))
-@settings(max_examples=50, deadline=None)
 def test_the_least_change_lets_one_more_in_and_no_less_does(left: list[tuple[int, int]]) -> None:
     fields = {f"i{n}": {"cpu": cpu, "memory": memory} for n, (cpu, memory) in enumerate(left)}
     change = dry(request(), **fields).changes[0]

@@ -11,6 +11,7 @@ from cluster.controller import Context
 from schedulers.losses import Losses
 from schedulers.placement import shortlist
 from schedulers.service.controller import ServiceController
+from tests.harness.sets import long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.controllers import offers_of
 from tests.support.schedulers.placement import plan, request, state_of
@@ -20,13 +21,14 @@ ZONE, HOST = "spread:attribute:zone", "spread:host"
 
 
 @pytest.mark.parametrize("levels", [(ZONE, HOST), (HOST, ZONE), (HOST,)])
-def test_each_task_of_a_shortlist_goes_to_one_of_the_best_instances(levels, monkeypatch):
+@pytest.mark.parametrize("seeds", [15, long(60)])
+def test_each_task_of_a_shortlist_goes_to_one_of_the_best_instances(seeds, levels, monkeypatch):
     def rank(name):
         in_zone = sum(tasks[other] for other in zones if zones[other] == zones[name])
         return [in_zone if level == ZONE else tasks[name] for level in levels]
 
     monkeypatch.setattr(shortlist, "INSTANCES_MIN", 0)
-    for seed in range(60):
+    for seed in range(seeds):
         rng = random.Random(seed)
         zones = {f"i{number}": rng.choice([*"aaaabc", "", None, None]) for number in range(30)}
         tasks, room = (Counter({name: rng.choice([0, 0, 1, 2]) for name in zones}) for _ in range(2))

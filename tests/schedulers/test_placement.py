@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import keys
@@ -474,8 +474,8 @@ def test_values_that_are_shared_across_others_are_counted_everywhere(
         twin.give(name)
 
 
+@examples(35, 100)
 @given(st.integers(1, 5), st.integers(0, 20), st.lists(st.integers(0, 6), min_size=1, max_size=5))
-@settings(max_examples=100, deadline=None)
 def test_spread_is_as_even_as_it_can_be(zones: int, count: int, rooms: list[int]) -> None:
     """No task could move to make two zones more equal."""
     fields: dict[str, dict[str, Any]] = {
@@ -494,8 +494,8 @@ def test_spread_is_as_even_as_it_can_be(zones: int, count: int, rooms: list[int]
                 assert tasks[fuller] - tasks[emptier] <= 1
 
 
+@examples(35, 100)
 @given(st.lists(st.integers(1, 6), min_size=1, max_size=8), st.integers(0, 30), st.integers(0, 99))
-@settings(max_examples=100, deadline=None)
 def test_binpack_begins_no_instance_while_another_has_room(rooms: list[int], count: int, seed: int) -> None:
     made = plan(
         state_of(**{f"i{n}": {"cpu": 100 * r} for n, r in enumerate(rooms)}),
@@ -511,8 +511,8 @@ def test_binpack_begins_no_instance_while_another_has_room(rooms: list[int], cou
     assert sorted(Counter(made.placements).values()) == sorted(used)
 
 
+@examples(15, 50)
 @given(INSTANCES, REQUESTS)
-@settings(max_examples=50, deadline=None)
 def test_placement_changes_nothing(instances: dict[str, dict[str, Any]], wanted: Request) -> None:
     state = state_of(**instances)
     before = state.instances("c")

@@ -11,6 +11,7 @@ import pytest
 
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
+from tests.harness.sets import long
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NAMES = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
@@ -135,7 +136,7 @@ def drawn(rng):
     return f"cron({','.join(map(str, minutes))} {','.join(map(str, hours))} {fields} *)", fits
 
 
-@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("zone", ["Europe/Berlin", long("America/New_York"), "Australia/Lord_Howe"])
 def test_each_due_minute_is_found_and_no_other(zone):
     here, rng = ZoneInfo(zone), random.Random(zone)
     for change in ((3, 8), (3, 25), (9, 30), (10, 29)):  # clocks change within 12 days of one of these
@@ -147,7 +148,6 @@ def test_each_due_minute_is_found_and_no_other(zone):
             local = moment.astimezone(here).replace(tzinfo=None)
             if fits(local) and local not in seen:
                 expected.append(moment)
-            if fits(local):
                 seen.add(local)
         found, at_ = [], start - timedelta(minutes=1)
         due = times(expression, here)

@@ -23,6 +23,7 @@ from schedulers.run_task import define_command
 from schedulers.sdk import DefinitionMissing, Scheduler
 from synod.local import LocalCluster
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.harness.sets import long
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -65,8 +66,9 @@ class Copies:
                                 self.refusals.append(why)
 
 
+@pytest.mark.parametrize("rounds", [4, long(10)])
 async def test_three_copies_fill_each_slot_once_and_again_when_its_task_has_stopped(
-    tmp_path: Path, autojump_clock: MockClock
+    rounds, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     async with world(tmp_path) as here:
         for number in range(3):
@@ -76,17 +78,17 @@ async def test_three_copies_fill_each_slot_once_and_again_when_its_task_has_stop
         for number in range(3):
             copies.start(number)
         rng = random.Random(1)
-        for round_ in range(1, 11):
+        for round_ in range(1, rounds + 1):
             state = await here.until(lambda s, n=3 * round_: len(s.tasks(CLUSTER)) >= n)  # type: ignore[misc]
             live = [view for view in state.tasks(CLUSTER) if not view.stopped]
             assert len(live) == 3
             for view in live:
                 await stop_task(here.journal, view, now=trio.current_time())
             copies.kill(rng.randrange(3))
-        state = await here.until(lambda s: len(s.tasks(CLUSTER)) == 33)
+        state = await here.until(lambda s: len(s.tasks(CLUSTER)) == 3 * (rounds + 1))
         await trio.sleep(1)
         state = await here.now()
-        assert len(state.tasks(CLUSTER)) == 33, "a slot was filled twice"
+        assert len(state.tasks(CLUSTER)) == 3 * (rounds + 1), "a slot was filled twice"
         assert sum(not view.stopped for view in state.tasks(CLUSTER)) == 3
         assert any("slot" in why for why in copies.refusals), "they never met: the test shows nothing"
 

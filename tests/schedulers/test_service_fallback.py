@@ -9,7 +9,7 @@ import pytest
 from cluster.deployments.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
-from tests.harness.sets import long
+from tests.harness.sets import in_ci, long
 from tests.schedulers.service_world import ServiceWorld
 from tests.support.schedulers.releases import bad
 
@@ -32,8 +32,10 @@ def lose_one(here: ServiceWorld, deployment: str) -> str:
     return lost
 
 
-@pytest.mark.parametrize("releases", [1, 3])
-@pytest.mark.parametrize(("desired", "daemon"), [(1, False), (3, False), (2, True)])
+@pytest.mark.parametrize(
+    ("desired", "daemon", "releases"),
+    in_ci(3, [(1, False, 3), (3, False, 1), (2, True, 3), (1, False, 1), (3, False, 3), (2, True, 1)]),
+)
 def test_a_release_right_after_creation_is_rolled_back(desired: int, daemon: bool, releases: int) -> None:
     here, first = just_running(desired, machines=2, breaker=(True, True), daemon=daemon)
     kept = {view.id for view in here.running()}

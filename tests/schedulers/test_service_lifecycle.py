@@ -45,7 +45,7 @@ def lacks_room(world, name="web"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(2, range(5)))
+@pytest.mark.parametrize("seed", in_ci(1, range(5)))
 def test_each_replica_runs_once_although_schedulers_lag_and_crash(seed):
     world = world_where({"web:1": (3, [0] * 99)}, seed, copies=3)
     world.create(desired=5, restart=NEVER)

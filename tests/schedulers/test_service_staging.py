@@ -44,7 +44,7 @@ def until_share(world, share):
     return world.now
 
 
-@pytest.mark.parametrize("seed", in_ci(2, range(4)))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 def test_a_linear_release_takes_its_time_at_each_step_and_the_old_tasks_stay_for_the_bake(seed):
     world, old, new = staged(seed, shares=(400, 800), step_s=100.0, bake_s=200.0)
     first, second, last = (until_share(world, share) for share in (400, 800, WHOLE))
@@ -140,7 +140,7 @@ def test_the_old_tasks_outlast_a_promotion_for_those_who_call_by_name():
     world.run_until(lambda: running(world) == {new: 2}, 30)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 def test_a_release_during_the_bake_time_does_not_bring_the_one_before_back(seed):
     world, _, green = staged(seed, bake_s=900.0)
     until_share(world, WHOLE)

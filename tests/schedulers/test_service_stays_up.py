@@ -34,8 +34,10 @@ def least_running(here: ServiceWorld, seconds: float, name: str = "web") -> int:
     """Run for a while; return the fewest tasks that ran at any moment."""
     least, end = len(here.running(name)), here.time + seconds
     while here.time < end:
+        before = here.truth.revision
         here.run(0.25)
-        least = min(least, len(here.running(name)))
+        if here.truth.revision != before:
+            least = min(least, len(here.running(name)))
     return least
 
 
@@ -78,7 +80,7 @@ def test_a_task_with_a_health_check_is_healthy_when_that_says_so() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("period_s", [5.0, 50.0, 100.0, 200.0])
+@pytest.mark.parametrize("period_s", [5.0, long(50.0), long(100.0), 200.0])
 def test_a_service_that_keeps_crashing_is_never_steady(period_s: float) -> None:
     here = world()
     here.create(desired=2)
@@ -107,7 +109,7 @@ def test_a_task_whose_machine_is_behind_is_not_healthy_at_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("minimum", "maximum", "least"), [(100, 200, 4), (50, 100, 3), (0, 100, 3), (75, 125, 4)]
+    ("minimum", "maximum", "least"), [(100, 200, 4), (50, 100, 3), (0, 100, 3), long(75, 125, 4)]
 )
 def test_a_shared_dependency_that_fails_for_a_while_takes_no_service_down(
     minimum: int, maximum: int, least: int

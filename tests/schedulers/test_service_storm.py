@@ -24,7 +24,7 @@ from schedulers.service.reconcile import Step
 from schedulers.service.rolling import Goal, Member, Phase
 from schedulers.service.rollout import Progress
 from schedulers.service.view import tasks_of
-from tests.harness.sets import in_ci
+from tests.harness.sets import in_ci, long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
 STORM_S = 150.0
@@ -144,20 +144,20 @@ def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int)
     assert here.truth.revision == revision
 
 
-def test_failures_are_counted_once_whoever_counts_them() -> None:
-    for seed in range(2):
-        here = ServiceWorld(seed, copies=3)
-        for number in range(4):
-            here.add_instance(f"i{number}")
-        here.doom = lambda _view: 0
-        deployment = here.create(desired=3)
-        for _ in range(20):
-            here.run(10)
-            here.crash(here.rng.randrange(3))
-        here.run(60)
-        view = here.truth.service(CLUSTER, "web")
-        known = view.rollout.deployment(deployment) if view else None
-        assert known is not None and known.failed_tasks == here.failures[deployment] > 6
+@pytest.mark.parametrize("seed", [0, long(1)])
+def test_failures_are_counted_once_whoever_counts_them(seed) -> None:
+    here = ServiceWorld(seed, copies=3)
+    for number in range(4):
+        here.add_instance(f"i{number}")
+    here.doom = lambda _view: 0
+    deployment = here.create(desired=3)
+    for _ in range(20):
+        here.run(10)
+        here.crash(here.rng.randrange(3))
+    here.run(60)
+    view = here.truth.service(CLUSTER, "web")
+    known = view.rollout.deployment(deployment) if view else None
+    assert known is not None and known.failed_tasks == here.failures[deployment] > 6
 
 
 # -- planted bugs --------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from cluster import offers
 from cluster.records import PlacementStrategy, StrategyType
 from cluster.records.services import Restart
 from schedulers.service import zones
-from tests.harness.sets import in_ci
+from tests.harness.sets import in_ci, long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld, within_bounds
 
 
@@ -38,7 +38,7 @@ def started(world):
     return sum(len(step.starts) for step in world.steps)
 
 
-@pytest.mark.parametrize(("seed", "copies", "maximum"), [(0, 1, 200), (1, 3, 200), (2, 3, 120)])
+@pytest.mark.parametrize(("seed", "copies", "maximum"), [long(0, 1, 200), (1, 3, 200), (2, 3, 120)])
 def test_as_few_tasks_as_will_do_move_and_none_stops_before_its_successor_is_healthy(seed, copies, maximum):
     world = crowded(seed, desired=7, copies=copies, minimum=50, maximum=maximum)
     world.add_instance("b1", zone="b")

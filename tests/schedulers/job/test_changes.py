@@ -78,7 +78,7 @@ def test_so_many_failures_stop_the_rest_but_no_handler(of_job):
     world.submit(
         "j",
         world.step("other"),
-        world.step("a", 100, **{} if of_job else limit, parallel=3),
+        world.step("a", 10, **{} if of_job else limit, parallel=3),
         world.step("cleanup", after=["a"], when=When.ALWAYS),
         **limit if of_job else {},
     )

@@ -215,5 +215,5 @@ def test_a_hold_on_a_machine_that_never_empties_does_not_starve_others():
     world.run(1)
     world.submit("large", world.step(slots=4), owner="c")
     for _ in range(13):
-        world.run(100)
+        world.run(100, until=lambda: world.starts("large"))
     assert world.starts("large"), world.why("large")

@@ -14,6 +14,7 @@ from cluster.syntax import index_sets
 from journal.offers import Offer, Put
 from schedulers.job import backlog, collect, draft
 from schedulers.job.outcomes import LOSSES_MAX
+from tests.harness.sets import long
 from tests.support.schedulers.jobs import C, World
 from tests.support.work import calls_during
 
@@ -279,8 +280,8 @@ def test_ended_jobs_are_deleted_in_parts_and_beyond_a_limit(monkeypatch):
     assert max(len(each.changes) for each in world.commits if "expired" in each.label) <= 7 + 1
 
 
-@pytest.mark.parametrize("many", ["tasks", "jobs"])
-def test_a_round_costs_no_more_when_more_waits(many):
+@pytest.mark.parametrize(("many", "large"), [("tasks", 1000), ("jobs", 300), long("jobs", 1000)])
+def test_a_round_costs_no_more_when_more_waits(large, many):
     def cost(size):
         world = World(4)
         for number in range(size if many == "jobs" else 1):
@@ -289,7 +290,7 @@ def test_a_round_costs_no_more_when_more_waits(many):
         world.finish(world.running()[0])
         return calls_during(world.run)
 
-    assert cost(1000) < 1.1 * cost(2)
+    assert cost(large) < 1.1 * cost(2)
 
 
 def test_sets_of_indexes_survive_packing_and_stay_small():

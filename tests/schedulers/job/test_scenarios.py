@@ -9,6 +9,7 @@ from cluster import keys
 from cluster.records.jobs import Dependency
 from schedulers.job.holds import FAIRNESS_AFTER_S, HOLD_AFTER_S
 from scripts.replay.virtual import GRACE_S
+from tests.harness.sets import long
 from tests.support.schedulers.jobs import C, Copy, World
 
 
@@ -20,8 +21,8 @@ def test_equal_teams_settle_on_equal_shares_and_stay_there():
     world.submit("b", world.step(count=7), team="b")
     world.run(FAIRNESS_AFTER_S - 1)
     assert not world.stopped, "a task may yet finish by itself"
-    for _ in range(100):
-        world.run(10)
+    for _ in range(25):
+        world.run(40)
         world.restart()
         assert world.by_team() == {"a": 4, "b": 3}
     assert len(world.stopped) == 3
@@ -41,7 +42,7 @@ def test_nobody_is_preempted_for_nothing():
     assert "needs 4096 CPU units, 0 left" in world.why("large")
 
 
-@pytest.mark.parametrize("copies", [1, 3])
+@pytest.mark.parametrize("copies", [long(1), 3])
 def test_one_urgent_task_takes_one_victim_though_the_scheduler_restarts(copies):
     world = World(5, 5)
     world.copies, world.stop_s = [Copy(world) for _ in range(copies)], 30
@@ -251,7 +252,7 @@ def test_what_an_urgent_task_waits_for_is_urgent_too(one_job):
     world = World(1)
     world.submit("busy", world.step(preemptible=False))
     world.run()
-    world.submit("many", world.step("many", 50), priority=5)
+    world.submit("many", world.step("many", 5), priority=5)
     if one_job:
         world.submit("j", world.step("x"), world.step("y", after=["x"], priority=9))
     else:

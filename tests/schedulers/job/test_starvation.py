@@ -37,6 +37,8 @@ def test_each_of_several_large_tasks_gets_its_turn():
     for _ in range(72):
         world.run(HELD_FOR_S)
         assert len(world.holds()) <= 2
+        if all(map(world.starts, names)):
+            break
     assert all(map(world.starts, names))
 
 

@@ -28,6 +28,7 @@ from cluster.records.pools import MachineState, Switch
 from journal.offers import Delete, Offer
 from schedulers.pools.decide import decide
 from schedulers.pools.upkeep import BACKOFF_FIRST_S, ENDED_KEEP_S
+from tests.harness.sets import in_ci, long
 from tests.support.schedulers.jobs import SLOT, C
 from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
 
@@ -45,7 +46,7 @@ def define(w, family, **container):
     return record.name
 
 
-@pytest.mark.parametrize("copies", [1, 3])
+@pytest.mark.parametrize("copies", [long(1), 3])
 def test_a_team_gets_the_machines_that_its_quota_can_fill(copies):
     w = PoolWorld(copies=copies)
     w.script = lambda _task: (30, 0)
@@ -102,7 +103,7 @@ def test_a_new_machine_has_less_room_by_its_daemons():
     assert len(w.requests) == 4
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 @pytest.mark.parametrize("work", ["service", "job"])
 def test_the_work_that_waited_for_a_machine_leaves_room_for_its_daemons(work, seed):
     w = PoolWorld(seed=seed, maximum=2)

@@ -94,7 +94,7 @@ class Site:
 
 @asynccontextmanager
 async def site(path, count=0, schedulers=2):
-    async with shared_cluster(path, schedulers=schedulers) as shared:
+    async with shared_cluster(path, schedulers=schedulers, agents="a", kinds=["service"]) as shared:
         await shared.aws(
             "data", "CreateService", serviceName=NAME, taskDefinition="data-f", desiredCount=count
         )
@@ -120,7 +120,7 @@ async def test_one_message_wakes_a_service_which_stays_while_it_is_in_flight(tmp
 
 
 async def test_a_total_is_followed_within_the_quota_and_not_without_data(tmp_path, autojump_clock):
-    async with site(tmp_path) as it:
+    async with site(tmp_path, schedulers=1) as it:
         await it.shared.quota("data", maximum={"tasks": 4})
         await it.autoscale(minimum=0, maximum=9, metric="data/Work", per_task=2, scale_in_after_s=200)
         await it.publish(5)

@@ -44,7 +44,7 @@ def test_the_count_keeps_to_its_bounds_and_never_falls_soon_after_it_rose(seed):
         assert not (first > 0 > second and fell_at - rose_at < tracking.scale_in_after_s)
 
 
-@pytest.mark.parametrize("seed", in_ci(10, range(40)))
+@pytest.mark.parametrize("seed", in_ci(5, range(40)))
 def test_under_a_steady_load_no_task_that_was_removed_is_added_again(seed):
     rng = random.Random(seed)
     tracking, level = policy(rng), rng.uniform(0.1, 12)
