@@ -1,11 +1,13 @@
 """The sets of tests. A test is in ``user`` unless it is marked ``long``, ``system`` or ``slow``."""
 
 import json
+import re
 
 import pytest
 
 SYSTEM_FIXTURES = {"docker"}
 """A test that uses one of these needs no mark."""
+_MARKS_WHOLE_FILE = re.compile(rb"^pytestmark = .*\bmark\.(system|slow|long)\b", re.MULTILINE)
 
 
 def long(*values):
@@ -26,6 +28,14 @@ def pytest_addoption(parser):
 def set_of(item):
     marks = {mark.name for mark in item.iter_markers()}
     return "long" if "long" in marks else "system" if marks & {"system", "slow"} else "user"
+
+
+def pytest_ignore_collect(collection_path, config):
+    """``make test`` does not compile and import files that have no test for it."""
+    if config.getoption("--set") != "user":
+        return None
+    is_marked = collection_path.suffix == ".py" and _MARKS_WHOLE_FILE.search(collection_path.read_bytes())
+    return True if is_marked or collection_path.name == "enclosed" else None
 
 
 def pytest_itemcollected(item):

@@ -17,6 +17,7 @@ from synod.cli.common import LOCAL_FOLDER
 from synod.local.state import DIRECT_PORT_ABOVE, HTTP_PORT_ABOVE
 from tests.harness import reaper
 from tests.harness.complete import not_run
+from tests.harness.sets import in_ci
 from tests.harness.workers import NEIGHBOURS_MAX, first_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -57,7 +58,8 @@ def test_skips_leftovers_and_unused_clocks_are_failures(run_planted, source, wor
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("chosen", "names"), [("user", {"new"}), ("system", {"slow", "root", "engine"}), ("long", {"more"})]
+    ("chosen", "names"),
+    in_ci(1, [("system", {"slow", "root", "engine"}), ("user", {"new"}), ("long", {"more"})]),
 )
 def test_a_test_is_in_one_set_and_its_time_is_reported(run_planted, tmp_path, chosen, names):
     source = (
@@ -128,7 +130,7 @@ def test_workers_share_no_port(workers):
     assert all(ports) and not any(ours & theirs for ours, theirs in itertools.combinations(ports, 2))
 
 
-@pytest.mark.parametrize("arguments", [["--version"], ["offer"], ["get", "ключ"]])
+@pytest.mark.parametrize("arguments", in_ci(1, [["offer"], ["--version"], ["get", "ключ"]]))
 def test_a_forked_command_behaves_as_a_new_process(arguments, tmp_path):
     def outcome(*prefix):
         options = {"cwd": tmp_path, "env": os.environ | {"SYNOD_DIR": "elsewhere"}, "input": b"{nonsense"}
