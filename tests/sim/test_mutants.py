@@ -34,7 +34,7 @@ def test_every_planted_bug_has_a_witness() -> None:
 
 def test_a_bug_that_gets_away_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(
-        MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, shape=only("storm_s=0.5"))
+        MUTANTS, "harmless", Mutant("harmless", lambda _patch: None, 1, shape=only("storm_s=0.1 nodes=1"))
     )
     assert not confirm("harmless").seed
     assert main(["harmless", "--jobs", "1"]) == 1

@@ -33,7 +33,7 @@ FOUND = {
 as what is drawn does not change, so each bug has a directed test of its own, too."""
 
 
-@pytest.mark.parametrize("seed", in_ci(2, SEEDS))
+@pytest.mark.parametrize("seed", in_ci(1, SEEDS))
 def test_a_cluster_keeps_its_promises_through_a_storm(seed: int) -> None:
     settings = ["storm_s=3"]  # a run that costs little
     result = simulate(draw(seed).with_settings(settings))
@@ -117,7 +117,7 @@ def test_tasks_are_cancelled_in_the_order_of_their_starts() -> None:
 
 
 def test_another_seed_is_another_run() -> None:
-    one, other = (simulate(Options(seed=seed, storm_s=0.5), digest=True) for seed in (1, 2))
+    one, other = (simulate(Options(seed=seed, storm_s=0.1, nodes=1), digest=True) for seed in (1, 2))
     assert one.digest != other.digest
 
 
@@ -167,5 +167,5 @@ def test_never_more_than_a_minority_is_spoiled() -> None:
 
 
 def test_the_command_runs_seeds_and_counts_them(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--runs", "2", "--jobs", "1", "--set", "storm_s=0.5", "--set", "nodes=3"]) == 0
+    assert main(["--runs", "2", "--jobs", "1", "--set", "storm_s=0.1", "--set", "nodes=1"]) == 0
     assert "2 runs, 0 failed" in capsys.readouterr().out

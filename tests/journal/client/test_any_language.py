@@ -16,6 +16,8 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.sync import connect
 from synod.local import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 
 

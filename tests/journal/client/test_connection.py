@@ -76,10 +76,15 @@ async def world(kind: str, processes: LocalCluster) -> AsyncIterator[World]:
             await connector.aclose()
 
 
-@pytest.fixture(params=["fake", "local", "grpc"])
+@pytest.fixture(params=["fake", "local", pytest.param("grpc", marks=pytest.mark.slow)])
 def kind(request: pytest.FixtureRequest) -> str:
     kind: str = request.param
     return kind
+
+
+@pytest.fixture
+def real(kind: str, request: pytest.FixtureRequest) -> LocalCluster | None:
+    return request.getfixturevalue("processes") if kind == "grpc" else None
 
 
 @pytest.fixture
@@ -88,8 +93,8 @@ def clock(kind: str) -> MockClock | None:
     return None if kind == "grpc" else MockClock(autojump_threshold=0)
 
 
-async def test_submit(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_submit(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         first, second = await w.submit(w.put(b"a", b"1"), w.put(b"b", b"2"))
         assert isinstance(first, int)
         assert second == first + 1
@@ -104,8 +109,8 @@ async def test_submit(kind: str, clock: object, processes: LocalCluster) -> None
         assert await w.leader.outcome(os.urandom(16), 1) is None
 
 
-async def test_submit_refused(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_submit_refused(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         with pytest.raises(NotLeader):
             await w.submit(w.put(b"a"), at=w.follower)
         with pytest.raises(OfferInvalid, match=r"offers\[1\].mutations\[0\].key"):
@@ -115,8 +120,8 @@ async def test_submit_refused(kind: str, clock: object, processes: LocalCluster)
         assert (await w.leader.get([w.prefix + b"a"], at=None, consistency=LINEARIZABLE)).records == [None]
 
 
-async def test_get(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_get(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         (old,) = await w.submit(w.put(b"a", b"1"))
         (new,) = await w.submit(w.put(b"a", b"2"), first=2)
         assert isinstance(old, int)
@@ -140,8 +145,8 @@ async def test_get(kind: str, clock: object, processes: LocalCluster) -> None:
                 await connection.get([], at=Revision(10**9), consistency=LINEARIZABLE)
 
 
-async def test_scan(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_scan(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         verdicts = await w.submit(*[w.put(b"%02d" % i, b"x" * 100) for i in range(10)])
         end = w.prefix + b"\xff"
         last = verdicts[-1]
@@ -162,8 +167,8 @@ async def test_scan(kind: str, clock: object, processes: LocalCluster) -> None:
         assert all(key >= end for key, _record in nothing.items)
 
 
-async def test_tail(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_tail(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         verdicts = await w.submit(*[w.put(b"%02d" % i) for i in range(8)])
         after = Revision(verdicts[0] - 1)  # type: ignore[operator]
         for connection, prefixes in ((w.leader, []), (w.follower, [w.prefix + b"03"])):
@@ -185,8 +190,8 @@ async def test_tail(kind: str, clock: object, processes: LocalCluster) -> None:
                 await anext(messages)
 
 
-async def test_an_idle_tail_speaks_at_once(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_an_idle_tail_speaks_at_once(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         await w.submit(w.put(b"a"))
         revision = (await w.leader.get([], at=None, consistency=LINEARIZABLE)).revision
         async with w.leader.tail(revision, [], progress_interval_s=0.05) as messages:
@@ -196,8 +201,8 @@ async def test_an_idle_tail_speaks_at_once(kind: str, clock: object, processes: 
                 assert not message.commits
 
 
-async def test_leases(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_leases(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         lease = int.from_bytes(os.urandom(7), "big") + 1
         await w.submit(Offer((LeaseGrant(lease, 60_000),)))
         assert await w.leader.lease_keep_alive(lease) == 60_000
@@ -207,8 +212,8 @@ async def test_leases(kind: str, clock: object, processes: LocalCluster) -> None
             await w.follower.lease_keep_alive(lease)
 
 
-async def test_operations(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_operations(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         (revision,) = await w.submit(w.put(b"a"))
         assert isinstance(revision, int)
         status = await w.leader.status()
@@ -227,8 +232,8 @@ async def test_operations(kind: str, clock: object, processes: LocalCluster) -> 
         assert (await w.leader.status()).role == "leader"
 
 
-async def test_closing(kind: str, clock: object, processes: LocalCluster) -> None:
-    async with world(kind, processes) as w:
+async def test_closing(kind: str, clock: object, real: LocalCluster) -> None:
+    async with world(kind, real) as w:
         await w.submit(w.put(b"a"))
         await w.leader.aclose()
         await w.leader.aclose()

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from journal import sync
+from journal.offers import DeleteRange, Offer
 from synod.local import LocalCluster
+from tests.harness.sets import in_ci
 
 FOLDER = Path(__file__).parents[3] / "scripts" / "examples"
 SAID = {
@@ -16,7 +21,7 @@ SAID = {
     "lease.py": ["sure to be alive: True True", "after the block: None", "is lost"],
     "lock.py": ["cyd did it", "first: b'", "too late: expect[0]: example/other/line/"],
     "offer.py": ["the second claim is refused", "'cpu' is at 1", "1000 of 1000 accepted"],
-    "read.py": ["b'blue'", "it was b'red'", "page of 5000 keys"],
+    "read.py": ["b'blue'", "it was b'red'", "page of "],
     "replica.py": ["with 1 keys", "deleted", "b'example/replica/b' b'2'"],
     "tail.py": ["step 0", "step 4", "value 4", "read up to revision"],
     "transact.py": ["ann, bob: [b'0', b'10']"],
@@ -37,7 +42,27 @@ def test_an_example_is_short(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(SAID))
-def test_an_example_runs(name: str, processes: LocalCluster) -> None:
+def test_an_example_runs(name, processes, monkeypatch, capfd) -> None:
+    monkeypatch.setattr(sys, "argv", [name, ",".join(processes.endpoints)])
+    runpy.run_path(str(FOLDER / name), run_name="__main__")
+    out, err = capfd.readouterr()
+    assert err == ""
+    for words in SAID[name]:
+        assert words in out, out
+    if name == "read.py":  # the pages' sizes follow the link's speed
+        assert sum(map(int, re.findall(r"page of (\d+) keys", out))) == 5_000
+
+
+@pytest.fixture(autouse=True)
+def _no_keys_of_an_earlier_run(request: pytest.FixtureRequest) -> None:
+    if "processes" in request.fixturenames:
+        with sync.connect(request.getfixturevalue("processes").endpoints) as journal:
+            journal.offer(Offer((DeleteRange(b"example/", b"example0"),)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", in_ci(1, sorted(SAID, reverse=True)))
+def test_an_example_runs_as_a_program(name: str, processes: LocalCluster) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "error", str(FOLDER / name), ",".join(processes.endpoints)],
         capture_output=True,

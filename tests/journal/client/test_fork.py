@@ -21,6 +21,7 @@ def forks(cluster: LocalCluster) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "ok\n", "")
 
 
+@pytest.mark.long
 def test_in_plaintext(processes: LocalCluster) -> None:
     forks(processes)
 

@@ -24,6 +24,7 @@ from tests.journal.rpc.secure import made
 from tests.support.journal.direct_port import listener_of
 
 
+@pytest.mark.slow
 def test_what_a_program_makes_is_its_identitys(tmp_path, monkeypatch):
     authority = Authority.new(CLUSTER)
     node = made(tmp_path / "node", authority, "node", "1")

@@ -301,6 +301,7 @@ def run(scenario, step, pause_s):
     return harm.steps_left < 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pause_s", in_ci(1, [CANCEL, SHORT, LONG]), ids=["cancel", "short pause", "long pause"]
 )

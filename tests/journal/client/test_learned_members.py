@@ -16,6 +16,7 @@ from journal.errors import Unavailable
 from journal.paxos.changes import AddLearner, Promote, Remove
 from journal.types import NodeId, Slot
 from tests.journal.node.cluster import ByEndpoint, Cluster, endpoint_of, running
+from tests.support.journal.timers import timers as timers
 
 WITHIN_S = 20.0
 

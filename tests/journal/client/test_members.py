@@ -20,6 +20,7 @@ from journal.status import NodeMember
 from journal.types import NodeId
 from synod.admin.members import NotCaughtUp, promote
 from tests.journal.node.cluster import ByEndpoint, Cluster, endpoint_of, running
+from tests.support.journal.timers import timers as timers
 
 
 @asynccontextmanager

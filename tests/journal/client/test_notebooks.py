@@ -60,6 +60,7 @@ def test_a_client_that_is_forgotten_ends(cluster: FakeCluster) -> None:
     assert not thread.is_alive()
 
 
+@pytest.mark.slow
 def test_an_interpreter_that_forgot_its_clients_ends_quietly(processes: LocalCluster) -> None:
     program = """if True:
         import sys

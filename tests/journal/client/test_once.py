@@ -25,6 +25,8 @@ from journal.offers import Offer, Put, Rejected
 from journal.once import Once, _Tries, statuses
 from synod.local import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 READY_S = 60.0
 
 

@@ -17,6 +17,7 @@ from journal.rpc.server.server import Server
 from tests.harness.sets import long
 from tests.journal.node.cluster import endpoint_of, running
 from tests.journal.node.test_full_disks import SMALL, rest, write
+from tests.support.journal.timers import timers as timers
 
 BALANCER = "balancer:7401"
 
@@ -80,7 +81,7 @@ async def test_no_call_waits_for_a_leader_that_is_out_of_reach(autojump_clock):
         assert await journal.put(b"a", b"2") == 31
 
 
-@pytest.mark.parametrize("at_leader", [False, True])
+@pytest.mark.parametrize("at_leader", [long(False), True])
 async def test_a_short_lease_outlasts_a_handover_and_the_death_of_a_node(autojump_clock, at_leader):
     async with behind_balancer(at_leader=at_leader) as (cluster, routes, journal), journal.lease(3) as lease:
         await lease.hold_surely()
@@ -152,15 +153,15 @@ async def stuck_at_follower(**settings):
         assert not routes.opened
 
 
-@pytest.mark.parametrize("is_unplugged", [long(False), True])
+@pytest.mark.parametrize(("is_unplugged", "seconds"), [(True, 25), long(False, 60), long(True, 60)])
 async def test_it_leaves_a_bad_node_that_its_connection_to_the_balancer_leads_to(
-    autojump_clock, is_unplugged
+    autojump_clock, is_unplugged, seconds
 ):
     async with stuck_at_follower() as (cluster, routes, journal, bad), journal.lease(10) as lease:
         await trio.sleep(5)
         cluster.isolate(cluster.nodes[bad])
         routes.unplugged.update([bad] * is_unplugged)
-        for _ in range(60):
+        for _ in range(seconds):
             await journal.put(b"a", b"1", lease=lease.id)
             await trio.sleep(1)
         assert routes.made in (2, 3) and len(routes.opened) == 1  # a late renewal opens a spare

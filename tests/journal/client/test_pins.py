@@ -23,6 +23,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
 from tests.support.journal.identities import admit
+from tests.support.journal.timers import timers as timers
 
 
 class Addresses(Mapping[str, Node]):

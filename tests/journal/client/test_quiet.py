@@ -26,8 +26,10 @@ from journal.security.life import Life
 from journal.security.records import AUTHORITIES
 from journal.status import LinkStatus
 from journal.witness import Pin
+from tests.harness.sets import long
 from tests.journal.node.cluster import ByEndpoint, put, submit
 from tests.support.journal.forwarding import forwarded
+from tests.support.journal.timers import timers as timers
 
 
 @asynccontextmanager
@@ -56,12 +58,13 @@ def all_have(clients, key):
     return all(replica.get(key) and lease.sure for lease, replica in clients)
 
 
-async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autojump_clock):
+@pytest.mark.parametrize("seconds", [8, long(20)])
+async def test_idle_clients_cost_the_leader_a_few_batches_and_nothing_else(autojump_clock, seconds):
     async with fleet(40) as (world, clients):
         sent = []
         world.change = lambda envelope: sent.append(type(envelope.message)) or [envelope]
-        await trio.sleep(20)
-        assert 0 < sent.count(Forward) <= 2 * 20 / renewals.GATHER_S and ReadIndex not in sent
+        await trio.sleep(seconds)
+        assert 0 < sent.count(Forward) <= 2 * seconds / renewals.GATHER_S and ReadIndex not in sent
         assert world.leader.tails.open == 0 and min(world.follower.tails.open, world.other.tails.open) > 10
         await submit(world.leader, put("a"))
         await world.cluster.until(lambda: all_have(clients, b"a"), 1)
@@ -77,7 +80,7 @@ async def test_a_failover_moves_no_client_and_costs_no_lease(autojump_clock):
         assert all(lease.sure and lease._router.leader == leader for lease, _ in clients)
 
 
-@pytest.mark.parametrize("fault", ["killed", "cut off", "stuck", "unheard"])
+@pytest.mark.parametrize("fault", ["killed", long("cut off"), "stuck", "unheard"])
 async def test_leases_and_tails_leave_a_bad_follower(autojump_clock, fault):
     async with fleet(3, at="follower") as (world, clients):
         number = world.follower.config.node

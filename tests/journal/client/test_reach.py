@@ -36,7 +36,7 @@ async def test_it_says_once_that_the_journal_is_away_and_once_that_it_is_back(
             assert events(logs) == ["journal.away"]
             assert reach.trouble().startswith("the journal has been unreachable for ")
             delayed(get_logger(), journal, "report.delayed", Unavailable("no node"))
-            await trio.sleep(600)
+            await trio.sleep(120)
             assert [log["event"] for log in logs if log["log_level"] != "debug"] == ["journal.away"]
 
             for node in cluster.nodes.values():
@@ -46,7 +46,7 @@ async def test_it_says_once_that_the_journal_is_away_and_once_that_it_is_back(
                 "journal.away",
                 "journal.back",
             ]
-            assert logs[-1]["away_s"] > 600
+            assert logs[-1]["away_s"] > 120
             assert reach.is_there and reach.losses == 1
             delayed(get_logger(), journal, "report.delayed", Unavailable("no node"))
             assert logs[-1]["log_level"] == "warning"

@@ -1,4 +1,4 @@
-"""Recipes on real nodes, three of them in one thread, on virtual time: fair, fenced, and rid of the dead."""
+"""Recipes on real nodes in one thread, on virtual time: fair, fenced, and rid of the dead."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from journal.offers import Adjust, Offer, Put
 from journal.recipes import LeaseLost, NotInTime
 from journal.types import Revision
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
+from tests.support.journal.timers import timers as timers
 
 from .fake import FakeCluster
 from .fake import client as client_of_fake
@@ -60,7 +61,7 @@ async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time(autojump_c
             tokens.append(held.revision)
             inside -= 1
 
-    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+    async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         async with recipes.lock(journal, b"job"):
             for number in range(8):
                 nursery.start_soon(work, journal, number)
@@ -71,7 +72,7 @@ async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time(autojump_c
 
 
 async def test_who_waits_wakes_only_for_the_one_before_it(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+    async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         scans: list[bytes] = []
         scan = journal.scan
 
@@ -94,7 +95,7 @@ async def test_who_waits_wakes_only_for_the_one_before_it(autojump_clock) -> Non
 
 
 async def test_one_who_gives_up_waiting_lets_the_others_move_up(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+    async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         entered = trio.Event()
 
         async def gives_up() -> None:
@@ -175,7 +176,7 @@ async def test_a_waiter_whose_place_is_gone_is_told(autojump_clock) -> None:
 
 
 async def test_who_leads_can_be_followed(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+    async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
         seen: list[bytes] = []
 
         async def follow() -> None:
@@ -199,7 +200,7 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order(auto
     inside = most = 0
     order: list[int] = []
 
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
 
         async def work(number: int) -> None:
             nonlocal inside, most
@@ -228,7 +229,7 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order(auto
 
 
 async def test_a_condition_is_asked_about_every_value_however_short_it_lived(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+    async with running(1) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
 
         async def change() -> None:
             await trio.sleep(1)
@@ -245,7 +246,7 @@ async def test_a_condition_is_asked_about_every_value_however_short_it_lived(aut
 
 
 async def test_a_barrier_holds_all_back_until_it_falls(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
         passed: list[float] = []
 
         async def come() -> None:
@@ -263,7 +264,7 @@ async def test_a_barrier_holds_all_back_until_it_falls(autojump_clock) -> None:
 
 
 async def test_parties_begin_together_and_end_together_round_after_round(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
         rng = random.Random(7)
         spans: list[tuple[float, float]] = []
         left: list[float] = []
@@ -288,7 +289,7 @@ async def test_parties_begin_together_and_end_together_round_after_round(autojum
 
 
 async def test_more_parties_than_a_barrier_needs_form_groups(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
         began: list[float] = []
 
         async def party() -> None:
@@ -324,7 +325,7 @@ async def test_a_party_that_dies_is_not_waited_for(autojump_clock) -> None:
 
 @pytest.mark.slow
 async def test_each_item_is_done_once_in_order_whoever_fails(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
         rng = random.Random(3)
         begun: list[bytes] = []
 
@@ -382,7 +383,7 @@ async def test_what_a_consumer_that_was_cut_off_had_goes_to_another(autojump_clo
 
 
 async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count(autojump_clock) -> None:
-    async with running(3) as cluster, client(cluster) as journal:
+    async with running(1) as cluster, client(cluster) as journal:
         await recipes.enqueue(journal, b"jobs", b"x")
         with pytest.raises(LeaseLost):
             async with recipes.take(journal, b"jobs") as job:

@@ -16,6 +16,7 @@ from journal.connection import Deferred, NotAdmitted, NotSent
 from journal.connection_local import LocalConnection, LocalConnector
 from journal.fleet import Fleet
 from tests.journal.node.cluster import ByEndpoint, put, running, submit
+from tests.support.journal.timers import timers as timers
 
 TERM_S = 20
 

@@ -11,6 +11,7 @@ from journal.client import connect, run
 from synod.local import LocalCluster
 
 
+@pytest.mark.slow
 def test_a_client_runs_with_no_thread_for_grpc(processes: LocalCluster) -> None:
     async def main(key: bytes) -> tuple[bytes, set[str]]:
         async with connect(processes.endpoints, cluster=processes.cluster_id) as journal:

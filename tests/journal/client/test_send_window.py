@@ -9,6 +9,7 @@ from journal.offers import Offer, Put
 from tests.harness.sets import long
 from tests.journal.node.cluster import endpoint_of
 from tests.journal.node.test_lasting_faults import led_by_1, set_syncs
+from tests.support.journal.timers import timers as timers
 
 
 def latencies(window, bytes_per_s, base_s, rounds):

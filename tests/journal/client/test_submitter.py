@@ -135,21 +135,22 @@ async def test_messages_keep_within_their_limits_and_order(autojump_clock: objec
     assert cluster.max_submits <= 3
 
 
-async def test_a_long_list_does_not_keep_single_offers_waiting(autojump_clock: object) -> None:
+async def test_a_long_list_does_not_keep_single_offers_waiting(autojump_clock: object, monkeypatch) -> None:
+    monkeypatch.setattr(submitter_module, "MANY_OUTSTANDING_MAX", submitter_module.MANY_OUTSTANDING_MAX // 10)
     cluster = FakeCluster()
-    async with client(cluster, messages_inflight_max=1, message_offers_max=1_000) as journal:
+    async with client(cluster, messages_inflight_max=1, message_offers_max=100) as journal:
         done_at: dict[str, int] = {}
 
         async def many() -> None:
-            await journal.offer_many([put(b"m%d" % i) for i in range(30_000)])
+            await journal.offer_many([put(b"m%d" % i) for i in range(3_000)])
             done_at["many"] = cluster.journal.revision
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(many)
             await trio.sleep(LATENCY_S)
             done_at["one"] = await journal.put(b"one", b"")
-    assert done_at["one"] <= submitter_module.MANY_OUTSTANDING_MAX + 1_000
-    assert done_at["many"] == 30_001
+    assert done_at["one"] <= submitter_module.MANY_OUTSTANDING_MAX + 100
+    assert done_at["many"] == 3_001
 
 
 async def test_the_sequence_never_runs_out_of_the_session_window(

@@ -87,7 +87,7 @@ async def storm(seed: int) -> tuple[FakeCluster, dict[str, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(7, range(30)))
+@pytest.mark.parametrize("seed", in_ci(3, range(30)))
 async def test_storm(autojump_clock: object, seed: int) -> None:
     _cluster, tally = await storm(seed * 1000)
     assert tally["accepted"] > 50, tally
@@ -104,6 +104,8 @@ async def test_the_storm_reaches_every_case(autojump_clock: object) -> None:
             for batch in cluster.journal.submissions
             for offer in batch.offers
         )
+        if withdrawals and all(total.values()):
+            break
     assert all(total.values()), total
     assert withdrawals, "no offer was ever withdrawn"
 

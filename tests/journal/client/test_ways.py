@@ -110,6 +110,7 @@ def test_a_type_checker_sees_them(tmp_path):
     assert checked.returncode == 0, checked.stdout
 
 
+@pytest.mark.slow
 @every_way
 async def test_calls_of_real_nodes(way, processes):
     prefix = b"ways/%s/" % way.module.__name__.encode()

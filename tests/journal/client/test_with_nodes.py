@@ -29,6 +29,7 @@ from journal.node import Node
 from journal.offers import Adjust, Delete, DeleteRange, Mutation, Offer, Put, Reason
 from journal.types import NodeId
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
+from tests.support.journal.timers import timers as timers
 
 
 @asynccontextmanager
@@ -229,6 +230,7 @@ async def test_compaction_and_snapshots(autojump_clock: object) -> None:
         for i in range(30):
             await journal.put(b"k%d" % (i % 11), b"%d" % i)
         await journal.compact(20)
+        await cluster.converge()  # any node may answer a read of the past
         with pytest.raises(RevisionCompacted):
             await journal.get(b"k1", at=10)
         async with journal.tail(5) as tail:

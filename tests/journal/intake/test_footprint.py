@@ -184,8 +184,14 @@ def test_large_offers_are_spread_over_entries_of_which_few_are_in_flight():
     assert max(leader.outcomes) < 9_000 * KB
 
 
-@pytest.mark.parametrize("together", [1, 10, 300])
-@pytest.mark.parametrize("mutation", [Delete, lambda key: Put(key, b"")], ids=["deletes", "puts"])
+def emptying(key):
+    return Put(key, b"")
+
+
+@pytest.mark.parametrize(
+    ("mutation", "together"),
+    in_ci(2, [(Delete, 300), (emptying, 1), (Delete, 1), (Delete, 10), (emptying, 10), (emptying, 300)]),
+)
 def test_small_offers_over_large_values_are_spread_over_entries(mutation, together):
     leader = Leader()
     leader.fill(300)

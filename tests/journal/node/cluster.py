@@ -10,7 +10,8 @@ import heapq
 import itertools
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -31,6 +32,7 @@ from journal.types import NodeId, Revision
 from tests.sim.determinism import Alarm, sleep
 
 LATENCY_S = 0.001
+POLL_S = 0.01
 
 
 def endpoint_of(node: int) -> str:
@@ -43,14 +45,14 @@ class ByEndpoint(Mapping[str, Node]):
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    def _running(self) -> dict[str, Node]:
-        return {endpoint_of(number): node for number, node in self._cluster.nodes.items()}
-
     def __getitem__(self, endpoint: str) -> Node:
-        return self._running()[endpoint]
+        for number, node in self._cluster.nodes.items():
+            if endpoint_of(number) == endpoint:
+                return node
+        raise KeyError(endpoint)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._running())
+        return iter([endpoint_of(number) for number in self._cluster.nodes])
 
     def __len__(self) -> int:
         return len(self._cluster.nodes)
@@ -65,6 +67,16 @@ class Network:
         self._order = itertools.count()
         self._deliver: dict[int, Callable[[Envelope], None]] = {}
         self._alarm = Alarm()
+        self.woken: dict[AlarmDriver, None] | None = None
+        """During an event, the drivers that it has woken."""
+
+    def run_event(self, event: Callable[[], None]) -> None:
+        """Call ``event``, and give a turn to each node that it wakes."""
+        woken = self.woken = {}
+        event()
+        self.woken = None
+        for driver in woken:
+            driver.take_turn()
 
     def transport(self, node: int) -> NetworkTransport:
         return NetworkTransport(self, node)
@@ -75,7 +87,7 @@ class Network:
     def post_in(self, delay_s: float, envelopes: Sequence[Envelope]) -> None:
         if envelopes:
             heapq.heappush(self._heap, (trio.current_time() + delay_s, next(self._order), tuple(envelopes)))
-            self._alarm.set(self._heap[0][0], self._deliver_due)
+            self._alarm.set(self._heap[0][0], partial(self.run_event, self._deliver_due))
 
     def _deliver_due(self) -> None:
         now = trio.current_time()
@@ -85,18 +97,70 @@ class Network:
                 if deliver is not None and (envelope.sender, envelope.to) not in self.cut:
                     deliver(envelope)
         if self._heap:
-            self._alarm.set(self._heap[0][0], self._deliver_due)
+            self._alarm.set(self._heap[0][0], partial(self.run_event, self._deliver_due))
 
 
 class AlarmDriver(TrioDriver):
-    """Ticks without a task that sleeps, which costs as much as the ticks do."""
+    """A tick or a message gets its turn outside any task, as in a real node. That costs less, too."""
 
-    def __init__(self, clock: TrioClock) -> None:
+    def __init__(self, clock: TrioClock, network: Network) -> None:
         super().__init__(clock)
+        self._network = network
         self._next_tick = Alarm()
+        self._turn: Callable[[], None] | None = None
+        self._error: Exception | None = None
 
     def ring_in(self, delay_s: float, ring: Callable[[], None]) -> None:
-        self._next_tick.set(trio.current_time() + delay_s, ring)
+        self._next_tick.set(trio.current_time() + delay_s, partial(self._network.run_event, ring))
+
+    def wake(self) -> None:
+        if self._network.woken is None or self._turn is None or self._due.is_set():
+            super().wake()
+        else:
+            self._network.woken[self] = None
+
+    def take_turn(self) -> None:
+        if self._turn is None:
+            return
+        try:
+            self._turn()
+        except Exception as error:
+            self._turn, self._error = None, error
+            super().wake()
+
+    def _take_turn_or_raise(self) -> None:
+        self.take_turn()
+        if self._error is not None:
+            raise self._error
+
+    async def run(self, turn: Callable[[], None]) -> None:
+        self._turn = turn
+        await super().run(self._take_turn_or_raise)
+
+    async def _ring(self) -> None:
+        """End the turns when the node is cancelled: ``run`` may wait long for a slow disk."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._turn = None
+
+
+async def _poll(condition: Callable[[], Any]) -> None:
+    """Return when ``condition`` holds or raises. No task runs for the looks in between."""
+    alarm, over = Alarm(), trio.Event()
+
+    def look() -> None:
+        with suppress(Exception):
+            if not condition():
+                alarm.set(trio.current_time() + POLL_S, look)
+                return
+        over.set()
+
+    alarm.set(trio.current_time() + POLL_S, look)
+    try:
+        await over.wait()
+    finally:
+        alarm.clear()
 
 
 class NetworkTransport:
@@ -118,6 +182,9 @@ class NetworkTransport:
 class Cluster:
     """``count`` nodes that can be started, killed (their storage stays) and asked."""
 
+    node_defaults: Mapping[str, Any] = {}
+    paxos_defaults: Mapping[str, Any] = {}
+
     def __init__(
         self,
         nursery: trio.Nursery,
@@ -131,7 +198,7 @@ class Cluster:
         """``name``: the cluster's id. ``made``: which of that id it is, by its folders. ``settings``: more of
         ``NodeConfig``'s fields, for all nodes."""
         self.name, self.made = name, made
-        self.settings = settings
+        self.settings = {**self.node_defaults, **settings}
         self.nursery = nursery
         self.network = Network()
         self.limits = limits or Limits()
@@ -154,7 +221,9 @@ class Cluster:
             node=NodeId(node),
             cluster=self.name,
             endpoint=endpoint_of(node),
-            paxos=PaxosConfig(node=NodeId(node), window_slots_max=self.limits.window_slots_max),
+            paxos=PaxosConfig(
+                node=NodeId(node), window_slots_max=self.limits.window_slots_max, **self.paxos_defaults
+            ),
             limits=self.limits,
             **self.settings,
         )
@@ -167,7 +236,7 @@ class Cluster:
                 storage=self.storages[number],
                 transport=self.network.transport(number),
                 clock=clock,
-                driver=AlarmDriver(clock),
+                driver=AlarmDriver(clock, self.network),
                 rng=random.Random(number * 7919 + len(self.ended)),
                 log=get_logger(node=number),
                 membership=self.membership,
@@ -209,9 +278,9 @@ class Cluster:
         if found := condition():
             return found
         with trio.fail_after(within_s):
-            await sleep(0.01)
+            await _poll(condition)
             while not (found := condition()):
-                await sleep(0.01)
+                await _poll(condition)
         return found
 
     def leader_now(self) -> Node | None:

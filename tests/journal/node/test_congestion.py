@@ -21,9 +21,11 @@ from journal.paxos.messages import Accept, Forward, Forwarded, Learned, Prepare,
 from journal.rpc.pb import etcd_pb2 as pb
 from journal.rpc.peers.send_queue import SendQueue
 from journal.security.policy import Caller
+from tests.harness.sets import long
 from tests.journal.node.cluster import put
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
 from tests.support.journal.forwarding import forwarded
+from tests.support.journal.timers import timers as timers
 
 LARGE = put("large", "v" * 500_000)
 ANYWHERE = pytest.mark.parametrize("where", ["leader", "follower"])
@@ -71,7 +73,7 @@ async def test_a_small_write_passes_imports_that_fill_the_node(autojump_clock, w
             assert isinstance(verdict, int)
 
 
-@ANYWHERE
+@pytest.mark.parametrize("where", [long("leader"), "follower"])
 async def test_a_small_write_of_etcd_passes_an_import_under_the_same_certificate(autojump_clock, where):
     async with thin_links() as world, trio.open_nursery() as nursery:
         etcd = EtcdOnTrio(getattr(world, where), nursery)
@@ -83,7 +85,7 @@ async def test_a_small_write_of_etcd_passes_an_import_under_the_same_certificate
         assert world.leader.space.get(b"etcd/small").version == 1
 
 
-@ANYWHERE
+@pytest.mark.parametrize("where", [long("leader"), "follower"])
 async def test_a_clients_batches_keep_their_order_and_travel_once(autojump_clock, where):
     async with thin_links() as world:
         offers = enumerate([LARGE, put("small")] * 12, 1)

@@ -38,6 +38,7 @@ from journal.storage.records import (
 from journal.types import NodeId, Revision, Slot
 from journal.workload import Workload
 from tests.journal.node.cluster import Cluster, barrier, endpoint_of, put, running, submit
+from tests.support.journal.timers import timers as timers
 
 OFTEN = Limits(scrub_interval_s=1, scrub_records_per_step=1_000)
 

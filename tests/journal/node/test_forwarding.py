@@ -34,6 +34,7 @@ from journal.security.records import pack_revoked, revoked_key
 from tests.journal.node.cluster import put, running, submit
 from tests.journal.node.test_snapshots import SMALL, compact, load
 from tests.support.journal.forwarding import World, forwarded
+from tests.support.journal.timers import timers as timers
 
 AGENT = Caller(identity("test", "agent", "a1"), "10.0.0.9:5", True, 1 << 100)
 

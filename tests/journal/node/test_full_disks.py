@@ -25,6 +25,7 @@ from journal.types import Ballot, NodeId, Revision, Slot
 from journal.workload import Workload
 from tests.journal.node.cluster import ByEndpoint, Cluster, barrier, endpoint_of, put, running, submit
 from tests.journal.node.test_disk import RESERVE, fill, hold_back, leave, storage_of
+from tests.support.journal.timers import timers as timers
 
 SMALL = Limits(disk_reserve_bytes=RESERVE, window_slots_max=4)
 TRIMMING = replace(SMALL, log_slots_retained=1, snapshot_idle_s=2.0)

@@ -10,33 +10,32 @@ import trio
 
 from journal.errors import JournalError
 from journal.node import Node
-from journal.node.on_trio import TrioDriver
 from journal.node.turns import IDLE_TICK_S, WORK_S
 from journal.offers import LeaseGrant, Offer
-from tests.journal.node.cluster import barrier, put, running, submit
+from tests.journal.node.cluster import AlarmDriver, barrier, put, running, submit
 
 MINUTE_S = 60.0
 
 
 @pytest.fixture
-def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[TrioDriver]:
+def turns(monkeypatch: pytest.MonkeyPatch) -> Counter[AlarmDriver]:
     """The turns that were given, by the driver of each node."""
-    counts: Counter[TrioDriver] = Counter()
-    run = TrioDriver.run
+    counts: Counter[AlarmDriver] = Counter()
+    run = AlarmDriver.run
 
-    async def counted(self: TrioDriver, turn: Callable[[], None]) -> None:
+    async def counted(self: AlarmDriver, turn: Callable[[], None]) -> None:
         def count() -> None:
             counts[self] += 1
             turn()
 
         await run(self, count)
 
-    monkeypatch.setattr(TrioDriver, "run", counted)
+    monkeypatch.setattr(AlarmDriver, "run", counted)
     return counts
 
 
 async def test_an_idle_minute_is_heartbeats_and_little_else(
-    turns: Counter[TrioDriver], autojump_clock: trio.testing.MockClock
+    turns: Counter[AlarmDriver], autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(3) as cluster:
         leader = await cluster.leader()

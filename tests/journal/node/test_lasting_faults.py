@@ -1,4 +1,4 @@
-"""Whole nodes with default settings, in an idle journal and under faults that do not heal."""
+"""Whole nodes with default timeouts and limits, in an idle journal and under faults that do not heal."""
 
 from contextlib import asynccontextmanager, suppress
 from math import inf
@@ -19,6 +19,7 @@ from tests.harness.sets import long
 from tests.journal.node.cluster import Cluster, barrier, put, submit, until_members_are_proposed
 from tests.journal.node.test_node import call
 from tests.sim.determinism import sleep
+from tests.support.journal.timers import timers as timers
 
 
 class Disk(MemoryStorage):
@@ -224,7 +225,7 @@ async def test_a_removal_waits_for_a_disk_that_is_only_slow(autojump_clock):
         assert len(leader.newest_members) == 2
 
 
-@pytest.mark.parametrize("elections", [0, 3])
+@pytest.mark.parametrize("elections", [long(0), 3])
 async def test_reads_do_not_wait_for_a_needed_follower_to_catch_up(autojump_clock, elections):
     async with led_by_1() as (cluster, old):
         await leave_3_far_behind(cluster)
@@ -342,7 +343,7 @@ async def test_a_large_offer_that_is_repeated_in_flight_is_stored_once(autojump_
         assert (leader.counters.offers_proposed, leader.parts.admission.waiting_bytes) == (1, 0)
 
 
-@pytest.mark.parametrize("number", [1, 2])
+@pytest.mark.parametrize("number", [long(1), 2])
 async def test_slow_disks_are_not_taken_for_thin_links(autojump_clock, number):
     async with led_by_1() as (cluster, leader):
         set_syncs(cluster, 1)

@@ -9,6 +9,7 @@ from journal.offers import LeaseGrant, LeaseRevoke, Offer
 from journal.paxos.messages import Accept, Accepted
 from journal.space.leases import Lease
 from tests.support.journal.forwarding import forwarded
+from tests.support.journal.timers import timers as timers
 
 SHORT_MS, LONG_MS = 1_000, 3_600_000
 REGRANT = Offer((LeaseRevoke(7),)), Offer((LeaseGrant(7, LONG_MS),))

@@ -12,6 +12,7 @@ from journal.node.retention import NOTES_MAX, PRECISION, Ages, history_bytes_max
 from journal.offers import Offer, Put
 from journal.retention import DEFAULTS, KEY, Retention, in_force
 from tests.journal.node.cluster import put, running, submit
+from tests.support.journal.timers import timers as timers
 
 HOUR_S = 3_600
 MINUTE = Retention(hours=1 / 60)

@@ -77,13 +77,17 @@ async def trimmed(cluster: Cluster) -> None:
         needed = Revision(space.versions.log_needed_after(space.compacted) + 1)
         first = space.slots.of_revision(needed) if needed <= space.revision else Slot(space.applied + 1)
         first = min(first, Slot(space.applied - SMALL.log_slots_retained + 1))
-        return slots_of(cluster, number, ACCEPTED)[0] == first and not space.is_compacting
+        return (
+            space.slots.first == first
+            and not space.is_compacting
+            and slots_of(cluster, number, ACCEPTED)[0] == first
+        )
 
     await cluster.until(lambda: all(is_trimmed(number) for number in cluster.nodes))
 
 
 @asynccontextmanager
-async def one_behind(*, limits: Limits = SMALL, count: int = 120) -> AsyncIterator[tuple[Cluster, list[int]]]:
+async def one_behind(*, limits: Limits = SMALL, count: int = 60) -> AsyncIterator[tuple[Cluster, list[int]]]:
     """Three nodes, of which the third was down while the others went on, compacted and trimmed."""
     async with running(3, limits) as cluster:
         revisions = await load(cluster, 20)
@@ -128,7 +132,7 @@ def same(cluster: Cluster, one: int, other: int) -> None:
 async def test_a_node_too_far_behind_gets_a_snapshot_while_the_cluster_serves(
     autojump_clock: MockClock,
 ) -> None:
-    async with one_behind() as (cluster, revisions):
+    async with one_behind(count=120) as (cluster, revisions):
         messages = seen(cluster)
         await cluster.start(3)
         late = cluster.nodes[3]
@@ -538,7 +542,7 @@ async def test_the_receiver_may_crash_at_every_step(
     autojump_clock: MockClock, power: bool, stride: int
 ) -> None:
     """Before each batch of the whole course it crashes once; each time it goes on, in the end it is there."""
-    async with one_behind(count=60) as (cluster, _revisions):
+    async with one_behind() as (cluster, _revisions):
         before = cluster.storages[3]
         assert isinstance(before, MemoryStorage)
         step = 1
@@ -567,7 +571,7 @@ async def test_the_receiver_may_crash_at_every_step(
 
 
 async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) -> None:
-    async with one_behind(count=60) as (cluster, _revisions):
+    async with one_behind() as (cluster, _revisions):
         before = cluster.storages[3]
         assert isinstance(before, MemoryStorage)
         for chunk in (1, 2, 4, 7):
@@ -589,7 +593,7 @@ async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) ->
 @pytest.mark.slow
 async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump_clock: MockClock) -> None:
     """In the middle of a long installation the others fail: it must not lead, nor block who does."""
-    async with one_behind() as (cluster, _revisions):
+    async with one_behind(count=120) as (cluster, _revisions):
         storage = cluster.storages[3]
         assert isinstance(storage, MemoryStorage)
         write = storage.write
@@ -624,7 +628,7 @@ async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump
 
 
 async def test_what_was_promised_and_accepted_above_stays(autojump_clock: MockClock) -> None:
-    async with one_behind() as (cluster, _revisions):
+    async with one_behind(count=120) as (cluster, _revisions):
         await cluster.start(3)
         late = cluster.nodes[3]
         promised: list[Any] = []
@@ -678,7 +682,7 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
 @pytest.mark.slow
 async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockClock) -> None:
     """A minority is damaged: one node lost its space; another, which knows less, stands with its vote."""
-    async with one_behind() as (cluster, _revisions):
+    async with one_behind(count=120) as (cluster, _revisions):
         history = cluster.nodes[1].space
         await cluster.kill(1)
         await cluster.kill(2)

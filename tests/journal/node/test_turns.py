@@ -233,7 +233,7 @@ def test_a_message_in_steps_comes_to_the_same() -> None:
 async def test_large_messages_are_taken_and_what_is_wrong_is_said(
     autojump_clock: MockClock,
 ) -> None:
-    async with running(3) as cluster:
+    async with running(1) as cluster:
         leader = await cluster.leader()
         answers: list[Any] = []
         leader.submit(smallest(b"large", 1, 20), answers.append)

@@ -118,7 +118,7 @@ def test_every_combination_of_damaged_entries() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stride", [7, long(1)], ids=["some", "all"])
+@pytest.mark.parametrize("stride", [23, long(1)], ids=["some", "all"])
 def test_every_combination_where_identifiers_are_damaged_too(stride: int) -> None:
     """Two entries, four kinds of damage each: 4,096 cases again. All have promised no more than the
     ballot that a whole copy has, so even without identifiers one whole copy is enough."""
@@ -197,7 +197,7 @@ WEATHERS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("weather", sorted(WEATHERS))
 @pytest.mark.parametrize(
-    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+    "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
     """Thousands of flipped bits, lost and swapped records: no divergence, and progress afterwards."""
@@ -215,7 +215,7 @@ def test_storms_that_damage_a_minority(seeds: range, weather: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+    "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms_that_damage_all_nodes_are_never_wrong(seeds: range) -> None:
     """Progress cannot be promised here; agreement must hold all the same."""

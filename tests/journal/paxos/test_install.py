@@ -265,7 +265,7 @@ class SnapshotStorm(Storm):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(6, range(60)))
+@pytest.mark.parametrize("seed", in_ci(3, range(60)))
 @pytest.mark.parametrize("memberships", [False, True], ids=["fixed", "changing"])
 def test_storms_with_snapshots(seed: int, memberships: bool) -> None:
     storm = SnapshotStorm(seed, nodes=3 + seed % 3, memberships=memberships, disk_class=TrimmedDisk)

@@ -12,6 +12,7 @@ from journal.paxos.config import Role
 from journal.paxos.membership import Membership
 from journal.paxos.messages import Accept, Learn, TakeOver
 from journal.types import NodeId, Slot
+from tests.harness.sets import in_ci, long
 from tests.journal.paxos.harness import Cluster, members
 
 
@@ -32,7 +33,7 @@ def steady(cluster: Cluster, seconds: float) -> None:
     assert leaderships(cluster) == ballot
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", in_ci(2, range(5)))
 def test_a_cluster_elects_once(seed: int) -> None:
     cluster = Cluster(5, seed=seed)
     start = cluster.now
@@ -52,13 +53,14 @@ ONE_WAY = {
 }
 
 
+@pytest.mark.parametrize("seconds", [5.0, long(10.0)])
 @pytest.mark.parametrize("story", sorted(ONE_WAY))
-def test_links_that_are_down_do_not_make_leaders_churn(story: str) -> None:
+def test_links_that_are_down_do_not_make_leaders_churn(story: str, seconds: float) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     for one, other in ONE_WAY[story]:
         cluster.cut_link(one, other, both=False)
-    steady(cluster, 10.0)
+    steady(cluster, seconds)
     cluster.heal()
     steady(cluster, 3.0)  # and who was away comes back without disturbing
     assert cluster.run(2.0, until=cluster.settled)
@@ -89,8 +91,9 @@ LOST_QUORUM = {
 }
 
 
+@pytest.mark.parametrize("seconds", [5.0, long(10.0)])
 @pytest.mark.parametrize("story", sorted(LOST_QUORUM))
-def test_a_leader_without_a_quorum_makes_room(story: str) -> None:
+def test_a_leader_without_a_quorum_makes_room(story: str, seconds: float) -> None:
     """The cases of "Omni-Paxos" (2023), section 2, in which other protocols get no leader at all."""
     cluster = Cluster(5)
     cluster.elect(1)
@@ -98,7 +101,7 @@ def test_a_leader_without_a_quorum_makes_room(story: str) -> None:
         cluster.cut_link(one, other, both=False)
     assert cluster.run(10.0, until=lambda: cluster.leader() not in (None, 1)), "nobody took over"
     cluster.run(3.0)
-    steady(cluster, 10.0)
+    steady(cluster, seconds)
 
 
 @pytest.mark.parametrize("seed", range(4))

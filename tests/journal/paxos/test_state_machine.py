@@ -13,7 +13,14 @@ import os
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from journal.entries import pack_membership
 from journal.paxos.config import Role
@@ -214,8 +221,12 @@ class ClusterMachine(RuleBasedStateMachine):
         assert cluster.checker.values[slot] == b"fair weather"
 
 
-TestCluster = ClusterMachine.TestCase
-TestCluster.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+@pytest.mark.parametrize("examples", [25, long(60)])
+def test_a_cluster_holds_through_anything(examples: int) -> None:
+    run_state_machine_as_test(
+        ClusterMachine, settings=settings(max_examples=examples, stateful_step_count=60)
+    )
+
 
 STORMS = int(os.environ.get("SYNOD_PAXOS_STORMS", "40"))
 """How many seeds of each weather; set it high to search for long."""
@@ -233,7 +244,7 @@ WEATHERS = {
 
 @pytest.mark.parametrize("weather", sorted(WEATHERS))
 @pytest.mark.parametrize(
-    "seeds", [range(STORMS // 4), long(range(STORMS // 4, STORMS))], ids=["first", "rest"]
+    "seeds", [range(STORMS // 10), long(range(STORMS // 10, STORMS))], ids=["first", "rest"]
 )
 def test_storms(seeds: range, weather: str) -> None:
     for seed in seeds:

@@ -23,12 +23,13 @@ from journal.rpc.client.connection import GrpcConnection, GrpcConnector
 from journal.types import NodeId
 from synod.local.state import free_ports
 from tests.journal.rpc.harness import batch
+from tests.support.agent.prepared import prepared
 
 PROGRAM = """
 import json, sys
 from pathlib import Path
 from journal.program.node import NodeOptions, run
-options = json.loads(sys.argv[1])
+options = json.loads(sys.argv[2])
 options["dir"] = Path(options["dir"])
 options["members"] = {int(node): endpoint for node, endpoint in options["members"].items()}
 sys.exit(run(NodeOptions(**options)))
@@ -53,7 +54,7 @@ def options(folder: Path, **changed: Any) -> dict[str, Any]:
 
 
 def command_for(told: dict[str, Any]) -> list[str]:
-    """Return the same options as a ``synod node``, which is forked and so starts sooner than ``PROGRAM``."""
+    """Return the same options as a ``synod node``."""
     command = ["-m", "synod", "node"]
     for name, value in told.items():
         option = "--" + name.replace("_", "-")
@@ -71,7 +72,7 @@ def command_for(told: dict[str, Any]) -> list[str]:
 @contextmanager
 def node_process(told: dict[str, Any], *, as_library: bool = False) -> Iterator[subprocess.Popen[str]]:
     process = subprocess.Popen(
-        [sys.executable, *(["-c", PROGRAM, json.dumps(told)] if as_library else command_for(told))],
+        prepared(PROGRAM, "node", json.dumps(told)) if as_library else [sys.executable, *command_for(told)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

@@ -20,6 +20,7 @@ from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.harness.sets import long
+from tests.support.agent.prepared import prepared
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +38,9 @@ FIRST_WORDS = (
 
 class Limited(LocalCluster):
     def _command(self, name: str, command: Sequence[str]) -> list[str]:
-        return ["prlimit", f"--nofile={SOFT}:{HARD}", *super()._command(name, command)]
+        return prepared(
+            f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, {SOFT, HARD})", *command
+        )
 
 
 @pytest.fixture

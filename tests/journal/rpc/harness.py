@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any, ParamSpec, cast
 
 import grpc.aio
+import pytest
 import structlog
 import trio
 from google.protobuf.message import Message
@@ -35,6 +36,7 @@ from journal.security.access import Access
 from journal.status import Counters, NodeStatus
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
+from tests.harness.sets import long
 from tests.support.waiting import DEADLINE_S, eventually
 
 P = ParamSpec("P")
@@ -54,6 +56,10 @@ class Way:
 
 
 way = Way()
+direct_in_ci = pytest.mark.parametrize(
+    "both_ways", [True, long(False)], ids=["direct", "grpc"], indirect=True
+)
+"""For a test under ``both_ways`` whose rule does not depend on the port."""
 
 
 def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
@@ -210,7 +216,6 @@ async def served(
     *,
     limits: Limits | None = None,
     edge: EdgeLimits | None = None,
-    election_timeout_s: float = 0.05,
     direct: bool | None = None,
     access: Access | None = None,
     etcd: bool = False,
@@ -226,14 +231,7 @@ async def served(
         cluster=CLUSTER,
         endpoint="127.0.0.1:1",
         limits=limits,
-        paxos=PaxosConfig(
-            node=NodeId(1),
-            window_slots_max=limits.window_slots_max,
-            election_timeout_s=election_timeout_s,
-            heartbeat_interval_s=0.01,
-            retry_interval_s=0.02,
-        ),
-        tick_interval_s=0.005,
+        paxos=PaxosConfig(node=NodeId(1), window_slots_max=limits.window_slots_max),
         read_timeout_s=1.0,
     )
     transport = make_transport(log=log)
@@ -260,7 +258,8 @@ async def served(
     async with trio.open_nursery() as beside:
         beside.start_soon(http1)
         async with trio.open_nursery() as nursery, reachable(server, node, log) as found:
-            nursery.start_soon(node.run)
+            await nursery.start(node.run)
+            node._ring()  # its first tick elects it
             await eventually(lambda: node.leader_endpoint[0] == 1)
             yield found
             node.stop()

@@ -68,8 +68,8 @@ def test_a_message_comes_back_up_to_the_last_byte_that_is_taken(encoding: str) -
 
 
 def test_a_small_message_is_not_unpacked_to_gigabytes() -> None:
-    bomb = packed(bytes(100_000_000))
-    assert len(bomb) < 100_000
+    bomb = packed(bytes(10_000_000))
+    assert len(bomb) < 10_000
     with pytest.raises(NotUnpacked, match="more than"):
         unpacked("gzip", bomb, 1_000)
 

@@ -150,11 +150,12 @@ def test_so_does_one_of_which_the_log_had_a_part(story: list[tuple[str, Any]], c
     play_with_a_move(story, cut, move_what_is_late)
 
 
-def test_also_where_clients_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("count", [12, long(40)])
+def test_also_where_clients_are_forgotten(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "FOLD_SESSIONS_MAX", 2)
     monkeypatch.setattr(sessions, "FOLD_SESSION_IDLE_REVISIONS_MAX", 3)
 
-    @settings(max_examples=40, deadline=None)
+    @settings(max_examples=count, deadline=None)
     @given(stories, st.integers(0, 14))
     def goes_on(story: list[tuple[str, Any]], cut: int) -> None:
         play_with_a_move(story, cut, move_by_messages, sessions_max=2, idle_max=3)
@@ -191,9 +192,9 @@ def test_each_family_is_needed(missing: bytes, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(records, "FAMILIES", families)
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 300)
     with pytest.raises((AssertionError, ProtocolViolation, RecordDamaged, KeyError, ValueError)):
-        for story in DIRECTED.values():
-            for cut in range(len(story) + 1):
-                play_with_a_move(story, cut, move_by_messages)
+        cuts = [(cut, story) for story in DIRECTED.values() for cut in range(len(story) + 1)]
+        for cut, story in sorted(cuts, key=lambda case: len(case[1]) - case[0] != 1):  # late ones show most
+            play_with_a_move(story, cut, move_by_messages)
 
         @settings(max_examples=300, deadline=None, database=None, derandomize=True)
         @given(stories, st.integers(0, 14))
@@ -266,18 +267,19 @@ def test_every_flipped_bit_of_a_chunk_is_noticed() -> None:
         check_chunk(SnapshotChunk(chunk.view, b"other", chunk.records, chunk.end, chunk.checksum))
 
 
-def test_every_flipped_bit_and_every_cut_of_a_file_is_noticed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stride", [5, long(1)])
+def test_every_flipped_bit_and_every_cut_of_a_file_is_noticed(stride: int, tmp_path: Path) -> None:
     path = tmp_path / "saved.synod"
     save(some_world().storage, path)
     data = path.read_bytes()
     assert read_all(path)
-    for index in range(0, len(data), 7):
+    for index in range(0, len(data), 7 * stride):
         flipped = bytearray(data)
         flipped[index] ^= 1 << (index % 8)
         path.write_bytes(bytes(flipped))
         with pytest.raises(SnapshotDamaged):
             read_all(path)
-    for size in range(0, len(data), 11):
+    for size in range(0, len(data), 11 * stride):
         path.write_bytes(data[:size])
         with pytest.raises(SnapshotDamaged):
             read_all(path)

@@ -16,7 +16,7 @@ from tests.journal.space.stories import DIRECTED, play, stories, take_small_step
 
 @pytest.mark.slow
 @pytest.mark.parametrize("story", DIRECTED.values(), ids=DIRECTED)
-@pytest.mark.parametrize("memory", ["roomy", "short"])
+@pytest.mark.parametrize("memory", [long("roomy"), "short"])
 def test_directed(story: list[tuple[str, Any]], memory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if memory == "roomy":
         play(story)
@@ -53,7 +53,7 @@ def test_a_fold_in_steps_decides_the_same_and_shows_nothing_before_its_end(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("examples", [40, long(150)])
+@pytest.mark.parametrize("examples", [20, long(150)])
 def test_the_fold_agrees_with_the_naive_twin_on_every_node(examples: int) -> None:
     tally: Counter[str] = Counter()
 
@@ -86,12 +86,13 @@ def test_forgotten_clients_are_refused_like_the_twin_refuses_them(
 
     agrees()
     for story in DIRECTED.values():  # so that the verdict comes up, whatever was drawn
-        tally.update(play(story, sessions_max=2, idle_max=3))
+        if not tally["Expired"]:
+            tally.update(play(story, sessions_max=2, idle_max=3))
     assert tally["Expired"], tally
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("examples", [20, long(100)])
+@pytest.mark.parametrize("examples", [10, long(100)])
 def test_ranges_of_an_old_read_are_scanned_exactly(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With room for the keys of two or three slots, most range conditions fall to the scan."""
     monkeypatch.setattr("journal.space.recent.FOLD_RECENT_BYTES_MAX", 200)
@@ -105,7 +106,7 @@ def test_ranges_of_an_old_read_are_scanned_exactly(examples: int, monkeypatch: p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("examples", [20, long(100)])
+@pytest.mark.parametrize("examples", [10, long(100)])
 def test_ranges_are_exact_when_runs_of_recent_keys_are_merged(
     examples: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

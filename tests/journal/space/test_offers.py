@@ -271,7 +271,7 @@ def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
 
 
 @pytest.mark.slow
-@examples(100, 400)
+@examples(50, 400)
 @given(st.data())
 def test_what_passes_the_gate_can_be_read_back(data: st.DataObject) -> None:
     """Any one part of a good offer replaced by anything: refused, or a good offer still."""

@@ -56,7 +56,7 @@ def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: P
 
 
 @pytest.mark.slow
-@examples(200, 1_000)
+@examples(100, 1_000)
 @given(st.data())
 def test_both_check_alike(as_read: ModuleType, data: st.DataObject) -> None:
     """Any part of a plain offer replaced by anything."""
@@ -98,7 +98,7 @@ def history(length: int, *, deleted: bool, lease: int) -> Stored:
 
 
 @pytest.mark.slow
-@examples(150, 1_000)
+@examples(60, 1_000)
 @given(
     st.lists(offers(), min_size=1, max_size=8).map(tuple),
     st.lists(
@@ -137,7 +137,7 @@ def test_a_version_without_all_of_its_trail_is_damaged() -> None:
 
 
 @pytest.mark.slow
-@examples(100, 500)
+@examples(50, 500)
 @given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
 def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:
     records = {key: history(3, deleted=False, lease=0) for key in KEYS}

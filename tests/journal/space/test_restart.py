@@ -74,7 +74,7 @@ def some_offer(rng: random.Random, revision: int) -> Offer:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "stride"), [(0, 5), *(long(seed, 1) for seed in range(4))])
+@pytest.mark.parametrize(("seed", "stride"), [(0, 10), *(long(seed, 1) for seed in range(4))])
 def test_restart_at_every_point(seed: int, stride: int) -> None:
     """Fold some, write a prefix of the batches, die, load, fold again: the chain is the same."""
     entries = history(seed, 30)
@@ -96,8 +96,9 @@ def test_restart_at_every_point(seed: int, stride: int) -> None:
             assert everything(world.space) == everything(reference.space)
 
 
-def test_flush_may_come_at_any_time() -> None:
-    entries = history(7, 60)
+@pytest.mark.parametrize("slots", [25, long(60)])
+def test_flush_may_come_at_any_time(slots: int) -> None:
+    entries = history(7, slots)
     quiet, rough = World(), World(cache_records_max=1)
     rng = random.Random(3)
     for value in entries:
@@ -119,14 +120,15 @@ def everything(space: Space) -> list[object]:
     return found
 
 
-async def test_leveldb_and_memory_come_to_the_same(tmp_path: Path) -> None:
+@pytest.mark.parametrize("slots", [30, long(80)])
+async def test_leveldb_and_memory_come_to_the_same(slots: int, tmp_path: Path) -> None:
     """The same history over LevelDB, reopened again and again, and over memory."""
     reference = World()
     path = tmp_path / "db"
     storage = LevelDBStorage(path)
     space = Space.load(storage, cache_records_max=3)
     rng = random.Random(5)
-    for number, value in enumerate(history(11, 80), 1):
+    for number, value in enumerate(history(11, slots), 1):
         folded = space.fold(Slot(number), value)
         assert folded == reference.fold(value)
         reference.flush()

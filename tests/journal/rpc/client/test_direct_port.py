@@ -217,7 +217,7 @@ async def test_large_batches_that_the_network_does_not_take_at_once_arrive_whole
                 nursery.start_soon(here.connection.submit, bytes([number]) * size)
             await node.submissions(count)
             for data, reply in node.submitted:
-                assert len(data) == size and len(set(data)) == 1
+                assert data and data == data[:1] * size
                 reply([1])
 
 

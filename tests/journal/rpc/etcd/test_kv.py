@@ -260,14 +260,16 @@ def test_more_keys_than_one_mutation_deletes_go_in_one_revision(node):
 
 @on_a_node
 def test_a_delete_that_would_hold_up_the_cluster_is_refused_whole(node, monkeypatch):
-    monkeypatch.setattr("journal.rpc.etcd.plan.DELETED_KEYS_MAX", 10_999)
-    for thousand in range(11):
-        node.offer(*(Put(b"etcd/%02d%03d" % (thousand, number), b"") for number in range(1_000)))
+    monkeypatch.setattr("journal.rpc.etcd.plan.DELETED_KEYS_MAX", 1_099)
+    for module in ("intake.footprint", "rpc.etcd.plan", "space.reached"):
+        monkeypatch.setattr(f"journal.{module}.FOLD_DELETE_RANGE_KEYS_MAX", 1_000)
+    for hundred in range(11):
+        node.offer(*(Put(b"etcd/%02d%03d" % (hundred, number), b"") for number in range(100)))
     halves = [{"key": b"00", "range_end": b"05"}, {"key": b"05", "range_end": b"11"}]
     in_two = pb.TxnRequest(success=[{"request_delete_range": half} for half in halves])
     for request in (pb.DeleteRangeRequest(**EVERYTHING), in_two):
-        assert "deletes over 10999 keys: delete narrower ranges" in node.etcd.outcome(request)[1]
-    assert [node.etcd(pb.DeleteRangeRequest(**half)).deleted for half in halves] == [5_000, 6_000]
+        assert "deletes over 1099 keys: delete narrower ranges" in node.etcd.outcome(request)[1]
+    assert [node.etcd(pb.DeleteRangeRequest(**half)).deleted for half in halves] == [500, 600]
 
 
 @on_a_node

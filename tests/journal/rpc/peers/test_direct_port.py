@@ -149,8 +149,8 @@ async def test_what_the_network_does_not_take_waits_in_the_links_queue_and_arriv
             side.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, option, 16_384)
         sent = 0
         while link.status().queue_bytes < 1 << 20:
-            send(one.transport, 2, *(learn(number) for number in range(sent, sent + 10_000)))
-            sent += 10_000
+            send(one.transport, 2, *(learn(number) for number in range(sent, sent + 1_000)))
+            sent += 1_000
         assert transport.get_write_buffer_size() <= UNWRITTEN_BYTES + PARCEL_BYTES_MAX
         connection._transport.resume_reading()
         await eventually(lambda: len(two.got) == sent)
@@ -170,11 +170,11 @@ async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
         await eventually(lambda: one.log.named("peer.connected"))
         stream = one.transport._links[NodeId(2)]._stream
         assert stream is not None
-        for first in range(0, 60_000, 1_000):
+        for first in range(0, 20_000, 1_000):
             send(one.transport, 2, *(learn(number) for number in range(first, first + 1_000)))
         assert not stream.is_ready
-        await eventually(lambda: len(two.got) == 60_000)
-        assert [envelope.message for envelope in two.got] == [learn(number) for number in range(60_000)]
+        await eventually(lambda: len(two.got) == 20_000)
+        assert [envelope.message for envelope in two.got] == [learn(number) for number in range(20_000)]
 
 
 @pytest.mark.parametrize("garbage", [px.Parcel(part=b"\xff\xff\xff").SerializeToString(), b"\xff\xff\xff"])

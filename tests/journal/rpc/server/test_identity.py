@@ -244,12 +244,13 @@ def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_pat
 
 
 @guest
-async def test_a_client_renews_by_itself_while_it_offers(tmp_path):
+async def test_a_client_renews_by_itself_while_it_offers(tmp_path, monkeypatch):
+    monkeypatch.setattr("journal.client.keeper.SOON_S", 0.2)
     async with founded(tmp_path / "node-1") as here:
         own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
         first, offers = own.life, 0
         async with connect(here.at, identity=own, config=ClientConfig(renews_identity=True)) as journal:
-            while own.life == first:
+            while not offers or own.life == first:
                 await journal.put(b"a", b"")
                 offers += 1
             assert (await journal.get(b"a")).version == offers

@@ -35,7 +35,7 @@ from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.service import _TURNS_BETWEEN_PARTS, Service
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
-from tests.journal.rpc.harness import Served, batch, guest, served, served_fake
+from tests.journal.rpc.harness import Served, batch, direct_in_ci, guest, served, served_fake
 
 pytestmark = pytest.mark.usefixtures("both_ways")
 
@@ -105,6 +105,7 @@ async def test_scan_page_ends_at_the_bytes_but_holds_one_key() -> None:
         assert len(page.items) == 1 and page.next_key is not None
 
 
+@direct_in_ci
 @guest
 async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
     async with served() as here:
@@ -118,6 +119,7 @@ async def test_scan_reads_a_large_page_in_steps_and_keys_only() -> None:
         assert not reply.HasField("next")
 
 
+@direct_in_ci
 @guest
 @pytest.mark.parametrize("keys_only", [False, True])
 async def test_columns_hold_what_the_records_hold(keys_only: bool) -> None:
@@ -431,6 +433,7 @@ async def test_a_cancelled_read_is_answered_into_the_void() -> None:
         node.reads.pop()(Revision(1))
 
 
+@direct_in_ci
 @guest
 async def test_revisions_that_cannot_be_read() -> None:
     async with served() as here:
@@ -481,6 +484,7 @@ BAD_REQUESTS: list[tuple[str, Method, Message, str]] = [
 ]
 
 
+@direct_in_ci
 @pytest.mark.parametrize(
     ("method", "request_", "details"),
     [row[1:] for row in BAD_REQUESTS],
@@ -501,6 +505,7 @@ def test_bad_request_gets_its_error(method: Method, request_: Message, details: 
     run()
 
 
+@direct_in_ci
 @pytest.mark.parametrize(
     ("method", "request_", "status"),
     [

@@ -25,7 +25,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import shares, tails
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
-from tests.journal.rpc.harness import Served, batch, guest, served, way
+from tests.journal.rpc.harness import Served, batch, direct_in_ci, guest, served, way
 from tests.support.journal.shares import HeldCatchUp
 from tests.support.waiting import eventually
 
@@ -135,6 +135,7 @@ async def test_what_a_filter_hides_is_told_soon_where_nothing_follows() -> None:
             assert (message.first, message.last, list(message.commits)) == (revision, revision, [])
 
 
+@direct_in_ci
 @guest
 async def test_a_filtered_tail_reads_nothing_that_does_not_concern_it() -> None:
     """With thousands of tails a look at each slot by each of them is more than a node can do."""
@@ -157,6 +158,7 @@ async def test_a_filtered_tail_reads_nothing_that_does_not_concern_it() -> None:
         assert read == [last - 1]
 
 
+@direct_in_ci
 @guest
 async def test_many_tails_take_turns_in_being_told_of_nothing() -> None:
     """So many are told in a turn as are due for all together, and each has its turn."""
@@ -259,6 +261,7 @@ async def test_a_filtered_tail_goes_on_behind_what_it_has_read() -> None:
         assert [commit.revision for commit in found] == list(range(1, 20, 2))
 
 
+@direct_in_ci
 @guest
 async def test_a_long_past_that_a_filter_hides_is_told_of_by_the_way_and_holds_nobody_up() -> None:
     async with served(limits=Limits(tail_message_bytes_max=1000)) as here:
@@ -480,6 +483,7 @@ async def test_a_tail_does_not_begin_on_a_closed_server() -> None:
         assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
+@direct_in_ci
 @guest
 async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_own(monkeypatch) -> None:
     monkeypatch.setattr("journal.rpc.server.tails.BEHIND_MIN", -1)
@@ -501,6 +505,7 @@ async def test_a_quiet_tail_skips_others_history_unread_and_hears_only_of_its_ow
             assert [commit.revision for commit in await read_to(tail, 5, after=4)] == [5]
 
 
+@direct_in_ci
 @guest
 async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_none(monkeypatch) -> None:
     monkeypatch.setattr(tails, "BEHIND_MIN", -1)
@@ -523,6 +528,7 @@ async def test_a_quiet_tail_that_resumes_reads_only_its_own_commits_and_misses_n
             assert (len(read) == len(missed)) == (changes_max == 64)
 
 
+@direct_in_ci
 @pytest.mark.parametrize("is_quiet", [False, True])
 @pytest.mark.parametrize("current_bytes_max", [-1, 10**6])
 @guest
@@ -571,6 +577,7 @@ async def test_a_tail_that_waits_to_catch_up_is_not_silent_and_delays_no_current
             assert len(await read_to(behind, 3)) == 3
 
 
+@direct_in_ci
 @guest
 async def test_a_snapshot_is_read_within_the_share_for_catching_up(monkeypatch) -> None:
     catch_up = HeldCatchUp(monkeypatch)
