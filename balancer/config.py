@@ -57,6 +57,13 @@ LOG_FORMAT = "%b %Tr %rt"
 """A line a response: its backend, the milliseconds until the target's headers, and a number of its own. The
 ring keeps the newest, so reading it costs the same at any rate of requests."""
 
+NO_AUTHORITIES = """\
+.if feature(OPENSSL)
+    # Nothing uses HAProxy's own HTTP client. Loading the system's authorities for it is most of a reload.
+    httpclient.ssl.verify none
+.endif
+"""
+
 _HEAD = f"""\
     stats socket unix@admin.sock mode 600 level admin
     server-state-file servers
@@ -65,11 +72,7 @@ _HEAD = f"""\
     tune.maxrewrite {ADDED_HEADER_BYTES_MAX}
     tune.http.maxhdr {HEADERS_MAX}
     expose-experimental-directives
-.if feature(OPENSSL)
-    # Nothing uses HAProxy's own HTTP client. Loading the system's authorities for it is most of a reload.
-    httpclient.ssl.verify none
-.endif
-
+{NO_AUTHORITIES}
 ring {RING}
     format raw
     size {RING_BYTES}

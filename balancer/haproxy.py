@@ -20,7 +20,7 @@ from typing import NamedTuple
 import trio
 
 from balancer.clients import FOLDER, patterns
-from balancer.config import FRONTEND, LIST_SUFFIX, Config
+from balancer.config import FRONTEND, LIST_SUFFIX, NO_AUTHORITIES, Config
 from balancer.routing import BACKEND
 from balancer.slots import Address, Slot
 from journal.lazy import dataclass
@@ -214,7 +214,7 @@ class Haproxy:
     async def check_certificate(self, file: Path) -> None:
         """Raise unless it can load this one: it would refuse the whole configuration for it."""
         bind = f"bind unix@check.sock ssl crt {file.relative_to(self._folder)}"
-        (self._folder / "haproxy.check").write_text(f"frontend check\n    {bind}\n")
+        (self._folder / "haproxy.check").write_text(f"global\n{NO_AUTHORITIES}frontend check\n    {bind}\n")
         await self._run("-c", "-f", "haproxy.check")
 
     async def _has(self, config: Config) -> bool:
