@@ -239,7 +239,12 @@ def test_a_changed_health_check_port_is_not_undone_by_the_state_that_a_reload_ke
 
 
 @pytest.mark.usefixtures("two_balancers")
-def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
+def test_every_kind_of_stickiness(world):
+    a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world)
+    an_applications_cookie_starts_stickiness(world)
+
+
+def a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     servers, sticky = [world.server(name) for name in "abc"], {"stickiness.enabled": "true"}
     groups = (
         world.group(*servers, attributes=sticky),
@@ -256,8 +261,7 @@ def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     assert "forwarded" not in ask(tcp, "/headers").lower()
 
 
-@pytest.mark.usefixtures("two_balancers")
-def test_an_applications_cookie_starts_stickiness(world):
+def an_applications_cookie_starts_stickiness(world):
     sticky = {"enabled": "true", "type": "app_cookie", "app_cookie.cookie_name": "session"}
     attributes = {f"stickiness.{key}": value for key, value in sticky.items()}
     group = world.group(*map(world.server, "abc"), attributes=attributes)

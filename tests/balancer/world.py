@@ -30,7 +30,7 @@ from synod.local.state import free_ports
 from tests.support import waiting
 
 WITHIN_S = 90.0
-OFTEN = {"Delay": 0.1, "MaxAttempts": 900}
+OFTEN = {"Delay": 0.25, "MaxAttempts": 360}
 _numbers = itertools.count()
 
 

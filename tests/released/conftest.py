@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import lzma
 import tarfile
@@ -41,7 +42,10 @@ class Released:
     def __init__(self, name: str, scratch: Path) -> None:
         self._files = HERE / name
         self._scratch = scratch
-        self.promises: dict[str, Any] = json.loads((self._files / "promises.json").read_text())
+
+    @cached_property
+    def promises(self) -> dict[str, Any]:
+        return dict(json.loads((self._files / "promises.json").read_text()))
 
     @cached_property
     def said(self) -> dict[str, Any]:
@@ -51,7 +55,9 @@ class Released:
 
     def source(self) -> Path:
         """Return its packages, to run."""
-        return self._unpacked("source.tar.xz", self._scratch / "source")
+        with (self._scratch / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            return self._unpacked("source.tar.xz", self._scratch / "source")
 
     def cluster(self, place: Path) -> Path:
         """Return a copy of its local cluster's folder, below ``place``."""
@@ -71,8 +77,9 @@ class Released:
 
 
 def shared(name: str, folders: pytest.TempPathFactory) -> Released:
-    """Return a release whose source this worker unpacks, and so compiles, only once."""
-    scratch = folders.getbasetemp() / f"release-{name}"
+    """Return a release whose source is unpacked, and so compiled, once for all workers."""
+    own = folders.getbasetemp()
+    scratch = (own.parent if own.name.startswith("popen-gw") else own) / f"release-{name}"
     scratch.mkdir(exist_ok=True)
     return Released(name, scratch)
 

@@ -185,15 +185,21 @@ def _constructor(cls: type) -> Any:
 def _attributes(cls: type) -> Iterator[str]:
     """Yield the attributes that only instances have: annotated in the class, or assigned to ``self``."""
     for base in cls.__mro__:
-        if base.__module__.partition(".")[0] not in PACKAGES:
-            continue
-        yield from inspect.get_annotations(base)
-        for statement in _syntax(base.__module__).body:
-            if isinstance(statement, ast.ClassDef) and statement.name == base.__name__:
-                for node in ast.walk(statement):
-                    match node:
-                        case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):
-                            yield node.attr
+        if base.__module__.partition(".")[0] in PACKAGES:
+            yield from inspect.get_annotations(base)
+            yield from _assigned(base.__module__, base.__name__)
+
+
+@cache
+def _assigned(module: str, class_name: str) -> list[str]:
+    names = []
+    for statement in _syntax(module).body:
+        if isinstance(statement, ast.ClassDef) and statement.name == class_name:
+            for node in ast.walk(statement):
+                match node:
+                    case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):
+                        names.append(node.attr)
+    return names
 
 
 @cache

@@ -23,22 +23,25 @@ from tests.synod.cli.conftest import (
     synod,  # noqa: F401  # a fixture
 )
 
+RUN_EACH = """
+import runpy, sys
+for example in sys.stdin.read().splitlines():
+    runpy.run_path(example, run_name="__main__")
+print("all have run")
+"""
+
 
 @pytest.fixture(scope="module")
 def moved_in(released: Released, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """The release's cluster, run by today's programs: nodes, agents, a scheduler, the API."""
+    """The release's cluster, run by today's nodes."""
     folder = released.cluster(tmp_path_factory.mktemp("moved-in"))
     plan = json.loads((folder / "cluster.json").read_text())
     plan["api_args"] = ["--keep-tokens-hours", "87600"]  # the release's token is older than a day
     (folder / "cluster.json").write_text(json.dumps(plan))
     cluster = LocalCluster.load(folder)
     try:
-        cluster.start()
+        cluster.start(agents=False)
         cluster.wait_ready(READY_S)
-        cluster.wait_agents(READY_S)
-        cluster.start_schedulers()
-        cluster.start_api()
-        wait_api(cluster, READY_S)
         yield cluster
     finally:
         cluster.stop()
@@ -46,6 +49,11 @@ def moved_in(released: Released, tmp_path_factory: pytest.TempPathFactory) -> It
 
 @pytest.fixture(scope="module")
 def ecs(moved_in: LocalCluster) -> Any:
+    """Start its agents, its scheduler and its API, too."""
+    moved_in.start()
+    moved_in.start_api()
+    moved_in.wait_agents(READY_S)
+    wait_api(moved_in, READY_S)
     return boto3.client(
         "ecs",
         endpoint_url=f"http://{moved_in.api_endpoint}",
@@ -67,6 +75,7 @@ def test_every_record_and_its_past_are_as_the_release_left_them(
             journal.get(b"greeting", at=said["compacted"] - 1)
 
 
+@pytest.mark.slow
 def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) -> None:
     said = released.said["ecs"]
 
@@ -87,13 +96,13 @@ def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) 
     assert [task["taskArn"] for task in again["tasks"]] == [said["token"]]
 
 
+@pytest.mark.slow
 def test_programs_of_the_release_run_as_they_are(moved_in: LocalCluster, released: Released) -> None:
     examples = sorted((released.source() / "scripts" / "examples").glob("*.py"))
     assert len(examples) == 8
-    for example in examples:
-        words = [sys.executable, "-W", "error", str(example), ",".join(moved_in.endpoints)]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
-        assert (done.returncode, done.stderr) == (0, ""), example.name
+    words = [sys.executable, "-W", "error", "-c", RUN_EACH, ",".join(moved_in.endpoints)]
+    done = subprocess.run(words, input="\n".join(map(str, examples)), capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "") and done.stdout.endswith("all have run\n")
 
 
 def test_a_snapshot_of_the_release_is_whole_and_restored(

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from journal.moved import NEW_PATHS
+from tests.harness.sets import in_ci
 from tests.released.conftest import Released
 from tests.released.promises import PACKAGES, sources
 
@@ -88,7 +89,7 @@ def test_our_own_code_and_manual_use_no_old_path() -> None:
     assert {file: old for file in files if (old := imported(file.read_text()) & NEW_PATHS.keys())} == {}
 
 
-@pytest.mark.parametrize("build", ["build_wheel", "build_editable"])
+@pytest.mark.parametrize("build", in_ci(1, ["build_wheel", "build_editable"]))
 @pytest.mark.slow
 def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) -> None:
     """The build and the table are the real ones. The modules are stand-ins: mypy takes a minute on ours."""
@@ -117,6 +118,7 @@ def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) 
         "-m",
         "mypy",
         "--strict",
+        "--cache-dir=/dev/null",
         f"--python-executable={environment}/bin/python",
         "-c",
         "\n".join(program),

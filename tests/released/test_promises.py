@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Iterator
+from functools import cache
 from inspect import Parameter
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.released.conftest import FIRST, FOURTH, SECOND, THIRD, Released
+from tests.harness.sets import in_ci
+from tests.released.conftest import FIRST, FOURTH, SECOND, THIRD, Released, shared
 from tests.released.promises import commands, described, exported, wire
 
 
 @pytest.fixture(params=[FIRST, SECOND, THIRD, FOURTH])
-def release(request: pytest.FixtureRequest, tmp_path: Path) -> Released:
-    return Released(request.param, tmp_path)
+def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Released:
+    return shared(request.param, tmp_path_factory)
 
 
 @pytest.fixture(scope="module")
@@ -50,12 +51,15 @@ def test_everything_that_programs_import_is_called_as_it_was(release: Released) 
     assert not broken, "\n".join(broken)
 
 
+@pytest.mark.parametrize("release", in_ci(1, [FOURTH, THIRD, SECOND, FIRST]), indirect=True)
 def test_the_signature_of_every_name_that_any_module_exported_is_recorded(release: Released) -> None:
+    """This compares a release's archive with its own record. Neither changes once it is made."""
     names, doors = list(exported(release.source())), release.promises["doors"]
     assert ("journal.client", "connect") in names
     assert [f"{module}.{name}" for module, name in names if name not in doors.get(module, ())] == []
 
 
+@cache
 def _found(door: str, name: str) -> Any:
     try:
         module = importlib.import_module(door)

@@ -14,6 +14,7 @@ from journal.types import NodeId
 from synod.local.api import wait_api
 from tests.released.conftest import READY_S, Released, records
 from tests.support.mixed_cluster import Mixed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -37,6 +38,8 @@ def test_secure_nodes_of_1_0_0_are_exchanged_one_after_the_other(fourth, tmp_pat
     cluster = Mixed.create(tmp_path / "mixed", nodes=3, tls="local")
     cluster.source, cluster.old = fourth.source(), {f"node-{node}" for node in cluster.nodes}
     try:
+        cluster.start_node(1)
+        until(lambda: cluster.status()[0].said, "it has compiled the source for the others")
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
         with sync.connect(cluster.endpoints) as journal:

@@ -11,7 +11,7 @@ import pytest
 from cluster.containers.sandbox import MARK, sandboxed
 from cluster.records import ContainerDefinition, TaskDefinition
 from tests.dockerd import IMAGE
-from tests.released.conftest import FIRST, SECOND, Released
+from tests.released.conftest import FIRST, SECOND, shared
 
 START = """
 import json, sys, time, structlog, trio
@@ -39,11 +39,12 @@ trio.run(main, *sys.argv[1:])
 
 
 @pytest.mark.parametrize("release", [FIRST, SECOND])
-def test_neither_runtime_starts_it(release, docker, tmp_path):
+def test_neither_runtime_starts_it(release, docker, tmp_path, tmp_path_factory):
     container = ContainerDefinition(name="main", image=IMAGE, command=("true",))
     definition = sandboxed(TaskDefinition(family="f", revision=1, container_definitions=(container,)))
     command = [sys.executable, "-c", START, json.dumps(definition.to_map()), tmp_path, docker.socket]
-    done = subprocess.run(command, cwd=Released(release, tmp_path).source(), capture_output=True, text=True)
+    source = shared(release, tmp_path_factory).source()
+    done = subprocess.run(command, cwd=source, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     process, container = done.stdout.splitlines()
     assert process.startswith("True") and "read-only root" in process

@@ -6,7 +6,6 @@ Jobs, logs and metrics expire, so the wall clock is set back to when the release
 from __future__ import annotations
 
 import json
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -21,6 +20,7 @@ from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.released.conftest import READY_S, Released, records
 from tests.released.workloads import METRIC, aws, reports
+from tests.support.agent.prepared import prepared
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_process
 from tests.synod.cli.conftest import synod as synod
@@ -28,7 +28,8 @@ from tests.synod.cli.conftest import synod as synod
 
 class SetBack(LocalCluster):
     def _command(self, _name: str, command: Sequence[str]) -> list[str]:
-        return [sys.executable, "-P", "-m", "synod.chaos.clock", str(self.folder / "clock"), *command]
+        clock = str(self.folder / "clock")
+        return prepared(f"import synod.chaos.clock as it; it.move_clock(it.Path({clock!r}))", *command)
 
 
 def move(synod: Synod, folder: Path, cluster: str, endpoint: str) -> list[str]:

@@ -13,19 +13,21 @@ T = TypeVar("T")
 
 DEADLINE_S = 120.0
 """Generous: it only turns a hang into a failure that says what was awaited."""
+PAUSE_PER_CPU_S, PAUSE_FOR_CPU_S_MAX = 20, 0.3
 
 
 def until(holds: Callable[[], T], what: str = "", *, ignoring: tuple[type[Exception], ...] = ()) -> T:
     """Poll until ``holds`` returns something true, and return that."""
     began = time.monotonic()
     while True:
-        asked = time.monotonic()
+        asked, cpu_s = time.monotonic(), time.thread_time()
         with suppress(*ignoring):
             if result := holds():
                 return result
-        # Asking may cost a whole command: leave the processor to what is awaited for as long again.
+        # Asking may cost a whole command: leave the processor to what is awaited for at least as long again.
         cost_s = min(time.monotonic() - asked, 2.0)
-        time.sleep(max(cost_s, _pause_s(began, what or holds, least_s=0.02)))
+        rest_s = min((time.thread_time() - cpu_s) * PAUSE_PER_CPU_S, PAUSE_FOR_CPU_S_MAX)
+        time.sleep(max(cost_s, rest_s, _pause_s(began, what or holds, least_s=0.02)))
 
 
 async def eventually(holds: Callable[[], T]) -> T:

@@ -20,6 +20,8 @@ from tests.support.waiting import until
 
 READY_S = 120.0
 FAST = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
+ALONE = ("--heartbeat-interval-ms", "500")
+"""For a node without peers: it would wake up for each heartbeat all the same."""
 PATIENT = ("--election-timeout-ms", "2000", "--heartbeat-interval-ms", "200")
 """A leader that hears of nobody stays one for so long: a call to it waits."""
 

@@ -20,13 +20,14 @@ from synod.admin import absent_agents
 from synod.local import LocalCluster
 from synod.machine.leaving import Known
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, Synod
+from tests.synod.cli.conftest import ALONE, Synod
 
 
+@pytest.mark.slow
 def test_status_warns_while_no_agent_of_a_cluster_is_reachable(synod: Synod, tmp_path: Path) -> None:
     options = ("--lease-ttl", "2")
     cluster = LocalCluster.create(
-        tmp_path / "c", nodes=1, agents=1, tls="require", node_args=FAST, agent_args=options
+        tmp_path / "c", nodes=1, agents=1, tls="require", node_args=ALONE, agent_args=options
     )
     here = ("--dir", str(cluster.folder), "--timeout", "60")
 
@@ -47,7 +48,7 @@ def test_status_warns_while_no_agent_of_a_cluster_is_reachable(synod: Synod, tmp
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    cluster = LocalCluster.create(tmp_path_factory.mktemp("bare"), nodes=1, node_args=FAST)
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("bare"), nodes=1, node_args=ALONE)
     try:
         cluster.start()
         cluster.wait_ready(120)

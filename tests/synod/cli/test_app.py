@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
-from functools import partial, reduce
+from functools import cache, partial, reduce
 from pathlib import Path
 
 import click
@@ -54,12 +54,16 @@ def test_help_lists_workloads_first_and_cuts_off_no_summary(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
+
+    @cache
+    def listing(group: tuple[str, ...]) -> str:
+        assert run([*group, "--help"]) == 0
+        return " ".join(capsys.readouterr().out.split())
+
     for path in commands(app):
         command = reduce(lambda group, name: group.commands[name], path, app)
-        assert run([*path[:-1], "--help"]) == 0
-        listing = " ".join(capsys.readouterr().out.split())
         summary = " ".join(command.help.partition("\n\n")[0].split())
-        assert f" {path[-1]} {summary}" in listing
+        assert f" {path[-1]} {summary}" in listing(path[:-1])
     assert run(["--help"]) == 0
     assert re.findall(r"^(\S.*):$", capsys.readouterr().out, re.M)[:2] == ["Options", "Workloads"]
 

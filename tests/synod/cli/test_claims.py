@@ -17,7 +17,7 @@ from synod.cli.app import app, run
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, Done, Synod
+from tests.synod.cli.conftest import ALONE, Done, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -240,7 +240,7 @@ def lines_with(option: str) -> list[str]:
 def furnished(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """One node, with one thing of each kind whose name can be misspelled."""
     home = tmp_path_factory.mktemp("claims")
-    cluster = LocalCluster.create(home / "cluster", nodes=1, tls="require", node_args=FAST)
+    cluster = LocalCluster.create(home / "cluster", nodes=1, tls="require", node_args=ALONE)
     try:
         cluster.start()
         cluster.wait_ready(READY_S)

@@ -22,7 +22,7 @@ from cluster.records import QueuedRun, Schedule, ScheduleProgress, TaskStatus
 from journal.offers import prefix_range
 from journal.sync import connect
 from synod.local.state import free_ports
-from tests.released.conftest import SECOND, Released
+from tests.released.conftest import SECOND, shared
 from tests.support.metrics import ROOT, fetch
 from tests.support.paced import until
 from tests.synod.cli.conftest import FAST, Synod
@@ -222,7 +222,7 @@ def test_beside_three_nodes_processes_with_wrong_clocks_go_by_the_majoritys_time
 
 @pytest.mark.long
 def test_status_names_missing_processes_but_not_while_older_ones_may_run(machines, tmp_path_factory):
-    older = Released(SECOND, tmp_path_factory.mktemp("older")).source()
+    older = shared(SECOND, tmp_path_factory).source()
     machines.nodes(None)
     scheduler = machines.start("scheduler", source=older)
     api, _ = machines.api(source=older)
@@ -245,7 +245,7 @@ def test_status_names_missing_processes_but_not_while_older_ones_may_run(machine
 
 @pytest.mark.slow
 def test_beside_older_nodes_processes_work_and_nothing_is_claimed(machines, tmp_path_factory):
-    machines.nodes(None, source=Released(SECOND, tmp_path_factory.mktemp("older")).source())
+    machines.nodes(None, source=shared(SECOND, tmp_path_factory).source())
     machines.schedule("late", changed_at=time.time() - 120)
     machines.start("scheduler").readyz("ok")
     until(lambda: machines.progress("late").through)

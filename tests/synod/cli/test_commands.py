@@ -133,12 +133,15 @@ def test_plain_writes_of_one_key_are_never_on_their_way_together() -> None:
     assert [len(part) for part in in_order(many)] == [TOGETHER_MAX, 1]
 
 
-def test_a_scan_ends_quietly_when_its_reader_goes(synod: Synod, here: LocalCluster) -> None:
-    puts = [{"put": f"m/{number:05}", "value": "x" * 50} for number in range(12_000)]
-    offers = [{"mutations": puts[start : start + 1_000]} for start in range(0, len(puts), 1_000)]
-    assert synod("offer", stdin=json.dumps(offers)).code == 0
-    assert synod("scan", "m/", "--keys", "--limit", "11000").out.count("\n") == 11_000
-    assert len(synod("scan", "m/", "--json").json["records"]) == 12_000
+def test_a_scan_ends_quietly_when_its_reader_goes(
+    synod: Synod, here: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The keys fill several pages, and more than a pipe."""
+    monkeypatch.setattr("journal.client.reads.PAGE_KEYS_MAX", 100)
+    puts = [{"put": f"m/{number:0100}", "value": "x" * 50} for number in range(1_000)]
+    assert synod("offer", stdin=json.dumps({"mutations": puts})).code == 0
+    assert synod("scan", "m/", "--keys", "--limit", "950").out.count("\n") == 950
+    assert len(synod("scan", "m/", "--json").json["records"]) == 1_000
     with synod_process("scan", "m/", "--dir", str(here.folder)) as process:
         assert process.stdout is not None and process.stderr is not None
         assert process.stdout.readline().startswith("key")

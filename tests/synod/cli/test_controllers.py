@@ -15,7 +15,7 @@ from journal.sync import connect
 from synod.local import LocalCluster
 from tests.support.metrics import ROOT, families, fetch, value
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, READY_S, Synod
+from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ EXAMPLE = ROOT / "docs/examples/time_limit.py"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     folder = tmp_path_factory.mktemp("controllers")
-    made = LocalCluster.create(folder, nodes=1, agents=1, schedulers=1, tls="local", node_args=FAST)
+    made = LocalCluster.create(folder, nodes=1, agents=1, schedulers=1, tls="local", node_args=ALONE)
     try:
         made.start()
         made.wait_ready(READY_S)

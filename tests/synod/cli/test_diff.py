@@ -22,16 +22,18 @@ async def _found(journal: Journal, pairs: Sequence[tuple[int, int]]) -> list[lis
 
 def test_commits_and_keys_tell_the_same(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also where one revision has far more keys than the other, so that their pages do not match."""
+    monkeypatch.setattr("journal.client.reads.PAGE_KEYS_MAX", 100)
+    monkeypatch.setattr(synod.admin.diff, "GET_KEYS", 100)
 
     async def main() -> None:
         async with connect(cluster.endpoints) as journal:
-            puts = [Put(PREFIX + b"%05d" % number, b"x") for number in range(12_000)]
+            puts = [Put(PREFIX + b"%05d" % number, b"x") for number in range(360)]
             revisions = [
-                await journal.offer(Offer(tuple(puts[start : start + 1_000])))
-                for start in range(0, len(puts), 1_000)
+                await journal.offer(Offer(tuple(puts[start : start + 30])))
+                for start in range(0, len(puts), 30)
             ]
-            changes: list[Mutation] = [Delete(each.key) for each in puts[500:11_000:100]]
-            changes += [Put(each.key, b"y") for each in puts[::991]]
+            changes: list[Mutation] = [Delete(each.key) for each in puts[15:330:10]]
+            changes += [Put(each.key, b"y") for each in puts[::34]]
             last = await journal.offer(Offer((*changes, Put(PREFIX + b"~", b"new"))))
             pairs = [(revisions[-1], last), (last, revisions[-1]), (revisions[0], last)]
             by_commits = await _found(journal, pairs)

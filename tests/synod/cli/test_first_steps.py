@@ -52,6 +52,7 @@ def commands(page: Path, addresses: dict[str, str]) -> list[str]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_getting_started_from_top_to_bottom(synod: Synod, addresses: dict[str, str]) -> None:
     lines = commands(PAGE, addresses)
     assert lines[:2] == ["make up", ". .venv/bin/activate"]

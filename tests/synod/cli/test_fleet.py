@@ -14,7 +14,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, READY_S, Synod
+from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         agents=2,
         schedulers=1,
         api_port=free_ports(1)[0],
-        node_args=FAST,
+        node_args=ALONE,
         agent_args=("--lease-ttl", "2"),
         agent_size=(1000, 1000),
     )

@@ -25,7 +25,7 @@ from tests.dockerd import IMAGE
 from tests.harness.sets import in_ci
 from tests.support.paced import until
 from tests.support.waiting import DEADLINE_S
-from tests.synod.cli.conftest import FAST, synod_process
+from tests.synod.cli.conftest import ALONE, synod_process
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ def site(tmp_path_factory):
     """Ann's team owns the cluster; Bob's and Cy's have a share of it."""
     home = tmp_path_factory.mktemp("jobs")
     cluster = LocalCluster.create(
-        home / "cluster", nodes=1, agents=1, schedulers=1, tls="require", node_args=FAST
+        home / "cluster", nodes=1, agents=1, schedulers=1, tls="require", node_args=ALONE
     )
     with pytest.MonkeyPatch.context() as patch:
         for name in [name for name in os.environ if name.startswith(("AWS_", "SYNOD_"))]:
@@ -80,6 +80,7 @@ def states(document):
     return {step["step"]: step["state"] for step in document["steps"]}
 
 
+@pytest.mark.long
 def test_the_examples_of_the_manual(job):
     examples = re.findall(r"```(?:yaml|sh)\n([^`]*)```\n\n```console\n([^`]*)```", PAGE.read_text())
     assert len(examples) >= 2
@@ -138,17 +139,19 @@ def test_each_attempts_output_and_exit_code_can_be_read(job):
     assert "did you mean a?" in job("logs flaky aa").err
 
 
-@pytest.mark.parametrize("page_rows", [1, 200])
-def test_the_columns_of_attempts_fit_later_steps(job, monkeypatch, page_rows):
-    monkeypatch.setattr("api.commands.jobs.PAGE_ROWS", page_rows)
+def test_the_columns_of_attempts_fit_later_steps(job, monkeypatch):
     assert job("run wide.yaml --wait", "tasks: {a: {command: ':'}, a-longer-name: {command: ':'}}").code == 0
-    head, _, *rows = job("attempts wide").out.splitlines()
-    assert [row.index("SUCCEEDED") for row in rows] == [head.index("state")] * 2
+    for page_rows in (1, 200):
+        monkeypatch.setattr("api.commands.jobs.PAGE_ROWS", page_rows)
+        head, _, *rows = job("attempts wide").out.splitlines()
+        assert [row.index("SUCCEEDED") for row in rows] == [head.index("state")] * 2
 
 
 @contextmanager
 def started(folder, *agent_args):
-    cluster = LocalCluster.create(folder, nodes=1, agents=1, schedulers=1, agent_args=agent_args)
+    cluster = LocalCluster.create(
+        folder, nodes=1, agents=1, schedulers=1, node_args=ALONE, agent_args=agent_args
+    )
     try:
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
@@ -191,58 +194,6 @@ def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, forg
     assert (done.code, done.out) == (1, "b[0]#1 | kept\n") and "a[0]#1: its log has expired" in done.err
     shown = job("show old").out
     assert "exit code 3" in shown and "its log has expired" in shown
-
-
-def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job, both_runtimes):
-    where = f"test -d {Path.cwd()} && echo machine || echo container"
-    tasks = {"a": {"command": where, "count": 3}, "b": {"command": where, "image": IMAGE, "count": 3}}
-    assert job("run both.json --wait", json.dumps({"tasks": tasks})).code == 0
-    assert job("logs both").out.split()[2::3] == ["machine"] * 3 + ["container"] * 3
-    assert job("run in.sh --wait", f"#!/bin/sh -e\r\n#SYNOD image={IMAGE}\r\n{where}\r\nfalse\r\n:").code == 1
-    assert job("logs in --attempt 1").out == "container\n"
-
-
-SAVES = (
-    """sh -c 'trap "sleep 2.5; echo saved; exit" TERM; echo ready; sleep 600 & wait' 2>&1; echo unreached"""
-)
-TEE = "(sleep 0.3; echo last line) & echo first line"
-DAEMON = "trap '' TERM; sleep 600 & exit 0"
-
-
-def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, both_runtimes):
-
-    def in_both(name, command, **keys):
-        tasks = {"a": {"command": command, **keys}, "b": {"command": command, "image": IMAGE, **keys}}
-        assert job(f"run {name}.json", json.dumps({"tasks": tasks})).code == 0
-
-    in_both("saves", SAVES, stop_timeout="100s")  # longer than a command's rest gets when it just exits
-    in_both("stubborn", """sh -c 'trap "" TERM; echo ready; sleep 600'; :""", stop_timeout="1s")
-    in_both("tee", TEE), in_both("daemon", DAEMON)
-    in_both("listed", ["sh", "-c", SAVES], stop_timeout="100s")
-    for name in ("saves", "listed", "stubborn"):
-        until(lambda name=name: job(f"logs {name}").out.count("ready") == 2)
-    assert (
-        job("cancel saves listed stubborn --wait").code
-        == job("wait tee").code
-        == job("wait daemon").code
-        == 0
-    )
-    saved = job("logs saves").out
-    assert saved.count("saved") == job("logs tee").out.count("last line") == 2 and "unreached" not in saved
-    assert job("logs listed").out.count("saved") == 2
-    assert "killed 1 process still running" in job("logs daemon a").out
-
-
-def test_a_hidden_kill_for_memory_fails_an_attempt_and_the_next_gets_more(job, both_runtimes):
-    step = {"command": "dd if=/dev/zero of=/dev/null bs=40M count=1 | cat; sleep 0.5", "attempts": 2}
-    step |= {"memory": 32, "max_memory": "1G", "retry_delay": 0}
-    tasks = {"a": step, "b": step | {"image": IMAGE}}
-    assert job("run pipe.json --wait", json.dumps({"tasks": tasks})).code == 0
-    attempts = job("attempts pipe --json").json["attempts"]
-    ends = [(each["state"], each["exit_code"], each["reason"][:16]) for each in attempts]
-    assert ends == [("FAILED", 0, "OutOfMemoryError"), ("SUCCEEDED", 0, "")] * 2
-    too_low = job("run low.sh", "#SYNOD memory=1G max_memory=1G attempts=2")
-    assert too_low.code == 64 and "expected more than its memory" in too_low.err
 
 
 def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(job):
@@ -448,3 +399,58 @@ def test_refusals_and_the_warning_that_no_scheduler_runs(job, site, synod):
         site.start_schedulers()
     left = [each["job"] for each in job("list --json").json["jobs"] if each["job"].startswith("a-")]
     assert job(f"cancel {' '.join(left)} --wait").code == 0
+
+
+# These come last: their cluster uses CPU time until the end of the file.
+
+
+def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job, both_runtimes):
+    where = f"test -d {Path.cwd()} && echo machine || echo container"
+    tasks = {"a": {"command": where, "count": 3}, "b": {"command": where, "image": IMAGE, "count": 3}}
+    assert job("run both.json --wait", json.dumps({"tasks": tasks})).code == 0
+    assert job("logs both").out.split()[2::3] == ["machine"] * 3 + ["container"] * 3
+    assert job("run in.sh --wait", f"#!/bin/sh -e\r\n#SYNOD image={IMAGE}\r\n{where}\r\nfalse\r\n:").code == 1
+    assert job("logs in --attempt 1").out == "container\n"
+
+
+SAVES = (
+    """sh -c 'trap "sleep 2.5; echo saved; exit" TERM; echo ready; sleep 600 & wait' 2>&1; echo unreached"""
+)
+TEE = "(sleep 0.3; echo last line) & echo first line"
+DAEMON = "trap '' TERM; sleep 600 & exit 0"
+
+
+def test_programs_under_a_shell_get_to_finish_in_both_runtimes(job, both_runtimes):
+
+    def in_both(name, command, **keys):
+        tasks = {"a": {"command": command, **keys}, "b": {"command": command, "image": IMAGE, **keys}}
+        assert job(f"run {name}.json", json.dumps({"tasks": tasks})).code == 0
+
+    in_both("saves", SAVES, stop_timeout="100s")  # longer than a command's rest gets when it just exits
+    in_both("stubborn", """sh -c 'trap "" TERM; echo ready; sleep 600'; :""", stop_timeout="1s")
+    in_both("tee", TEE), in_both("daemon", DAEMON)
+    in_both("listed", ["sh", "-c", SAVES], stop_timeout="100s")
+    for name in ("saves", "listed", "stubborn"):
+        until(lambda name=name: job(f"logs {name}").out.count("ready") == 2)
+    assert (
+        job("cancel saves listed stubborn --wait").code
+        == job("wait tee").code
+        == job("wait daemon").code
+        == 0
+    )
+    saved = job("logs saves").out
+    assert saved.count("saved") == job("logs tee").out.count("last line") == 2 and "unreached" not in saved
+    assert job("logs listed").out.count("saved") == 2
+    assert "killed 1 process still running" in job("logs daemon a").out
+
+
+def test_a_hidden_kill_for_memory_fails_an_attempt_and_the_next_gets_more(job, both_runtimes):
+    step = {"command": "dd if=/dev/zero of=/dev/null bs=40M count=1 | cat; sleep 0.5", "attempts": 2}
+    step |= {"memory": 32, "max_memory": "1G", "retry_delay": 0}
+    tasks = {"a": step, "b": step | {"image": IMAGE}}
+    assert job("run pipe.json --wait", json.dumps({"tasks": tasks})).code == 0
+    attempts = job("attempts pipe --json").json["attempts"]
+    ends = [(each["state"], each["exit_code"], each["reason"][:16]) for each in attempts]
+    assert ends == [("FAILED", 0, "OutOfMemoryError"), ("SUCCEEDED", 0, "")] * 2
+    too_low = job("run low.sh", "#SYNOD memory=1G max_memory=1G attempts=2")
+    assert too_low.code == 64 and "expected more than its memory" in too_low.err

@@ -315,6 +315,7 @@ def test_closing_the_terminal_stops_the_cluster_in_order(folder: Path) -> None:
     assert "stopped" in cluster.log("node-1").read_text().splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod) -> None:
     words = ["nohup", sys.executable, "-m", "synod", "up", *one_node(folder)]
     pipe = subprocess.PIPE

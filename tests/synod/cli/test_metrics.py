@@ -7,7 +7,6 @@ import re
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from journal.status import ALARMS
 from synod.local import LocalCluster
 from synod.local.state import free_ports
 from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, full_name, value
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
 pytestmark = pytest.mark.slow
@@ -110,12 +110,9 @@ def lonely_node(folder: Path, *options: str) -> Iterator[tuple[str, str]]:
 
 
 def once_listening(address: str, path: str) -> tuple[int, str]:
-    deadline = time.monotonic() + DEADLINE_S
-    while True:
-        try:
-            return fetch(address, path)
-        except (urllib.error.URLError, ConnectionError):
-            assert time.monotonic() < deadline, "it does not listen"
+    return until(
+        lambda: fetch(address, path), "it listens", ignoring=(urllib.error.URLError, ConnectionError)
+    )
 
 
 def test_a_node_without_leader_and_with_a_full_disk_says_so(synod: Synod, tmp_path: Path) -> None:

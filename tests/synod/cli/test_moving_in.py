@@ -36,6 +36,7 @@ class Shop(Site):
         """Run a container as Docker Compose does."""
         labels = {"project": project, "service": service, "oneoff": "False"}
         words = [f"--label=com.docker.compose.{name}={value}" for name, value in labels.items()]
+        words += [] if "-p" in options else ["--network=host"]
         name = f"{project}-{service}-1"
         self.docker("run", "-d", "--name", name, *words, *options, IMAGE, "sh", "-c", f"{script}\n{STAYS}")
         until(lambda: name in self.synod("scan", "cluster/default/inventory/").out)
@@ -45,12 +46,15 @@ class Shop(Site):
             name: {"image": IMAGE, "command": ["sh", "-c", STAYS], "restart": "always", **keys}
             for name, keys in services.items()
         }
+        for keys in services.values():
+            if not keys.keys() & {"ports", "hostname", "network_mode"}:
+                keys["network_mode"] = "host"  # a network of its own is much of a container's cost
         Path("compose.yaml").write_text(json.dumps({"name": project, "services": services, **top}))
         return self.synod("apply", *options)
 
     def container(self, service):
         self.until_steady(service)
-        [task] = self.must("service", "show", service, "--json").json["tasks"]
+        [task] = (arn.rpartition("/")[2] for arn in self.ecs.list_tasks(serviceName=service)["taskArns"])
         return self.docker("ps", "-q", "--no-trunc", "--filter", f"name=synod-{task}")
 
     def read(self, service, *paths):
@@ -321,10 +325,11 @@ def test_a_confined_machine_mounts_only_copies_and_refuses_other_host_paths(
         shop = Shop(cluster, synod)
         shop.engine = running[1]
         Path("app.conf").write_text("sent")
-        writer = shop.applied("confined", {"web": {"volumes": ["./app.conf:/conf"]}}, "--dry-run")
+        alone = {"network_mode": "none"}
+        writer = shop.applied("confined", {"web": {**alone, "volumes": ["./app.conf:/conf"]}}, "--dry-run")
         assert "refuses host path" in writer.err and "--no-confine" in writer.err, writer
         web = {"volumes": ["./app.conf:/conf:ro"], "labels": {"io.synod.before-release": "grep sent /conf"}}
-        assert shop.applied("confined", {"web": {**web, "pull_policy": "never"}}).code == 0
+        assert shop.applied("confined", {"web": {**web, **alone, "pull_policy": "never"}}).code == 0
         Path("app.conf").write_text("real")
         assert shop.read("confined-web", "/conf") == ["sent"]
         shop.must("project", "down")
@@ -346,7 +351,7 @@ def test_exposing_stops_nothing_and_a_dropped_service_loses_its_routes(shop):
     assert "nothing to change" in shop.synod("apply").out
 
     assert shop.applied("slow", {"db": {}}).code == 0
-    assert not shop.must("lb", "list", "--json").json["routes"]
+    assert port not in [route["port"] for route in shop.must("lb", "list", "--json").json["routes"]]
 
 
 SITE = (

@@ -12,14 +12,16 @@ from cluster.records.shares import Hold
 from synod.cli.queue import _hold_cells
 from synod.local import LocalCluster
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, READY_S, Synod, schedule_soon, synod_process
+from tests.synod.cli.conftest import ALONE, READY_S, Synod, schedule_soon, synod_process
+
+pytestmark = pytest.mark.slow
 
 SLEEP = ("--", "sleep", "300")
 
 
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    cluster = LocalCluster.create(tmp_path_factory.mktemp("queue"), nodes=1, node_args=FAST)
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("queue"), nodes=1, node_args=ALONE)
     try:
         cluster.start()
         cluster.start_agent(1, cpu=1024, memory=1024, attributes={"rack": "r1"})

@@ -16,7 +16,7 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.processes import ProcessRef
 from tests.support.paced import until
-from tests.synod.cli.conftest import FAST, READY_S, Done, Synod, synod_process
+from tests.synod.cli.conftest import ALONE, READY_S, Done, Synod, synod_process
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ SLEEP = ("--", "sh", "-c", "echo hello from $SYNOD_TASK; exec sleep 300")
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """One node, and two agents of two cores each."""
-    cluster = LocalCluster.create(tmp_path_factory.mktemp("tasks"), nodes=1, node_args=FAST)
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("tasks"), nodes=1, node_args=ALONE)
     try:
         cluster.start()
         for agent in (1, 2):
@@ -60,10 +60,14 @@ def placed(done: Done) -> list[str]:
 
 
 def wait_for_output(synod: Synod, task: str) -> str:
-    """The log appears a moment after the task was placed; pytest's timeout is the deadline."""
-    while not (done := synod("logs", task)).out:
-        assert done.code == 0, done
-    return done.out
+    """The log appears a moment after the task was placed."""
+
+    def output() -> str:
+        done = synod("logs", task)
+        assert done.out or done.code == 0, done
+        return done.out
+
+    return until(output)
 
 
 def test_run_ps_logs_stop(synod: Synod) -> None:

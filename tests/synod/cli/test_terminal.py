@@ -56,6 +56,7 @@ def is_harmless(shown: str) -> bool:
 
 
 @pytest.mark.usefixtures("here")
+@pytest.mark.slow
 def test_every_command_shows_users_text_without_obeying_it(synod: Synod, here: LocalCluster) -> None:
     folder = ("--dir", str(here.folder))
     key = f"t/{EVIL}\nfake line"

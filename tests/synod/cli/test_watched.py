@@ -15,7 +15,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from tests.support.metrics import ROOT, families, fetch, full_name, value
 from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, READY_S, Synod
+from tests.synod.cli.conftest import ALONE, READY_S, Synod
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         agents=1,
         schedulers=1,
         api_port=free_ports(1)[0],
-        node_args=FAST,
+        node_args=ALONE,
     )
     try:
         cluster.start()
