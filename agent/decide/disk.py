@@ -265,14 +265,16 @@ class Gauge:
             self._mark_only(_complete(uses))
         if self._before_low is None or not self.is_low:
             self._before_low = _Mark(self.free, _complete(uses))
+        complete = _complete(uses)
         for mark in (*self._marks, self._before_low):
             for task in mark.uses.keys() - uses.keys():
                 del mark.uses[task]
-            for task, use in _complete(uses).items():
-                mark.uses.setdefault(task, use._replace(kept=0, appended=0))
+            for task, use in complete.items():
+                if task not in mark.uses:
+                    mark.uses[task] = use._replace(kept=0, appended=0)
         for mark in self._marks:
             # A large volume is measured late. What a stopped task has left in it is no growth of the others.
-            for task, use in _complete(uses).items():
+            for task, use in complete.items():
                 if (old := mark.uses[task]).measured_at < self._started_over_at:
                     own = max(use.appended - old.appended, 0)
                     mark.uses[task] = use._replace(kept=use.kept - own, appended=use.appended - own)

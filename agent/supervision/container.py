@@ -11,8 +11,7 @@ import signal
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from agent.supervision.isolation import Refused, read_variables
 from agent.supervision.launch import Child, Inherited, launch, write_value
@@ -58,8 +57,7 @@ Pipes = dict[int, Copy | None]
 """Our ends of a container's output, and where each goes besides the log."""
 
 
-@dataclass(frozen=True, slots=True)
-class Shared:
+class Shared(NamedTuple):
     """What all containers of one supervisor share."""
 
     identity: dict[str, Any]

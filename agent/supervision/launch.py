@@ -16,9 +16,8 @@ import resource
 import signal
 import subprocess
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cache
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from agent.supervision.isolation import CHILD_SIGNALS, Refused, enter, execute, join_network, raise_oom_score
 
@@ -36,8 +35,7 @@ Output = list[int]
 """One open file for both of a process's streams, or one for each."""
 
 
-@dataclass(frozen=True, slots=True)
-class Inherited:
+class Inherited(NamedTuple):
     """What the supervisor has changed for itself, as it got it from the agent."""
 
     open_files: tuple[int, int] | None = None
@@ -49,17 +47,17 @@ class Inherited:
         raise_oom_score(pid, spec, self.oom_score_adj)
 
 
-@dataclass(slots=True)
 class Child:
     """A process at its gate, and after it."""
 
-    pid: int
-    gate: int
-    failed: int = -1
-    """A pipe on which a forked child says why it cannot execute."""
-    process: subprocess.Popen[bytes] | None = None
-    used: resource.struct_rusage | None = None
-    """Once it is reaped: with the descendants that were waited for."""
+    def __init__(
+        self, pid: int, gate: int, failed: int = -1, process: subprocess.Popen[bytes] | None = None
+    ) -> None:
+        self.pid, self.gate, self.process = pid, gate, process
+        self.failed = failed
+        """A pipe on which a forked child says why it cannot execute."""
+        self.used: resource.struct_rusage | None = None
+        """Once it is reaped: with the descendants that were waited for."""
 
     def reap(self) -> int:
         """Wait for it; return its exit code, or the negative of a signal."""
