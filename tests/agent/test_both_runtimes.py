@@ -18,7 +18,7 @@ from synod.local import LocalCluster
 from synod.local.aws import client
 from tests.dockerd import IMAGE, Dockerd
 from tests.harness.sets import long
-from tests.support.waiting import until
+from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, synod
 from tests.volumes.world import Site, local_cluster, rows
 

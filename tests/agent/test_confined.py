@@ -392,7 +392,7 @@ def test_a_link_swapped_into_a_bucket_is_not_followed(
 async def test_a_confined_container_gains_no_privileges(
     docker: Dockerd, tmp_path: Path, of_tenant: bool
 ) -> None:
-    async with in_docker.host(docker, tmp_path) as here:
+    async with in_docker.unbridged(docker, tmp_path) as here:
         runtime = here.agent(is_confined=not of_tenant)
         script = "grep NoNewPrivs /proc/self/status; mknod /tmp/null c 1 3 2>/dev/null || echo no devices"
         local = here.task("sh", "-c", script)
@@ -403,7 +403,7 @@ async def test_a_confined_container_gains_no_privileges(
 
 
 async def test_an_existing_volume_that_binds_a_host_path_is_refused(docker: Dockerd, tmp_path: Path) -> None:
-    async with in_docker.host(docker, tmp_path) as here:
+    async with in_docker.unbridged(docker, tmp_path) as here:
         binds = {"type": "none", "o": "bind", "device": str(tmp_path)}
         for name, options, is_refused in (("confined-plain", {}, False), ("confined-bound", binds, True)):
             await here.api.create_volume({"Name": name, "DriverOpts": options})

@@ -19,7 +19,7 @@ from cluster.containers.runtimes import runtime_for
 from cluster.records import ContainerDefinition, HealthStatus, HostVolume, MountPoint, PortMapping, Volume
 from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, ContainerOptions, File
 from tests.dockerd import Dockerd, dockerd
-from tests.support.agent.docker import ended, host, of_task, started, text_of
+from tests.support.agent.docker import ended, host, of_task, started, text_of, unbridged
 from tests.support.agent.images import derived_image
 from tests.support.agent.processes import local_task
 
@@ -61,7 +61,7 @@ async def test_limits_addresses_and_signals_reach_the_engine(engine: Dockerd, tm
 
 @pytest.mark.system
 async def test_files_groups_and_an_empty_entrypoint(engine: Dockerd, tmp_path: Path):
-    async with host(engine, tmp_path) as machine:
+    async with unbridged(engine, tmp_path) as machine:
         file = File(path="/run/secrets/key", content="sécret\n", uid=7, gid=12, mode=0o040)
         options = with_(files=(file,), group_add=("12",), no_entrypoint=True)
         script = "cat /run/secrets/key; stat -c %u:%g:%a /run/secrets/key"
@@ -77,7 +77,7 @@ async def test_files_groups_and_an_empty_entrypoint(engine: Dockerd, tmp_path: P
 
 @pytest.mark.system
 async def test_the_check_of_an_image_counts_if_there_is_one(engine: Dockerd, tmp_path: Path):
-    async with host(engine, tmp_path) as machine, trio.open_nursery() as nursery:
+    async with unbridged(engine, tmp_path) as machine, trio.open_nursery() as nursery:
         options, runtime = with_(health=CheckTimes(interval_ms=100), no_entrypoint=True), machine.agent()
         nursery.start_soon(runtime.run)
         local = machine.task("sleep", "600", image=OWN, **options)
@@ -106,7 +106,7 @@ async def test_a_container_has_the_network_of_another(engine: Dockerd, tmp_path:
 
 @pytest.mark.system
 async def test_a_confined_container_may_mount_a_volume_that_is_a_directory(engine: Dockerd, tmp_path: Path):
-    async with host(engine, tmp_path) as machine:
+    async with unbridged(engine, tmp_path) as machine:
         binds = [f"{tmp_path}/volumes/data/data:/data"]
         config = await confined({"HostConfig": {"Binds": binds}}, machine.api)
         assert config["HostConfig"]["Binds"] == binds

@@ -22,7 +22,7 @@ from cluster.ops import stop_task
 from cluster.records import ContainerDefinition
 from journal.errors import JournalError
 from tests.agent.world import CLUSTER, World, memory_runtime, world
-from tests.harness.sets import in_ci
+from tests.harness.sets import in_ci, long
 
 
 class Crash(Exception):
@@ -142,11 +142,12 @@ async def test_many_crashes_in_a_row_lose_and_double_nothing(
         await crashing_story(here, [rng.randint(1, 6) for _ in range(8)])
 
 
+@pytest.mark.parametrize("count", [2, long(8)])
 async def test_a_crash_at_any_time_loses_and_doubles_nothing(
-    tmp_path: Path, autojump_clock: MockClock
+    count, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     """The agent is killed at drawn times, within whatever it is doing; so is the journal's node."""
-    for seed in range(8):
+    for seed in range(count):
         rng = random.Random(seed)
         async with world(tmp_path / str(seed)) as here:
             runtime = memory_runtime()

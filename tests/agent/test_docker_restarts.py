@@ -17,7 +17,7 @@ from agent.task_hooks import STANDALONE
 from cluster.records import HealthCheck, HealthStatus, NetworkMode, PortMapping
 from cluster.records.memberships import Membership
 from tests.dockerd import Dockerd, dockerd
-from tests.support.agent.docker import Host, host, of_task, started
+from tests.support.agent.docker import Host, host, of_task, started, unbridged
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system
@@ -104,7 +104,7 @@ async def test_what_a_stopping_engine_ends_has_no_exit_code(
     async def watch(runtime: DockerRuntime, local: LocalTask, known: ContainerState) -> None:
         ends.append(await runtime.changed(local.id, "main", known))
 
-    async with host(engine, tmp_path) as here, trio.open_nursery() as nursery:
+    async with unbridged(engine, tmp_path) as here, trio.open_nursery() as nursery:
         runtime = await listening(here, nursery)
         own, quick, slow = [
             await at_sigterm(here, runtime, act) for act in ("exit 3", "exit 0", "sleep 2; exit 1")

@@ -12,7 +12,7 @@ from agent.docker.engines import Traits, adapted, cdi_gpus, traits_of
 from agent.docker.gpus import giving
 from cluster.records import Ulimit
 from tests.registry import registry
-from tests.support.agent.docker import ended, host, started
+from tests.support.agent.docker import ended, host, started, unbridged
 
 FOLDER = Path("/var/lib/synod/agent")
 
@@ -41,7 +41,7 @@ def test_open_files_are_raised_only_where_they_are_few_and_can_be(
 
 async def test_a_container_gets_many_open_files_unless_it_names_a_number(docker, tmp_path, monkeypatch):
     monkeypatch.setattr(engines, "OPEN_FILES", 4_321)
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
 
         async def later():
             return version("29.0.1", "v2.1.5")

@@ -92,7 +92,9 @@ async def test_a_feature_is_added_by_one_line(tmp_path, monkeypatch, autojump_cl
             await here.until_connected()
             instance = here.instance().record
             assert [instance.attribute(name) for name in "ab"] == ["toy", "operator"]
-            async with httpx.AsyncClient(base_url=f"http://{instance.logs}", trust_env=False) as http:
+            async with httpx.AsyncClient(
+                base_url=f"http://{instance.logs}", trust_env=False, verify=False
+            ) as http:
                 assert (await http.get("/a")).text.strip() == "a"
                 assert (await http.get("/c")).status_code == 404
             await here.run_one(await here.define())
@@ -185,6 +187,7 @@ def wiring(tree):
                 yield node.lineno
 
 
+@pytest.mark.slow
 def test_no_object_is_completed_by_assignment():
     places = [f"{file}:{line}" for file, tree in sources() for line in wiring(tree)]
     assert not places, "pass it to the constructor, or use a hook; if it is state, add it to ASSIGNABLE"

@@ -18,14 +18,20 @@ import pytest
 from journal.security.authority import Authority
 from synod.local.state import free_ports
 from tests.journal.security.identities import made
-from tests.support.waiting import until
+from tests.support.agent.prepared import prepared
+from tests.support.paced import until
 
 pytestmark = pytest.mark.system
 
 
 DEADLINE_S = 120.0
-ELSEWHERE = ["unshare", "--uts", "sh", "-c", 'hostname elsewhere && exec "$@"', "-"]
-"""What a command runs behind on a machine of another name. A task is looked for by that."""
+ELSEWHERE = """
+import ctypes, socket
+if ctypes.CDLL(None).unshare(0x04000000):  # CLONE_NEWUTS
+    raise SystemExit("cannot have a host name of its own")
+socket.sethostname("elsewhere")
+"""
+"""Puts a command on a machine of another name. A task is looked for by that."""
 
 
 class Cluster:
@@ -61,7 +67,7 @@ class Cluster:
         """Return a command of the CLI, on another machine."""
         identity = ["--identity", self.identity(*who)] if who else []
         name, *rest = words
-        return [*ELSEWHERE, *synod(name), "--endpoints", self.endpoint, "--timeout", "60", *identity, *rest]
+        return prepared(ELSEWHERE, name, "--endpoints", self.endpoint, "--timeout", "60", *identity, *rest)
 
     def ask(
         self, *words: str, given: bytes = b"", who: tuple[str, str] | None = ("operator", "ann")

@@ -35,6 +35,7 @@ from cluster.containers.images import (
 from cluster.fit.demands import BUILT_IMAGES, demands_of
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
 from journal.security.identity import Role
+from tests.harness.sets import long
 
 DIGEST = f"sha256:{hashlib.sha256(b'layer').hexdigest()}"
 CONFIG = {
@@ -139,9 +140,10 @@ def test_an_archive_past_a_limit_is_refused(limit, value, error, monkeypatch):
         next(checked(parts_of(archive()), IMAGE))
 
 
-def test_a_damaged_archive_is_passed_on_or_refused():
+@pytest.mark.parametrize("count", [250, long(1000)])
+def test_a_damaged_archive_is_passed_on_or_refused(count):
     rng, whole = random.Random(31), archive().read()
-    for _ in range(1000):
+    for _ in range(count):
         data = bytearray(whole[: rng.choice([len(whole), rng.randrange(1, 4096)])])
         data[rng.randrange(min(len(data), 4096))] = rng.randrange(256)
         with suppress(ImageError):

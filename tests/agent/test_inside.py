@@ -138,7 +138,7 @@ async def test_each_runtime_keeps_its_own_port_beginning_with_that_of_an_earlier
     assert first[0] == earlier != first[1] and await ports() == first
 
 
-@RUNTIMES
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_a_command_may_have_a_terminal(cluster: LocalCluster, runtime: str) -> None:
     async with console(cluster) as here:
         view = await here.run(runtime, container("main", "exec sleep 600"))

@@ -118,7 +118,7 @@ async def test_it_is_served_over_http_and_a_taken_port_harms_nobody(
                 while not said.entries:  # noqa: ASYNC110
                     await trio.sleep(0.01)
                 port = said.entries[0]["port"]
-                async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as client:
+                async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False) as client:
                     assert (await client.get("/v1/tasks")).json() == {"Tasks": []}
                     assert (await client.get("/v1/tasks", params={"taskarn": "a/b"})).status_code == 404
                     assert (await client.get("/else")).status_code == 404

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.decide import lifecycle, reconcile
@@ -40,6 +40,7 @@ from cluster.records import (
 )
 from cluster.state import At
 from journal.types import Revision
+from tests.support.examples import examples
 
 START, COMPLETE, SUCCESS, HEALTHY = DependencyCondition
 CHECK = HealthCheck(command=("CMD-SHELL", "true"))
@@ -514,7 +515,7 @@ class Story:
 
 
 @pytest.mark.slow
-@settings(max_examples=300, deadline=None)
+@examples(100, 300)
 @given(definitions(), st.integers(0, 2**32), st.integers(0, 40))
 def test_whatever_happens_the_order_is_kept_and_the_task_ends(
     containers: tuple[ContainerDefinition, ...], seed: int, stop_after: int

@@ -11,6 +11,7 @@ from agent.logs.lines import LINE_BYTES_MAX, Line
 from agent.logs.multiline import DATETIME, OPEN_MS, PATTERN, Joiner, pattern_of
 from cluster.query.pattern import Pattern, PatternInvalid
 from cluster.query.search import Search
+from tests.harness.sets import long
 
 
 def joiner(**options: str) -> Joiner:
@@ -70,12 +71,13 @@ def test_what_cannot_be_applied_is_refused_by_name(options: dict[str, str]) -> N
         pattern_of(options)
 
 
-def test_a_search_finds_what_python_finds() -> None:
+@pytest.mark.parametrize("count", [250, long(1000)])
+def test_a_search_finds_what_python_finds(count) -> None:
     rng, atoms = (
         random.Random(7),
         ["a", "b", ".", "[ab]", "(a|bc)", "a*", "b+", "(ab)?", "^", "$", "|", "c{2}"],
     )
-    for _ in range(1000):
+    for _ in range(count):
         text = "".join(rng.choices(atoms, k=rng.randrange(1, 5)))
         search = Search(Pattern(text), 10**6)
         for _ in range(15):
@@ -83,9 +85,10 @@ def test_a_search_finds_what_python_finds() -> None:
             assert search.finds(value) is bool(re.search(text, value)), (text, value)
 
 
-def test_any_option_is_applied_or_refused() -> None:
+@pytest.mark.parametrize("count", [1000, long(5000)])
+def test_any_option_is_applied_or_refused(count) -> None:
     rng, signs = random.Random(2), [*"\\[]{}()<>?P:%Ya1,^|*-", "[:digit:]", "(?P<a>", "²"]
-    for _ in range(5000):
+    for _ in range(count):
         options = {rng.choice([PATTERN, DATETIME]): "".join(rng.choices(signs, k=rng.randrange(1, 8)))}
         try:
             join = joiner(**options)

@@ -27,7 +27,7 @@ from cluster.records import LastStatus, LogConfiguration
 from cluster.records.logs import LogGroupDeletion
 from journal.errors import Unavailable
 from tests.dockerd import Dockerd
-from tests.harness.sets import in_ci
+from tests.harness.sets import in_ci, long
 from tests.support.agent.cluster import DEADLINE_S, container
 from tests.support.agent.docker import ended, started, unbridged
 from tests.support.agent.log_files import LOG
@@ -255,7 +255,7 @@ async def test_a_buffer_that_overflowed_before_the_first_read_is_marked(
 @pytest.mark.parametrize(
     ("line", "options", "has_terminal"),
     [
-        ("plain", {}, False),
+        long("plain", {}, False),
         (r'\t"<&>"\\ \033 \377 \342\200\250 €', {}, False),
         ("plain", {"tag": "<a, b> {{.Name}}", "labels-regex": "synod"}, False),
         ("plain", {"tag": "x"}, True),

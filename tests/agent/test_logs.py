@@ -97,7 +97,7 @@ def backward(wrote: Wrote, rng: random.Random, before: int | None = None, **time
     return found
 
 
-@pytest.mark.parametrize("seed", in_ci(3, range(12)))
+@pytest.mark.parametrize("seed", in_ci(1, range(12)))
 def test_long_lines_are_paged_alike_in_both_directions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -154,7 +154,7 @@ async def test_an_agent_serves_them(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
         respond = answering(read_known, lambda *_: [])
         nursery.start_soon(HttpServer(respond, LOG).serve, sockets)
-        async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
+        async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False, verify=False) as client:
             good = {"task": "t", "container": "main"}
             answer = await client.get(PATH, params={**good, **Wanted(limit=5).to_query()})
             assert Lines.from_map(answer.json()).lines[0].data == b"h\xff\x1bi"

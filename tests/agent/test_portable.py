@@ -27,7 +27,7 @@ __all__ = ["machine"]
 
 ROOT = Path(__file__).parents[2]
 MISSING = re.compile(
-    r"\b(os\.(pidfd_open|P_PIDFD|memfd_create|copy_file_range|getrandom|setns|unshare)"
+    r"(os\.(pidfd_open|P_PIDFD|memfd_create|copy_file_range|getrandom|setns|unshare)"
     r"|signal\.pidfd_send_signal|setsid=True)\b"
 )
 """What builds against old C libraries lack, or Python 3.11 does."""

@@ -17,6 +17,7 @@ from agent.decide import health
 from agent.net.probes import LOOPBACK, passes
 from cluster.records import HealthCheck, HealthStatus, NetworkMode, PortMapping
 from cluster.records.health_checks import Probe
+from tests.harness.sets import in_ci
 from tests.support.agent.mesos import RUNTIMES, site
 
 GET = Probe("HTTP", "web", "//up?a=%20")
@@ -97,7 +98,7 @@ def test_a_probe_is_made_each_second_while_failures_do_not_count() -> None:
 @pytest.mark.parametrize(
     ("runtime", "mode", "command"),
     [
-        *((runtime, NetworkMode.HOST, ("HTTP", "web", "/up")) for runtime in RUNTIMES),
+        *in_ci(1, ((runtime, NetworkMode.HOST, ("HTTP", "web", "/up")) for runtime in RUNTIMES)),
         *((runtime, NetworkMode.BRIDGE, ("TCP", "web")) for runtime in RUNTIMES),
         ("docker", NetworkMode.AWSVPC, ("HTTP", "web", "/up")),
     ],

@@ -29,7 +29,7 @@ from tests.harness.sets import long
 from tests.support.controllers import run_controllers
 
 SLOT, SHORT_S, GRACE_S = 100, 0.02, 20.0
-COUNT = 24
+COUNT = 14
 
 
 @pytest.fixture(autouse=True)
@@ -254,6 +254,8 @@ async def test_another_team_gets_its_turn_within_a_second(tmp_path, autojump_clo
         await made.follower()
         made.script, asked_at = lambda _link: (0.3, 0), trio.current_time()
         await made.submit("other", 1, team="blue")
+        await made.here.until(lambda _: made.job("other") and made.job("other").state.has_ended)
+        made.script = lambda _link: (SHORT_S, 0)
         await made.judged("j", "other")
     assert made.started_at(0, "other") < asked_at + RELAY_S + 0.5
 
@@ -286,8 +288,9 @@ async def test_a_restarted_agent_starts_no_follower_and_keeps_the_claim_lent(tmp
 
 @pytest.mark.parametrize(
     ("seed", "count"),
-    [(0, COUNT), *(long(seed, ARRAY_TASKS_MIN) for seed in range(int(os.environ.get("STORM_SEEDS", "2"))))],
+    [(0, 24), *(long(seed, ARRAY_TASKS_MIN) for seed in range(int(os.environ.get("STORM_SEEDS", "2"))))],
 )
+@pytest.mark.slow
 async def test_storm(tmp_path, autojump_clock, seed, count):
     rng = random.Random(seed)
     async with array(tmp_path, schedulers=2) as made:

@@ -24,6 +24,7 @@ from agent.supervision.reasons import CHILD_OUT_OF_MEMORY, OUT_OF_MEMORY
 from cluster.records import LinuxParameters, NetworkMode
 from journal.program.logs import get_logger
 from tests.dockerd import IMAGE
+from tests.harness.sets import long
 from tests.support.agent.processes import DEADLINE_S, PAUSE, end_pause, local_task
 from tests.support.waiting import eventually
 
@@ -60,6 +61,7 @@ CASES = {
     "forks without end": Case("for n in $(seq 31); do sleep 600 & done; exit 0", 2),
     "leaves a daemon behind": Case("setsid sleep 600 & exit 5", 5),
 }
+VARIANTS = {"over its task's limit", "fails after a child's OOM kill"}
 
 
 @dataclass
@@ -149,7 +151,7 @@ def open_host(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     return opened
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", [long(name) if name in VARIANTS else name for name in CASES])
 async def test_how_a_container_ends(open_host: Open, name: str) -> None:
     case = CASES[name]
     async with open_host() as host:
@@ -175,7 +177,7 @@ async def test_all_tasks_together_have_a_limit(open_host: Open) -> None:
 
 @pytest.mark.parametrize(
     ("memory", "task_memory", "max_swap", "swap"),
-    [(32, None, None, 0), (None, 32, None, 0), (32, 64, 100, 100), (None, 32, 100, 100)],
+    [(32, None, None, 0), long(None, 32, None, 0), (32, 64, 100, 100), (None, 32, 100, 100)],
 )
 async def test_only_max_swap_gives_swap_also_after_a_resize(
     open_host: Open, memory: int | None, task_memory: int | None, max_swap: int | None, swap: int

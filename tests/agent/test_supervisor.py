@@ -183,6 +183,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 async def test_past_its_limit_of_open_files_a_supervisor_gets_a_second_one(machine: Machine) -> None:
     await trio.run_process([sys.executable, "-c", CROWD, machine.folder], cwd=Path(__file__).parents[2])
     logs = [machine.folder / f"tasks/t{number}/main/log" for number in range(30)]
@@ -215,13 +216,15 @@ async def test_a_process_inherits_nothing_of_its_supervisor(
     assert limit == resource.getrlimit(resource.RLIMIT_NOFILE)
 
 
-@pytest.mark.parametrize("name", ["PLAIN", "a.b-c", "IFS", "PWD", "OPTIND", "PPID", "SYNOD_GO", "_"])
-async def test_a_command_gets_exactly_its_environment(machine: Machine, name: str) -> None:
+async def test_a_command_gets_exactly_its_environment(machine: Machine) -> None:
     runtime = machine.agent()
-    await started(runtime, local_task("env", "-0", environment=(KeyValue(name=name, value="a 'b'\n$c"),)))
-    assert (await ended(runtime)).exit_code == 0
-    seen = dict(each.split("=", 1) for each in machine.log().split("\0")[:-1])
-    assert seen == json.loads(machine.file("spec.json").read_text())["env"]
+    for number, name in enumerate(("PLAIN", "a.b-c", "IFS", "PWD", "OPTIND", "PPID", "SYNOD_GO", "_")):
+        task, variable = f"t{number}", KeyValue(name=name, value="a 'b'\n$c")
+        await started(runtime, local_task("env", "-0", task=task, environment=(variable,)))
+        assert (await end_of(runtime, task)).exit_code == 0
+        folder = machine.folder / "tasks" / task / "main"
+        seen = dict(each.split("=", 1) for each in (folder / "log").read_text().split("\0")[:-1])
+        assert seen == json.loads((folder / "spec.json").read_text())["env"], name
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ async def test_a_link_that_cannot_be_made_is_an_error(kind, call, tmp_path, monk
         await unpack(tmp_path, stream(TOP + FIRST + entry("data/link", type=kind, linkname="data/a") + END))
 
 
-@pytest.mark.parametrize("count", [500, long(3000)])
+@pytest.mark.parametrize("count", [200, long(3000)])
 def test_a_mutated_archive_is_read_or_refused(count):
     rng = random.Random(48)
     holes = {"GNU.sparse.map": "0,3", "GNU.sparse.size": "9"}

@@ -22,7 +22,7 @@ from cluster.records import (
     VolumeFrom,
 )
 from tests.dockerd import Dockerd
-from tests.support.agent.docker import Host, ended, host, of_task, started
+from tests.support.agent.docker import Host, ended, of_task, started, unbridged
 from tests.support.agent.processes import ended as process_ended
 from tests.support.agent.processes import local_task
 
@@ -118,7 +118,7 @@ async def says(here: Host, local: LocalTask, **options: Any) -> str:
 async def test_a_file_system_keeps_what_a_task_wrote(docker: Dockerd, tmp_path: Path) -> None:
     (tmp_path / "shared" / "web").mkdir(parents=True)
     systems = {FS: str(tmp_path / "shared")}
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
 
         def task(script: str, mounts: tuple[MountPoint, ...] = DATA, **fields: Any) -> LocalTask:
             return of_task(here.task("sh", "-c", script, mount_points=mounts), volumes=(efs(**fields),))
@@ -139,7 +139,7 @@ async def test_a_file_system_keeps_what_a_task_wrote(docker: Dockerd, tmp_path: 
 
 async def test_a_shared_volume_that_is_not_to_be_made_must_be_there(docker: Dockerd, tmp_path: Path) -> None:
     name = f"shared-{tmp_path.name}"
-    async with host(docker, tmp_path) as here:
+    async with unbridged(docker, tmp_path) as here:
 
         def task(volume: DockerVolume = SHARED) -> LocalTask:
             mounts = (MountPoint(source_volume=name, container_path="/data"),)

@@ -26,6 +26,7 @@ from cluster.records import (
 )
 from cluster.records.names import Endpoint, Namespace, Registry
 from tests.cluster.naive import Refused
+from tests.harness.sets import long
 from tests.names.world import SHOP, WEB, C, World
 
 NAME, CONTAINER, STRANGER = "web.shop.test", "172.17.0.5", "198.51.100.1"
@@ -189,11 +190,12 @@ def test_no_two_aliases_get_one_address(world, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_any_bytes_get_a_proper_reply_or_none(world):
+@pytest.mark.parametrize("count", [1_500, long(4_000)])
+async def test_any_bytes_get_a_proper_reply_or_none(count, world):
     world.run("a")
     rng, codes = random.Random(1), set()
     whole = dns.message.make_query(NAME, "SRV", use_edns=0, id=1).to_wire()
-    for _ in range(4_000):
+    for _ in range(count):
         data = bytearray(
             whole[: rng.choice((99, 99, rng.randrange(1, 45)))] + rng.randbytes(rng.choice((0, 300)))
         )

@@ -34,6 +34,7 @@ from cluster.records.tasks import JobTask, task_of
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 from journal.offers import Rejected
 from schedulers.placement import Request, place
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import definition as with_volume
 from tests.volumes.test_placement import World as VolumeWorld
@@ -158,7 +159,7 @@ def test_two_schedulers_cannot_put_members_on_two_engines() -> None:
     assert len({min(world.placing(defined, seed)[0]) for seed in range(8)}) > 1
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 def test_networks_that_a_service_joins_stay_together_and_move_together(seed: int) -> None:
     world = World("x", "y", "z", seed=seed, copies=2)
     for name, label, count in (("app", "front=a;back=a", 0), ("web", "front=w", 2), ("db", "back=d", 2)):

@@ -21,6 +21,7 @@ from cluster.records.definitions import PINNED, YES
 from cluster.records.pins import IMAGE_VOLUME_OF, REPLACES, anonymous_name, pinned_volumes
 from cluster.storage.image_volumes import keeping_project, with_kept_volumes
 from cluster.storage.volumes import home_of, volumes_of_service
+from tests.harness.sets import in_ci
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import DATA, definition
 from tests.volumes.test_placement import World
@@ -49,7 +50,7 @@ def kept(world: World) -> set[str]:
     return {each.name for each in volumes_of_service(world.truth, view)}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 def test_releases_stay_with_the_data_and_never_overlap(seed: int) -> None:
     world, home = with_data(seed)
 
@@ -65,7 +66,7 @@ def test_releases_stay_with_the_data_and_never_overlap(seed: int) -> None:
     assert {view.task.image_volumes_of for view in world.truth.tasks(CLUSTER)} == {"shop"}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 def test_further_replicas_have_their_own_and_are_the_first_to_go(seed: int) -> None:
     world, _ = with_data(seed)
     [first] = world.tasks()

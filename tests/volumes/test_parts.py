@@ -23,6 +23,7 @@ from api.compose.load import File, Source, load
 from cluster.records import TaskDefinition, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.pins import Pinned, pinned_volumes
 from journal.limits import Limits
+from tests.harness.sets import long
 
 
 def tar_of(*entries: tuple[str, bytes, str]) -> bytes:
@@ -97,11 +98,12 @@ def test_a_volume_is_never_filled_from_a_path(tmp_path: Path) -> None:
     assert found == [True, False, False, False]
 
 
-def test_a_damaged_archive_is_refused_or_has_another_checksum() -> None:
+@pytest.mark.parametrize("count", [40, long(150)])
+def test_a_damaged_archive_is_refused_or_has_another_checksum(count) -> None:
     whole = tar_of(("data/a", tarfile.REGTYPE, "x" * 512), ("data/b", tarfile.SYMTYPE, "a"))
     original, rng = feed(whole, archive.checksum), random.Random(0)
     assert (original.entries, original.size) == (3, 512)
-    for _ in range(150):
+    for _ in range(count):
         at = rng.randrange(4 * 512)
         if at % 512 in range(148, 156):  # a header's own checksum may be written in several ways
             continue

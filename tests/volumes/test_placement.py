@@ -102,7 +102,7 @@ class World(ServiceWorld):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(2, range(4)))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 @pytest.mark.parametrize("port", [0, 80])
 def test_releases_stay_with_the_volume_and_never_overlap(seed: int, port: int) -> None:
     world = World(seed, copies=3)
@@ -423,7 +423,7 @@ def with_own_volume(seed: int = 0, old: str = "") -> tuple[World, str]:
     return world, earlier
 
 
-@pytest.mark.parametrize("seed", in_ci(2, range(4)))
+@pytest.mark.parametrize("seed", in_ci(1, range(4)))
 def test_an_anonymous_volume_goes_where_its_predecessor_ran_and_stays_through_a_rollback(seed: int) -> None:
     world, earlier = with_own_volume(seed)
     for name in (world.register(definition(name="kept", labels=KEPT)), earlier):

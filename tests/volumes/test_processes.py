@@ -25,6 +25,7 @@ from schedulers.run_task import RunRequest, run_tasks
 from schedulers.sdk import open_scheduler
 from synod.admin.volumes import Volumes
 from synod.local import LocalCluster
+from tests.harness.sets import long
 from tests.support.paced import until
 from tests.synod.cli.conftest import Synod, schedule_soon
 from tests.volumes.world import Site, content, fill, local_cluster, rows
@@ -100,12 +101,12 @@ class Killed(BaseException):
 @pytest.mark.parametrize(
     ("owner", "step", "calls"),
     [
-        (Volumes, "_stop_users", 0),
-        (VolumeClient, "copy", 0),
-        (VolumeClient, "checksum", 0),
+        long(Volumes, "_stop_users", 0),
+        long(VolumeClient, "copy", 0),
+        long(VolumeClient, "checksum", 0),
         (Volumes, "_put", 1),
         (VolumeClient, "remove", 0),
-        (Volumes, "_put", 2),
+        long(Volumes, "_put", 2),
     ],
 )
 def test_a_move_that_is_killed_loses_nothing_and_can_be_run_again(

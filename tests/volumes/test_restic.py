@@ -15,6 +15,7 @@ from agent.volumes.store import VolumeError
 from cluster.records.backups import BackupPlan
 from synod.local.state import free_ports
 from tests.support.waiting import until
+from tests.volumes.repository import create_repository
 
 pytestmark = pytest.mark.system
 
@@ -46,7 +47,7 @@ def original(tmp_path_factory):
     folder = tmp_path_factory.mktemp("restic")
     plan = BackupPlan(volume="data", repository=str(folder / "repository"), secret="s", series="ours")
     restic = Restic("c", plan, {"RESTIC_PASSWORD": "correct-horse"}, folder / "cache")
-    trio.run(restic.create)
+    create_repository(folder / "repository", "correct-horse")
     trio.run(save, restic)
     return restic, *trio.run(restic.snapshots)
 

@@ -29,7 +29,7 @@ from cluster.records.tasks import JobTask, task_of
 from journal import sync
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE
-from tests.support.waiting import until
+from tests.support.paced import until
 
 CLUSTER = "default"
 PLAIN, CONFINED, DOCKER = 1, 2, 3

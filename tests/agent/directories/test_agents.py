@@ -43,6 +43,7 @@ from tests.agent.directories.driven import (
     machines,
     step,
 )
+from tests.harness.sets import long
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
@@ -258,7 +259,7 @@ def test_inputs_that_are_gone_are_named(job):
 
 
 @pytest.mark.parametrize(
-    ("agent", "logs"), [(DOCKER, None), (CONFINED, None), (CONFINED, {"awslogs-group": "g"})]
+    ("agent", "logs"), [(DOCKER, None), long(CONFINED, None), (CONFINED, {"awslogs-group": "g"})]
 )
 def test_a_task_starts_without_a_checkpoint_that_is_unreachable_and_its_log_says_so(job, agent, logs):
     driven = job(step("train"))

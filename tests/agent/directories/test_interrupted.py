@@ -13,8 +13,8 @@ from journal import sync
 from tests.agent.directories.driven import machines
 from tests.agent.directories.test_jobs import outcomes, submit
 from tests.dockerd import IMAGE
+from tests.support.paced import until
 from tests.support.restored_nodes import started
-from tests.support.waiting import until
 from tests.synod.cli.conftest import synod, synod_process
 
 pytestmark = pytest.mark.system
@@ -52,7 +52,7 @@ def test_a_checkpoint_is_handed_on_after_a_preemption_and_after_a_timeout(submit
 
 def test_jobs_and_shares_go_on_in_a_restored_cluster(submit, synod, cluster, monkeypatch):
     def gated(gate):
-        return f"echo $SYNOD_STEP >> began; until [ -e {gate} ]; do sleep 0.05; done"
+        return f"echo $SYNOD_STEP >> began; until [ -e {gate} ]; do sleep 0.3; done"
 
     def began():
         return sorted(Path("began").read_text().split())

@@ -29,7 +29,8 @@ from synod.cli.job_fetch import Download
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.agent.directories.driven import CLUSTER, connected, machines
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.paced import until
+from tests.support.waiting import DEADLINE_S
 from tests.synod.cli.conftest import synod
 
 pytestmark = pytest.mark.slow

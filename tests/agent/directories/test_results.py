@@ -39,7 +39,7 @@ def run(cluster, synod, monkeypatch):
 
 @RUNTIMES
 def test_an_attempt_says_what_it_used_and_so_does_its_team(run, synod, image):
-    command = "timeout 3 dd if=/dev/zero of=/dev/null bs=48M; true"
+    command = "dd if=/dev/zero of=/dev/null bs=48M count=9; dd if=/dev/zero bs=48M | sleep 3"
     job = run("--team", team := f"team{len(image)}", command=command, **image)
     [attempt] = synod("job", "attempts", job, "--json").json["attempts"]
     assert 48 << 20 <= attempt["peak_memory_bytes"] < 80 << 20 and 0 < attempt["cpu_s"] < 60
@@ -68,11 +68,11 @@ def test_the_containers_of_a_gang_reach_each_other_by_name_and_in_order(run, syn
     script = (
         "cd /tmp; echo $SYNOD_TASK_INDEX $(hostname) >index.html; httpd -p 8000; mkfifo asked;"
         " hosts=$(echo $SYNOD_GANG_HOSTS | tr , ' '); for host in $hosts; do"
-        "   until page=$(wget -qO- $host:8000 2>/dev/null); do :; done; echo ${page% $host};"
+        "   until page=$(wget -qO- $host:8000 2>/dev/null); do sleep 0.2; done; echo ${page% $host};"
         " done | xargs;"
         # None ends before all have asked: each hears from all three.
         " nc -ll -p 9000 -e sh -c 'echo >asked' & exec 3<>asked;"
-        " for host in $hosts; do until nc $host 9000 </dev/null; do :; done; done;"
+        " for host in $hosts; do until nc $host 9000 </dev/null; do sleep 0.2; done; done;"
         " for each in 0 1 2; do read line <&3; done; kill $!"
     )
     job = run(command=script, image=IMAGE, count=3, gang=True, network="gang")

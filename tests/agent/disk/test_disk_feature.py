@@ -3,10 +3,11 @@
 import itertools
 import os
 import subprocess
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -39,9 +40,25 @@ CAPACITY = 64 * MIB
 LINES = lines_of(BYTES, CAPACITY)
 
 
+def allocate(path, mib):
+    """Like ``put``, without the cost of writing."""
+    with put(path, 0).open("ab") as file:
+        os.posix_fallocate(file.fileno(), 0, mib * MIB)
+    return path
+
+
 def failure(exit_code=1, **facts):
     main = ContainerStatus(name="main", last_status=LastStatus.STOPPED, exit_code=exit_code)
     return TaskStatus(last_status=LastStatus.STOPPED, containers=(main,), **{"stop_code": EVICTED, **facts})
+
+
+def open_files_of_ours(pids, *rest, real=created.open_files):
+    """Looking into all other processes of the machine would be most of what a search costs."""
+    ours = []
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            ours += [pid] * (os.getpgid(pid) == os.getpgrp())
+    return real(ours, *rest)
 
 
 class Machine:
@@ -51,9 +68,10 @@ class Machine:
         self.agent.machine.containers, self.agent.has_stopped = {}, lambda _task: False
         self.agent.presence.tell_filler = AsyncMock()
         sizes = {"f_frsize": 1, "f_blocks": CAPACITY, "f_favail": 0, "f_files": 0}
-        monkeypatch.setattr(os, "statvfs", lambda _path: Mock(f_bavail=self.free, **sizes))
+        monkeypatch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_bavail=self.free, **sizes))
         monkeypatch.setattr("agent.features.disk.ROUND_S", 600)
         monkeypatch.setattr(created, "TEMPORARY", [str(folder.with_name("tmp"))])  # other tests write to /tmp
+        monkeypatch.setattr(created, "open_files", open_files_of_ours)
         folder.mkdir()
 
     @asynccontextmanager
@@ -266,7 +284,7 @@ async def test_a_task_that_fills_the_disk_and_ends_between_two_looks(
     task, neighbour = working_in(tmp_path / "project", "hog"), working_in(tmp_path / neighbour_in, "other")
     async with machine.running():
         machine.start(task), machine.start(neighbour)
-        put(tmp_path / file, 20)
+        allocate(tmp_path / file, 20)
         machine.free = LINES.critical
         assert await machine.end(task, exit_code) == has_filled
         machine.agent.presence.set_disk_short.assert_called_once_with(True)
@@ -277,7 +295,7 @@ async def test_the_paths_that_a_command_names_are_searched(machine, temporary, t
     task = replace(local_task("sh", "-c", command.format(tmp_path), task="hog"), runtime="process")
     async with machine.running():
         machine.start(task)
-        put(tmp_path / ("a:b" if "a:b" in command else "a b") / "big", 20)
+        allocate(tmp_path / ("a:b" if "a:b" in command else "a b") / "big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 0)
 
@@ -298,7 +316,7 @@ async def test_who_is_suspected_of_files_in_tmp(machine, temporary, monkeypatch,
     task = replace(task, task=replace(task.task, **whose))
     async with machine.running():
         machine.start(task)
-        put(temporary / "big", 20)
+        allocate(temporary / "big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 1, **facts) == has_filled
 
@@ -310,7 +328,7 @@ async def test_a_crowd_that_fails_together_is_searched_once_and_each_by_its_own_
     hog, *later = (working_in(tmp_path / "project", f"t{number}") for number in range(20))
     async with machine.running():
         machine.start(hog)
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         start_time(machine.folder)
         for task in later:
             machine.start(task)
@@ -326,7 +344,7 @@ async def test_a_restarted_agent_examines_a_container_by_its_host_volume(machine
     volume = Volume(name="v", host=HostVolume(source_path=str(tmp_path / "data")))
     task = replace(task, definition=replace(task.definition, volumes=(volume,)))
     machine.agent.local["hog"], started_at, machine.free = task, start_time(machine.folder), LINES.critical
-    put(tmp_path / "data/big", 20)
+    allocate(tmp_path / "data/big", 20)
     start_time(machine.folder)
     async with machine.running():
         assert await machine.end(task, 0, started_at=started_at)
@@ -341,7 +359,7 @@ async def test_odd_paths_end_no_agent_and_lead_to_nobodys_files(
     task = working_in(path := path.format(tmp_path), "odd")
     async with machine.running():
         machine.start(task)
-        put(temporary / "big", 20)
+        allocate(temporary / "big", 20)
         machine.free = LINES.critical
         assert not await machine.end(task, 0)
     assert families.delete(12345, 0, [path]) == 0
@@ -360,7 +378,7 @@ async def test_a_quick_task_is_suspected_however_it_ends(machine, temporary, tmp
     task = working_in(tmp_path / "project", "hog")
     async with machine.running():
         machine.start(task), machine.start(working_in(tmp_path / "project", "neighbour"))
-        put(tmp_path / file, 20)
+        allocate(tmp_path / file, 20)
         machine.free = LINES.critical
         assert await machine.end(task, 0, stop_code=stop_code)
     assert machine.disk.context.log.warning.call_args.kwargs["largest"] == str(tmp_path / file)
@@ -381,7 +399,7 @@ async def test_an_ended_task_shares_a_directory_only_with_those_beside_it(
         machine.start(earlier)
         await machine.end(earlier, 0, stopped_at=4e9 if overlaps else None)
         machine.start(task)
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         assert await machine.end(task, 0) != overlaps
 
 
@@ -400,7 +418,7 @@ async def test_a_file_that_only_a_neighbours_command_names_is_the_neighbours(
     task = working_in(tmp_path / "project", "one", own)
     async with machine.running():
         machine.start(task), machine.start(working_in(tmp_path / their_directory, "other", theirs))
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 0) == has_filled
 
@@ -425,7 +443,7 @@ async def test_a_confined_neighbour_does_not_answer_for_a_file_that_is_not_its_u
     )
     async with machine.running():
         machine.start(task), machine.start(replace(other, task=replace(other.task, confined=True)))
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 0)
 
@@ -438,18 +456,18 @@ async def test_only_its_users_files_count_against_a_confined_process(
     task, machine.agent.confinement = working_in(tmp_path / "project", "hog"), Mock()
     async with machine.running():
         machine.start(task)
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         machine.free = LINES.critical
         assert await machine.end(task, 1) == is_its_own
 
 
 async def test_old_files_and_those_that_others_still_write_are_not_a_failed_tasks(machine, temporary):
     task = working_in(temporary, "victim")
-    put(temporary / "old", 20)
+    allocate(temporary / "old", 20)
     start_time(machine.folder)
     async with machine.running():
         machine.start(task)
-        with holding(put(temporary / "open", 20)):
+        with holding(allocate(temporary / "open", 20)):
             machine.free = LINES.critical
             assert not await machine.end(task, 1)
 
@@ -462,7 +480,7 @@ async def test_a_journal_that_takes_no_name_does_not_hold_a_stop_back_for_ever(
     task = working_in(tmp_path / "project", "hog")
     async with machine.running():
         machine.start(task)
-        put(tmp_path / "project/big", 20)
+        allocate(tmp_path / "project/big", 20)
         machine.free = 0
         assert machine.disk.on_stop(task, TaskStatus(last_status=LastStatus.STOPPED)) is None
     machine.agent.look_at.assert_called_once_with("hog")

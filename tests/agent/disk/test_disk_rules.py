@@ -23,6 +23,7 @@ from cluster.records import Alive, TaskOverride
 from journal.limits import Limits
 from journal.offers import Offer, Put
 from journal.storage.sizing import fitted
+from tests.harness.sets import long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.agent.processes import local_task
 
@@ -48,17 +49,19 @@ class Writer:
     group: str = ""
     ends_at: float = float("inf")
 
+    def holds(self, now):
+        return 0 if now >= self.ends_at + DELETE_S else int(self.held + self.scratch * min(now, self.ends_at))
+
     def use(self, now):
         ran = min(now, self.ends_at)
         written = (self.scratch + self.volume + self.unseen + self.overwrites) * ran
-        held = 0 if now >= self.ends_at + DELETE_S else self.held + self.scratch * ran
         kept = self.kept + int(self.volume * ran)
-        use = Use(int(held), self.claim, kept, int(written), self.ends_at == float("inf"))
-        use = use._replace(workload=("", self.group, ""))
+        is_running = self.ends_at == float("inf")
+        use = Use(self.holds(now), self.claim, kept, int(written), is_running, workload=("", self.group, ""))
         return use._replace(written=0, is_loading=True) if self.is_loading else use
 
     def taken(self, now):
-        return self.use(now).held + (self.volume + self.unseen) * min(now, self.ends_at) - self.held
+        return self.holds(now) + (self.volume + self.unseen) * min(now, self.ends_at) - self.held
 
 
 def play(free, tasks, *, foreign=0, foreign_max=CAPACITY, seconds=60, gauge=None):
@@ -89,13 +92,13 @@ def bystanders():
 
 
 @pytest.mark.parametrize("where", ["scratch", "volume", "unseen"])
-@pytest.mark.parametrize(("free", "rate"), [(GIB, 10 * MIB), (5 * GIB, 200 * MIB), (30 * GIB, GIB)])
+@pytest.mark.parametrize(("free", "rate"), [(GIB, 10 * MIB), long(5 * GIB, 200 * MIB), (30 * GIB, GIB)])
 def test_a_writer_is_stopped_before_the_reserve_and_nobody_else_is(where, free, rate):
     stopped, least = play(free, {"hog": Writer(**{where: rate}), **bystanders()})
     assert stopped == {"hog"} and least > LINES.needed > RESERVE
 
 
-@pytest.mark.parametrize("where", ["scratch", "volume", "unseen"])
+@pytest.mark.parametrize("where", ["scratch", long("volume"), "unseen"])
 def test_so_are_fifty_writers(where):
     hogs = {str(number): Writer(**{where: 10 * MIB}) for number in range(50)}
     stopped, least = play(2 * GIB, {**hogs, **bystanders()})
@@ -133,7 +136,7 @@ def test_no_task_makes_room_for_one_that_fills_a_volume():
 
 
 @pytest.mark.parametrize("where", ["volume", "unseen"])
-@pytest.mark.parametrize("rate", [30 * MIB, 200 * MIB, GIB])
+@pytest.mark.parametrize("rate", [30 * MIB, long(200 * MIB), GIB])
 def test_a_writer_of_files_that_stay_and_all_its_retries_leave_the_machine_ready(where, rate):
     free = LINES.low + 10 * rate
     for _attempt in range(5):

@@ -201,6 +201,7 @@ async def test_a_search_that_has_explained_the_loss_leaves_large_volumes_alone(
     real, machine.free = leavings._files_at, LINES.needed
     monkeypatch.setattr(leavings, "_files_at", files_at)
     monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(leavings, "LOOK_S", 0.05)
     async with machine.running():
         (
             machine.start(mounting(tmp_path / "endless", "database")),
@@ -250,6 +251,7 @@ async def test_a_long_search_gives_way_when_the_journal_runs_short(machine, tmp_
     real, walked, machine.free = leavings._files_at, [], LINES.kept
     monkeypatch.setattr(leavings, "_files_at", files_at)
     monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(leavings, "LOOK_S", 0.05)
     async with machine.running():
         machine.start(mounting(tmp_path / "endless", "database"))
         machine.start(mounting(tmp_path / "data", "hog"))
@@ -431,7 +433,7 @@ async def test_when_much_goes_at_once_a_large_volume_is_not_walked_to_its_end(
     monkeypatch.setattr(leavings, "_files_at", lambda top, *_: itertools.repeat((top, tmp_path.stat())))
     monkeypatch.setattr(leavings, "LOOK_S", 0)
     monkeypatch.setattr(leavings, "SKIM_S", DEADLINE_S)
-    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S if stopped else 1)
+    monkeypatch.setattr("agent.features.disk_searches.SEARCH_S", 2 * DEADLINE_S if stopped else 0.2)
     put(tmp_path / "data/unchanged/leaf/old", 0)
     put(tmp_path / "db/old", 0)
     machine.free = LINES.needed

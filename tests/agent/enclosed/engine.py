@@ -33,7 +33,6 @@ from tests.agent.enclosed.firewall import NODE, SYNOD
 from tests.agent.enclosed.machines import SERVES, defined
 from tests.dockerd import Dockerd, dockerd
 from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST
 
 BRIDGE, BALANCER = "engine", "192.0.2.8"
 ELSEWHERE = ("nsenter", "--net=/run/netns/sytnout", "--")
@@ -109,7 +108,7 @@ def worker(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         engine = stack.enter_context(dockerd([], BRIDGE, ("--iptables=true", "--ip-masq=true")))
         stack.callback(handover.dismiss, folder / "agent")
         commands = {
-            "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE} {' '.join(FAST)}",
+            "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE}",
             "agent": f"--endpoints {NODE} --introspection off --cgroup-parent= --dns 28053"
             f" --dns-upstream 127.0.0.1:28054 --task-subnet 10.5.1.0/24 --runtime docker"
             f" --docker-socket {engine.socket} --pull prefer-cached",

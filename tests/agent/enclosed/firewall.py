@@ -1,4 +1,4 @@
-"""A task's network while the machine's firewall is flushed, closed, and joined by another table."""
+"""A task's network while the firewall is flushed, closed, and joined by another table; a late address."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import json
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any
@@ -23,12 +24,12 @@ from agent.net.network import look
 from cluster import offers
 from cluster.feed import follow
 from cluster.records import task_of
+from cluster.state import ClusterState
 from journal.client import connect
-from tests.agent.enclosed.conftest import DEADLINE_S, run
+from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, run
 from tests.agent.enclosed.processes import task_of as awsvpc_task
 from tests.support.agent.prepared import prepared
 from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST
 
 NODE = "127.0.0.1:28001"
 SYNOD = (sys.executable, "-m", "synod")
@@ -36,6 +37,7 @@ HURRIES = "from agent.features import firewall; firewall.INSPECT_S = 2"
 DROPS = (
     "add table inet other; add chain inet other passing { type filter hook forward priority 0; policy drop; }"
 )
+LATE_NODE, PORT = "127.0.0.1:28002", 28702
 
 
 class Task:
@@ -80,7 +82,7 @@ class Task:
 def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Task]:
     folder = tmp_path_factory.mktemp("firewall")
     commands = {
-        "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE} {' '.join(FAST)}",
+        "node": f"--node 1 --cluster c --create --listen {NODE} --members 1={NODE}",
         "agent": f"--endpoints {NODE} --introspection off --cgroup-parent= --dns 28053"
         " --dns-upstream 127.0.0.1:28054",
     }
@@ -114,7 +116,9 @@ def test_rules_come_back_after_a_flush(task: Task, outside: str) -> None:
 
 
 def test_a_bridge_that_was_deleted_comes_back_with_its_tasks(task: Task, outside: str) -> None:
+    repairs = task.log().count("network.repaired")
     run("ip", "link", "del", task.bridge)
+    until(lambda: task.log().count("network.repaired") > repairs)
     until(lambda: task.does(f"busybox wget -qO- {outside}"))
 
 
@@ -190,3 +194,38 @@ def test_forwarding_has_to_be_open_in_both_directions() -> None:
     assert blocked("forward", 'iifname "sytn*" accept; reject')  # as firewalld's zone "trusted" alone
     assert blocked("forward", 'oifname "sytn*" accept; reject')
     assert not blocked("forward", 'iifname "sytn*" accept; iifname "eth0" oifname "sytn*" accept; reject')
+
+
+async def until_instance(condition: Callable[[str, str, str], bool]) -> None:
+    """Wait for a connected instance whose address, port and trouble meet a condition."""
+
+    def is_met(state: ClusterState) -> bool:
+        return any(
+            condition(instance.record.address, instance.record.logs, instance.alive.record.trouble)
+            for instance in state.instances("default")
+            if instance.alive
+        )
+
+    with trio.fail_after(3 * DEADLINE_S):
+        async with connect([LATE_NODE]) as journal, follow(journal) as feed:
+            await feed.until(is_met)
+
+
+def test_an_agent_is_not_ready_until_it_has_its_address_and_then_registers_it(tmp_path: Path) -> None:
+    commands = {
+        "node": f"--node 1 --cluster c --create --listen {LATE_NODE} --members 1={LATE_NODE}",
+        "agent": f"--endpoints {LATE_NODE},192.0.2.2:28001 --logs {MACHINE}:{PORT} --introspection off"
+        " --cgroup-parent= --task-subnet 10.5.1.0/24",
+    }
+    with ExitStack() as stack:
+        for name, options in commands.items():
+            process = subprocess.Popen([*SYNOD, name, "--dir", str(tmp_path / name), *options.split()])
+            stack.callback(stack.enter_context(process).terminate)
+        trio.run(until_instance, lambda address, port, trouble: not port and MACHINE in trouble)
+        run("ip", "link", "add", "name", "late", "up", "type", "bridge")
+        stack.callback(run, "ip", "link", "del", "late")
+        run("ip", "addr", "add", f"{MACHINE}/24", "dev", "late")
+        trio.run(until_instance, lambda *facts: facts == (MACHINE, f"{MACHINE}:{PORT}", ""))
+        socket.create_connection((MACHINE, PORT)).close()
+        process.terminate()
+        assert process.wait(DEADLINE_S) == 0

@@ -245,7 +245,7 @@ async def ask(url: str, *, pid: int) -> str:
             done = await trio.run_process(asks, capture_stdout=True, capture_stderr=True, check=False)
             if done.returncode == 0:
                 return done.stdout.decode()
-            await trio.sleep(0.05)
+            await trio.sleep(0.2)
 
 
 async def name_database(journal: Journal, address: str) -> None:
@@ -275,8 +275,8 @@ async def look_up_database(*, pid: int) -> str:
 
 async def resolves(address: str, *, pid: int) -> None:
     with trio.fail_after(DEADLINE_S):
-        while address not in await look_up_database(pid=pid):
-            pass
+        while address not in await look_up_database(pid=pid):  # noqa: ASYNC110
+            await trio.sleep(0.2)
 
 
 def defined(family: str, script: str, mode: str = "awsvpc") -> TaskDefinition:
@@ -352,8 +352,8 @@ async def containers_of_every_kind_find_a_service_by_its_names(machines: Machine
                 offers.change_service(CLUSTER, service, replace(service, desired_count=0), made)
             )
             await feed.until(lambda state: not state.counts(CLUSTER).live and not state.names.published)
-            while (await query(make_query("web.shop.test", "SRV"))).answer:
-                pass
+            while (await query(make_query("web.shop.test", "SRV"))).answer:  # noqa: ASYNC110
+                await trio.sleep(0.1)
             await journal.delete(keys.listener("l"))
 
 

@@ -1,31 +1,43 @@
-"""Processes with a network of their own: real namespaces, links, rules and packets."""
+"""Processes with a network of their own: real namespaces, links, rules, packets and resolvers."""
 
 from __future__ import annotations
 
 import dataclasses
+import json
 import os
 import signal
+import socket
+import subprocess
 import sys
+import uuid
 from contextlib import ExitStack
 from dataclasses import replace
+from ipaddress import IPv4Interface
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import structlog
 import trio
 
 import agent.net.network
 from agent.decide.model import LocalTask, Phase
+from agent.decide.nat import NAT_TTL_MAX, Untranslated
 from agent.decide.network import INSIDE, has_tasks, mending, name_of
+from agent.dns.listening import ROUTED, Listening, remove_routes
 from agent.features.credentials import _listen_in
 from agent.host.folder import log_files
-from agent.net.network import SubnetRefused, TaskNetwork, clear, look
+from agent.net.network import CGROUPS, SubnetRefused, TaskNetwork, clear, look
 from agent.process import ProcessRuntime
+from agent.process.names import COVERED, NSCD, NSSWITCH, RESOLVER, resolver_files
+from agent.process.remounts import remount, versions_of
 from agent.process.runtime import run_beside
+from agent.supervision.state import identify
 from agent.task_hooks import STANDALONE, HookRunner
-from cluster.records import NetworkMode, PortMapping
+from cluster.records import ContainerDefinition, NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, OUTSIDE, PORT, get, run
+from tests.names.world import BEYOND, Beyond
 from tests.support.agent.processes import local_task
 
 SERVES = "mkdir w; echo $SYNOD_TASK $SYNOD_PORT_8080 >w/index.html; exec busybox httpd -f -p 8080 -h w"
@@ -37,6 +49,14 @@ FOREIGN = (
     ("iptables", "-A", "FORWARD", "-j", "foreign"),
     ("iptables", "-t", "nat", "-A", "POSTROUTING", "-s", "10.99.0.0/24", "-j", "MASQUERADE"),
 )
+IP_RECVTTL = 12
+SERVER = "127.53.0.9"
+LOOKS_UP = """
+import json, os, sys
+from agent.supervision.isolation import protect
+protect([], json.loads(sys.argv[1]))
+os.execvp("sh", ["sh", "-c", "while read name; do getent hosts $name | grep -m1 . || echo none; done"])
+"""
 
 
 def task_of(name: str, **commands: str) -> LocalTask:
@@ -224,3 +244,111 @@ async def test_the_mtu_follows_the_link(tmp_path: Path, outside: str) -> None:
     finally:
         os.close(namespace)
         clear("i-mtu", DEADLINE_S)
+
+
+def ttl_at(address, group=None):
+    """Return the TTL of a packet from a process in a control group."""
+    with socket.socket(type=socket.SOCK_DGRAM) as receiver:
+        receiver.setsockopt(socket.IPPROTO_IP, IP_RECVTTL, 1)
+        receiver.settimeout(DEADLINE_S)
+        receiver.bind((address, 0))
+        enter = f"echo 0 > {group}/cgroup.procs" if group else ":"
+        run("bash", "-ec", f"{enter}; echo > /dev/udp/{address}/{receiver.getsockname()[1]}")
+        [(_, _, ttl)] = receiver.recvmsg(1, socket.CMSG_SPACE(4))[1]
+    return int.from_bytes(ttl, sys.byteorder)
+
+
+@pytest.fixture
+def own_cgroups():
+    for kind in ("tmpfs", "cgroup2"):  # version 2 cannot be mounted on itself
+        run("mount", "-t", kind, "none", str(CGROUPS))
+    yield
+    for _ in range(2):
+        run("umount", str(CGROUPS))
+
+
+async def test_a_task_with_the_balancers_user_does_not_pass_for_it(tmp_path, monkeypatch, own_cgroups):
+    """It is told from the balancer by its control group."""
+    tasks = CGROUPS / f"synod-test-{uuid.uuid4().hex}"
+    monkeypatch.setattr("agent.net.network.SLICE", tasks.name)
+    network = TaskNetwork.open(tmp_path, "i", "10.88.1.0/24", frozenset, get_logger())
+    await network.keep_sources(Untranslated(balancer_uids=frozenset({0})))
+    for _ in ("created", "created again"):
+        with ExitStack() as stack:
+            for group in (tasks, tasks / "container"):
+                group.mkdir()
+                stack.callback(group.rmdir)
+            await network.repair()
+            assert ttl_at(network.gateway, group) == NAT_TTL_MAX < ttl_at(network.gateway)
+            assert ttl_at("127.0.0.1", group) > NAT_TTL_MAX
+    clear("i")
+
+
+@pytest.fixture
+def etc(tmp_path):
+    """An /etc of the test's own. A module that is not installed is UNAVAIL: here that is final."""
+    run("mount", "-t", "tmpfs", "tmpfs", "/etc")
+    NSSWITCH.write_text("hosts: files mdns4_minimal [UNAVAIL=return] resolve [UNAVAIL=return] dns\n")
+    RESOLVER.symlink_to(tmp_path / "not-there-yet")
+    yield
+    run("umount", "-l", "/etc")
+
+
+def replace_file(path: Path, text: str) -> None:
+    staged = path.with_suffix(".new")
+    staged.write_text(text)
+    staged.replace(path)
+
+
+async def test_a_process_asks_its_own_resolver_whatever_becomes_of_the_machines(etc, tmp_path, nursery):
+    await nursery.start(Beyond().serve, SERVER, 53)
+    files = resolver_files(ContainerDefinition(name="main", dns_servers=(SERVER,)), tmp_path)
+    command = [sys.executable, "-c", LOOKS_UP, json.dumps(files)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:  # noqa: ASYNC220
+        (tmp_path / "spec.json").write_text(json.dumps({"files": files}))
+        (tmp_path / "process.json").write_text(json.dumps(identify(process.pid)))
+
+        async def look_up() -> str:
+            process.stdin.write(b"www.example\n")
+            return (await trio.to_thread.run_sync(process.stdout.readline)).decode().split()[0]
+
+        assert await look_up() == BEYOND
+        (tmp_path / "not-there-yet").write_text("nameserver 127.0.0.53\n")
+        assert await look_up() == BEYOND and not remount(tmp_path)
+        for path, text in ((RESOLVER, "nameserver 127.0.0.1\n"), (NSSWITCH, NSSWITCH.read_text())):
+            before = versions_of(COVERED)
+            replace_file(path, text)
+            assert await look_up() == "none" and versions_of(COVERED) != before
+            assert remount(tmp_path) and await look_up() == BEYOND
+            assert path.read_text() == text, "the machine keeps its own"
+
+
+def test_nscd_is_passed_by(etc, tmp_path):
+    run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    try:
+        NSCD.parent.mkdir()
+        NSCD.touch()
+        assert str(NSCD) in resolver_files(ContainerDefinition(name="main", dns_servers=(SERVER,)), tmp_path)
+        assert not resolver_files(ContainerDefinition(name="main"), tmp_path)
+    finally:
+        run("umount", "/run")
+
+
+async def test_the_route_comes_back_and_a_port_that_was_taken_is_noticed():
+    with Listening(structlog.get_logger()) as listening:
+        with socket.socket(type=socket.SOCK_DGRAM) as rival:
+            rival.bind(("0.0.0.0", 53))
+            await listening.for_containers("i", IPv4Interface("172.17.0.1/16"), None, is_docker=True)
+            assert "has port 53" in listening.failure and not await listening.has_become_free()
+        assert await listening.has_become_free()
+        run("ip", "route", "del", "local", str(ROUTED), "dev", "lo")
+        run("ip", "route", "add", "default", "dev", "lo", "src", "127.0.0.1")
+        await listening.repair()
+        assert str(ROUTED) in run("ip", "route", "show", "table", "local")
+        with socket.socket(type=socket.SOCK_DGRAM) as other_agent:
+            other_agent.bind((str(ROUTED[7]), 53))
+            remove_routes()
+            assert str(ROUTED) in run("ip", "route", "show", "table", "local")
+    remove_routes()
+    assert "240." not in run("ip", "route", "show", "table", "local")
+    run("ip", "route", "del", "default")

@@ -213,8 +213,8 @@ async def members_find_and_reach_each_other_across_machines(machines: Engines, n
 
             # At once, with the replicas of all machines, and only in the asker's networks.
             assert await it.finds("app1", "db") == [it.address("db")]
-            while await it.finds("proxy", "app") != sorted(map(it.address, ("app1", "app2"))):
-                pass  # a look-up does not wait for a second replica
+            while await it.finds("proxy", "app") != sorted(map(it.address, ("app1", "app2"))):  # noqa: ASYNC110
+                await trio.sleep(0.1)  # a look-up does not wait for a second replica
             assert await it.finds("proxy", "www") == [it.address("app2")]
             assert await it.finds("stranger", "app") == [it.address("stranger")]
             for name, other in (("proxy", "db"), ("proxy", "api"), ("stranger", "proxy")):
@@ -262,8 +262,8 @@ async def members_find_and_reach_each_other_across_machines(machines: Engines, n
             await it.place("db2", 1, "back=db")
             await it.run()
             assert await it.finds("app2", "db") == [it.address("db2")]
-            while await it.finds("app1", "db") != [it.address("db2")]:
-                pass  # its agent may not have heard the journal yet
+            while await it.finds("app1", "db") != [it.address("db2")]:  # noqa: ASYNC110
+                await trio.sleep(0.1)  # its agent may not have heard the journal yet
             assert await it.reaches("app2", "db2") and await it.reaches("app2", "proxy")
             assert subnets == {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
             assert machines.said("agent-2").count("agent.started") == 2

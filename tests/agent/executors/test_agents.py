@@ -105,7 +105,7 @@ async def restart_agent(cluster: LocalCluster, runtime: str) -> None:
     await trio.to_thread.run_sync(cluster.start_agent, AGENTS[runtime])
 
 
-@both
+@pytest.mark.parametrize("runtime", ["process", long("docker")])
 async def test_one_executor_runs_many_tasks(cluster: LocalCluster, docker: Dockerd, runtime: str) -> None:
     async with running(cluster, docker, runtime) as puppet, puppet.subscribed() as events:
         here, agent = puppet.console, {"value": puppet.instance.id}
@@ -156,7 +156,7 @@ async def test_only_the_executor_speaks_and_only_for_its_tasks(
         await events.next("SUBSCRIBED")
         task = await start_task(puppet, events, "a")
         call = puppet.body("UPDATE", status=status("a", "FAILED"))
-        async with httpx.AsyncClient(trust_env=False) as stranger:
+        async with httpx.AsyncClient(trust_env=False, verify=False) as stranger:
             url = f"http://{puppet.environment['MESOS_AGENT_ENDPOINT']}/api/v1/executor"
             assert (await stranger.post(url, json=call)).status_code == 403
         host, _, port = puppet.environment["MESOS_AGENT_ENDPOINT"].partition(":")

@@ -6,6 +6,7 @@ import gzip
 import io
 import lzma
 import os
+import shutil
 import ssl
 import subprocess
 import tarfile
@@ -18,6 +19,7 @@ import pytest
 import trio
 
 from agent.decide.model import Phase
+from agent.docker.fetch import Fetchers
 from agent.host.cgroups import Cgroups
 from agent.mesos import fetching
 from agent.mesos.fetcher import shown
@@ -64,6 +66,26 @@ FILES = {
     "/one%20word.gz": gzip.compress(b"word\n"),
     "/run.zip": b"#!/bin/sh\necho ran\n",
 }
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _one_kit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Building it compiles over a hundred modules. So an agent in a new directory gets the first one's."""
+    kept, command, build = tmp_path_factory.mktemp("kit") / "kit", [], Fetchers._build
+
+    async def copy_or_build(self: Fetchers) -> list[str]:
+        if not command:
+            command.extend(await build(self))
+            shutil.copytree(self._kit, kept)
+        elif self._kit.exists():
+            return await build(self)
+        else:
+            shutil.copytree(kept, self._kit)
+        return command
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Fetchers, "_build", copy_or_build)
+        yield
 
 
 @pytest.fixture

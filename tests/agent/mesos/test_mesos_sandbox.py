@@ -15,6 +15,7 @@ from agent.process.files import read_json
 from agent.process.spec import LogLimits
 from cluster.records import KeyValue, NetworkMode, PortMapping, Protocol
 from cluster.records.tasks import FrameworkTask
+from tests.harness.sets import long
 from tests.support.agent.mesos import RUNTIMES, site
 from tests.support.waiting import eventually
 
@@ -22,7 +23,7 @@ pytestmark = pytest.mark.system
 
 
 @pytest.mark.parametrize("runtime", RUNTIMES)
-@pytest.mark.parametrize("who", [{}, {"user": "nobody"}, {"confined": True}], ids=str)
+@pytest.mark.parametrize("who", [{}, long({"user": "nobody"}), {"confined": True}], ids=str)
 async def test_a_task_writes_to_its_sandbox(request: pytest.FixtureRequest, runtime: str, who: dict) -> None:
     async with site(request, runtime) as here:
         script = "echo $MESOS_SANDBOX $MESOS_TASK_ID $HOST $MESOS_DIRECTORY; pwd; touch $MESOS_SANDBOX/mine"

@@ -6,6 +6,8 @@ import random
 from collections import Counter
 from urllib.parse import quote
 
+import pytest
+
 from agent.decide.model import LocalTask
 from agent.mesos.sandbox import sandbox_of
 from agent.serve.files import Files
@@ -14,6 +16,7 @@ from cluster.records.definitions import MesosSandbox
 from cluster.records.tasks import FrameworkTask
 from cluster.storage.mesos_paths import PATH_CHARACTERS_MAX, Run, parse
 from journal.http import Request
+from tests.harness.sets import long
 
 RUN = Run("agent", "fw", "e", "task")
 WORDS = (
@@ -46,20 +49,22 @@ def naive(path):
     return None
 
 
-def test_any_path_is_read_as_its_names_say_and_the_agent_reads_the_masters_alike():
+@pytest.mark.parametrize("count", [2_000, long(20_000)])
+def test_any_path_is_read_as_its_names_say_and_the_agent_reads_the_masters_alike(count):
     read = 0
-    for path in paths(20_000):
+    for path in paths(count):
         found = parse(path)
         assert found == naive(path), path
         if found:
             read, run = read + 1, Run(found[0].agent or "agent", "fw", "e", found[0].container)
             assert parse("/".join((run.path, *found[1]))) == (run, found[1]), path
-    assert 2_000 < read < 18_000
+    assert 0.1 < read / count < 0.9
 
 
-def test_ids_and_files_may_be_named_like_the_parts_of_a_path():
+@pytest.mark.parametrize("count", [1_000, long(5_000)])
+def test_ids_and_files_may_be_named_like_the_parts_of_a_path(count):
     rng = random.Random(30)
-    for _ in range(5_000):
+    for _ in range(count):
         run, below = Run(*rng.choices(WORDS[:5], k=4)), rng.choices(WORDS[:5], k=rng.randrange(12))
         assert parse("/".join((run.path, *below))) == (run, below)
         short = f"/frameworks/{run.framework}/executors/{run.executor}/runs/{run.container}"
@@ -70,7 +75,8 @@ def test_ids_and_files_may_be_named_like_the_parts_of_a_path():
         )
 
 
-async def test_no_path_fails_or_leads_out_of_its_sandbox(tmp_path):
+@pytest.mark.parametrize("count", [600, long(3_000)])
+async def test_no_path_fails_or_leads_out_of_its_sandbox(count, tmp_path):
     sandbox = sandbox_of(tmp_path / "tasks" / "task")
     sandbox.mkdir(parents=True)
     (sandbox / "inside").write_text("public")
@@ -88,10 +94,10 @@ async def test_no_path_fails_or_leads_out_of_its_sandbox(tmp_path):
     )
     files = Files(refresh=None, folder=tmp_path, cluster="c", instance="agent", tasks=lambda: {"task": local})
     statuses = Counter()
-    for number, path in enumerate(paths(3_000)):
+    for number, path in enumerate(paths(count)):
         operation = ("browse", "read", "download")[number % 3]
         query = f"path={quote(path)}{'%ff' * (number % 50 == 0)}&offset=0"
         reply = await files.respond(Request(path=f"/files/{operation}", query_string=query))
         assert b"secret" not in reply.body and (reply.status != 200 or b"/outside" not in reply.body), path
         statuses[reply.status] += 1
-    assert statuses.keys() == {200, 400, 404} and statuses[200] > 300
+    assert statuses.keys() == {200, 400, 404} and statuses[200] > count / 10

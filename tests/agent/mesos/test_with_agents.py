@@ -79,7 +79,7 @@ async def place(here: Console, runtime: str, *containers: ContainerDefinition, *
 
 
 async def get(address: str, operation: str, **query: Any) -> httpx.Response:
-    async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
+    async with httpx.AsyncClient(trust_env=False, verify=False, timeout=DEADLINE_S) as http:
         return await http.get(f"http://{address}/files/{operation}", params=query)
 
 
@@ -103,7 +103,7 @@ async def test_a_sandbox_is_read_at_its_agent_and_at_the_master(served: Served, 
         # What toil does when an executor has failed.
         listed = (await get(address, "debug")).json()
         (path,) = (each for each in listed if all(it in each for it in (run.framework, view.instance, task)))
-        async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=DEADLINE_S) as http:
             url = f"http://{address}/files/download?path={quote_plus(f'{path}/stderr')}"
             assert (await http.get(url)).content == "né\n".encode()
 

@@ -12,7 +12,7 @@ from agent.sandbox.task import user_of
 from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import KeyValue, MountPoint, Volume
 from cluster.records.tasks import JobTask
-from tests.harness.sets import long
+from tests.harness.sets import in_ci, long
 from tests.support.agent.processes import PAUSE, end_pause
 from tests.support.waiting import eventually
 
@@ -147,7 +147,7 @@ async def test_sigterm_reaches_the_command(boxes):
     assert (state.exit_code, state.reason) == (7, None)
 
 
-@GUARDS
+@pytest.mark.parametrize("kind", in_ci(1, ["bubblewrap", "docker", "gvisor"]))
 async def test_a_sandbox_does_not_outlive_its_guard(boxes):
     local = await boxes.start("echo ready; sleep 1000")
     await boxes.until_said(local, "ready")
@@ -158,6 +158,7 @@ async def test_a_sandbox_does_not_outlive_its_guard(boxes):
     await eventually(lambda: not boxes.processes())
 
 
+@GUARDS
 async def test_the_agent_refuses_what_contradicts_a_sandbox(boxes):
     local = boxes.task("true")
     local = replace(local, definition=replace(local.definition, pid_mode="host"))

@@ -21,7 +21,8 @@ from tests.agent.directories.driven import CLUSTER, CONFINED, DOCKER, PLAIN, con
 from tests.dockerd import IMAGE
 from tests.harness.sets import long
 from tests.support.agent.processes import local_task
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.paced import until
+from tests.support.waiting import DEADLINE_S
 from tests.synod.cli.conftest import synod
 
 pytestmark = pytest.mark.system
