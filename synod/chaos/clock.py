@@ -15,6 +15,9 @@ import sys
 import time
 from pathlib import Path
 
+from journal.collector import load_calmly
+from synod.cli.lean import import_libraries
+
 
 def move_clock(file: Path) -> None:
     """From now on, in this process, the wall clock is off by what ``file`` says."""
@@ -32,6 +35,8 @@ def move_clock(file: Path) -> None:
 
 def main() -> int:
     move_clock(Path(sys.argv[1]))
+    load_calmly()
+    import_libraries(sys.argv[2:])
     from synod.cli.app import run
 
     return run(sys.argv[2:])

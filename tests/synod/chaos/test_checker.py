@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 import synod.history
@@ -28,6 +28,8 @@ from synod.history import HistoryInvalid, Recorder, Report, Rule, check, load
 from synod.history.__main__ import main
 from synod.history.format import Change, History, OfferAsked, _asked
 from synod.history.model import Effects, Failure, Model, effects_of, encode, failed_conditions
+from tests.harness.sets import in_ci
+from tests.support.examples import examples
 
 MS = 1_000_000
 
@@ -580,7 +582,7 @@ FAULTS: list[tuple[Callable[[list[Event]], None], Rule]] = [
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", in_ci(1, [1, 2, 3]))
 @pytest.mark.parametrize(("fault", "rule"), FAULTS, ids=[f"{f.__name__}-{r.name}" for f, r in FAULTS])
 def test_planted_fault_is_caught(
     fault: Callable[[list[Event]], None], rule: Rule, seed: int, tmp_path: Path
@@ -650,7 +652,7 @@ def since(events: list[Event], revision: int) -> list[Event]:
     return kept
 
 
-@settings(max_examples=60, deadline=None)
+@examples(15, 60)
 @given(seed=st.integers(0, 2**32))
 def test_correct_history_passes(seed: int, tmp_path_factory: pytest.TempPathFactory) -> None:
     report = judged(record(seed), tmp_path_factory.mktemp("history"))

@@ -142,7 +142,7 @@ def test_moves_between_zones_pass_and_are_counted() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(3, range(12)))
+@pytest.mark.parametrize("seed", in_ci(1, range(12)))
 def test_a_move_passes_whatever_the_chaos_does_meanwhile(seed: int) -> None:
     (here, _), rng = moving(seed), random.Random(seed)
     for _ in range(4):

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from journal.commits import commits
@@ -37,6 +37,7 @@ from journal.storage.memory import MemoryStorage
 from journal.types import Slot
 from synod.history import Recorder, check, load
 from synod.history.client import commit_json, offer_json, record_json, text, verdict_json
+from tests.support.examples import examples
 
 pytestmark = pytest.mark.slow
 
@@ -79,7 +80,7 @@ def random_offer(rng: random.Random, revision: int, label: str) -> Offer:
     return Offer(mutations or (Put(b"a", b""),), at=at, label=label, **conditions)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(25, 60)
 @example(seed=212)  # an offer that puts a new key and deletes it again
 @given(seed=st.integers(0, 2**32))
 def test_model_agrees_with_the_fold(seed: int, tmp_path_factory: Any) -> None:

@@ -6,10 +6,11 @@ import errno
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.chaos.fuse.model import KEEPS, ROOT, SECTOR, Disk, DiskError
+from tests.support.examples import examples
 
 MANY = 1 << 30
 
@@ -176,7 +177,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@examples(60, 200)
 @given(steps=STEPS, keep=st.sampled_from(KEEPS), seed=st.integers(0, 99))
 def test_every_sector_left_is_one_that_was_synced_or_written_since(
     steps: list[tuple[str, int, bytes]], keep: str, seed: int

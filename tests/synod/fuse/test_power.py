@@ -11,6 +11,7 @@ import trio
 from journal.files import sync_path
 from journal.storage.leveldb import WRITE_BUFFER_BYTES_MAX, LevelDBStorage
 from synod.chaos.fuse.disk import FuseDisk
+from tests.harness.sets import long
 from tests.synod.chaos.conftest import Chaos
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster
 
@@ -41,7 +42,7 @@ def lose_power(c: Chaos, *nodes: int, keep: str, seed: int = 0) -> int:
     return lost
 
 
-def storm(c: Chaos) -> int:
+def storm(c: Chaos, more_seeds: tuple[int, ...]) -> int:
     """Lose power again and again, under load; return how many unsynced bytes were at stake."""
     c.start_client("ann")
     c.start_client("bob")
@@ -53,7 +54,7 @@ def storm(c: Chaos) -> int:
     lost += lose_power(c, 1, 2, 3, keep="torn", seed=1)
     c.progress()
     lost += lose_power(c, c.follower(), keep="torn", seed=2)
-    for seed in (3, 4):
+    for seed in more_seeds:
         c.progress(15)
         lost += lose_power(c, 1, 2, 3, keep="torn", seed=seed)
     c.progress()
@@ -62,9 +63,10 @@ def storm(c: Chaos) -> int:
     return lost
 
 
-def test_nothing_acknowledged_is_lost_with_the_power(stormy: Callable[..., Chaos]) -> None:
+@pytest.mark.parametrize("more_seeds", [(), long((3, 4))])
+def test_nothing_acknowledged_is_lost_with_the_power(stormy: Callable[..., Chaos], more_seeds) -> None:
     c = stormy()
-    assert storm(c) > 0, "there was nothing to lose: it tests too little"
+    assert storm(c, more_seeds) > 0, "there was nothing to lose: it tests too little"
     assert c.finish().counts["accepted"] > 200
 
 

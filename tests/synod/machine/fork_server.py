@@ -1,5 +1,6 @@
 """``python fork_server.py SOCKET CLIENT MODULE...`` forks Synod into the namespaces of each client."""
 
+import atexit
 import gc
 import marshal
 import os
@@ -7,6 +8,7 @@ import runpy
 import signal
 import socket
 import sys
+import threading
 from importlib import import_module
 from pathlib import Path
 
@@ -49,13 +51,27 @@ def enter(client):
     client.send(b"%d" % os.getpid())
 
 
+def leave(code):
+    """End as Python does, but free nothing: that would first copy most of the server's memory."""
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code or 0)
+
+
 if __name__ == "__main__":
     load_calmly()
     import_libraries(["api"])
     import_module("synod.machine.foreground").SYNOD = (sys.argv[2],)
     for module in sys.argv[3:]:
         import_module(module)
+    for service in import_module("api.services").SERVICES:
+        import_module("api.aws.model").load(service.name, service.version)
     gc.freeze()
     with accept(sys.argv[1]) as connection:
         enter(connection)
-    main()
+    try:
+        main()
+    except SystemExit as ended:
+        leave(ended.code)

@@ -9,12 +9,22 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from synod.cli.app import SECTIONS
 from tests.harness.forks import IMPORTS
 from tests.synod.machine.namespaces import ENVIRONMENT, FIRST_IN_PATH, PYTHON
 
 HERE = Path(__file__).parent
 CLIENT = f"{FIRST_IN_PATH}/synod"
-MODULES = " ".join(["synod.cli.app synod.cli.machine", *IMPORTS.values()]).split()
+COMMANDS = ("machine", "join", "status", "ps", "get", "apply", "ca", "instance")
+MODULES = [
+    *(
+        f"synod.cli.{section[name][0]}"
+        for section in SECTIONS.values()
+        for name in COMMANDS
+        if name in section
+    ),
+    *" ".join(["synod.cli.app", *IMPORTS.values()]).split(),
+]
 
 
 @contextmanager

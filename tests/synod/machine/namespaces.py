@@ -70,7 +70,7 @@ class Host:
         self.ok(f"ip address add {self.address}/24 dev eth0 && ip link set eth0 up")
         if systemd:
             script = self.folder / "own/usr/local/bin/systemctl"
-            script.write_text(f"#!{PYTHON}\n{Path(__file__).with_name('systemctl.py').read_text()}")
+            script.write_text(f"#!{PYTHON} -IS\n{Path(__file__).with_name('systemctl.py').read_text()}")
             script.chmod(0o755)
             self.ok("mkdir -p /run/systemd/system /etc/systemd/system")
 

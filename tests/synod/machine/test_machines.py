@@ -24,6 +24,7 @@ from typing import NamedTuple
 import pytest
 
 from synod import __version__
+from tests.harness.sets import long
 from tests.support.small_disk import small_disk
 from tests.support.waiting import until
 from tests.synod.machine.forked import forked
@@ -96,7 +97,7 @@ def tasks(host: Host) -> set[str]:
 
 
 def is_steady(host: Host) -> bool:
-    return len(tasks(host)) == 2 and "steady" in host.ok("synod service list").out
+    return "steady" in host.ok("synod service list").out and len(tasks(host)) == 2
 
 
 @contextmanager
@@ -259,8 +260,9 @@ def an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod-balancer\n")
 
 
-def all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
-    _, m2, m3, m4, *_ = site
+def backups_are_taken_and_watched(site: Site) -> str:
+    """Return the path of the last one."""
+    _, m2, m3, *_ = site
     [_scheduled] = until(lambda: list(m2.data.glob("backups/*.synod")))
     backup = m2.ok("synod machine backup --keep 1").out.split()[-1]
     assert [file.name for file in m2.data.glob("backups/*")] == [Path(backup).name]
@@ -270,6 +272,11 @@ def all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) 
     m2.ok(f"synod put synod/machine/{name} '{json.dumps(late)}'")
     assert f"alarm: machine {name} has taken no backup" in m3.ok("synod status").err
     assert "has a leader" in m2.run(f"synod machine restore {backup}").err
+    return backup
+
+
+def all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site, backup: str) -> None:
+    _, m2, m3, m4, *_ = site
     before = tasks(m2)
     m2.ok("synod run -- sleep 600")
     [late_task] = until(lambda: tasks(m2) - before)
@@ -300,7 +307,7 @@ def all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) 
     assert keys and all(file.read_bytes() == key for file, key in keys.items())
 
 
-def machines_leave_down_to_the_last_server(site: Site) -> None:
+def machines_leave_down_to_the_last_server(site: Site, last_node: int) -> None:
     _, m2, m3, m4, *_ = site
     m2.ok("synod service scale web 0")
     assert f"machine remove {m4.machine_name}` on one (10.0.0.2, " in m4.run("synod machine leave").err
@@ -311,13 +318,13 @@ def machines_leave_down_to_the_last_server(site: Site) -> None:
     m2.ok(manual("synod machine leave"))
     assert (m2.ended(), m4.ended()) == (0, 0)
     assert not (m2.data / "identity").exists() and not serves(m4, m2)
-    assert [(name, it["node"]) for name, it in machines(m3).items()] == [("m3", "102 (voter)")]
+    assert [(name, it["node"]) for name, it in machines(m3).items()] == [("m3", f"{last_node} (voter)")]
     listed = m3.ok("synod ca list").out
     assert {line.split()[-1] for line in listed.splitlines() if re.search("/m[124]-", line)} == {"revoked"}
     assert "is the last server" in m3.run("synod machine leave").err
     m3.run(f"synod revoke operator/{machines(m3)['m3']['name']}")
     until(lambda: "revoked" in m3.run("synod get after").err)
-    assert "cannot remove its node 102" in m3.run("synod machine leave").err
+    assert f"cannot remove its node {last_node}" in m3.run("synod machine leave").err
     assert "synod machine remove m3" in m3.ok(f"ls {DISK}/CURRENT && synod machine leave --force").out
     assert [host.ok(f"ls -A {DISK}").out for host in (m2, m3)] == ["lost+found\n", ""]
     assert m3.run("ls /etc/systemd/system | grep synod").out == ""
@@ -332,7 +339,8 @@ def the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
     site.m4.ok(f"cd /run && echo 'raise SystemExit(7)' > venv.py && sh {site.installer}")
 
 
-def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site) -> None:
+@pytest.mark.parametrize("loses_disks", [False, long(True)])
+def test_a_cluster_of_machines_from_its_installer_to_its_last_server(loses_disks, site: Site) -> None:
     two_commands_a_machine_make_a_cluster_of_three(site)
     what_is_installed_is_the_wheel(site)
     the_units_are_valid_and_enabled(site)
@@ -342,7 +350,9 @@ def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site)
     a_token_admits_no_more_than_it_says(site)
     a_service_outlives_the_first_machine_and_others_still_join(site)
     an_upgrade_restarts_the_programs_and_no_task(site)
-    all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site)
-    machines_leave_down_to_the_last_server(site)
+    backup = backups_are_taken_and_watched(site)
+    if loses_disks:  # in CI, test_restore.py restores a cluster
+        all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site, backup)
+    machines_leave_down_to_the_last_server(site, 102 if loses_disks else 3)
     a_damaged_installer_installs_nothing(site)
     the_installer_runs_no_code_of_the_current_directory(site)
