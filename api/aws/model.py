@@ -75,16 +75,21 @@ def service_names() -> list[str]:
 
 def operation_names(name: str) -> list[str]:
     """Return all operations of a service, without keeping its model in memory."""
-    loader = Loader(file_loader=_PackingLoader(), include_default_extras=False)
-    return list(loader.load_service_model(name, "service-2")["operations"])
+    return list(_packed_description(name)["operations"])
+
+
+def _packed_description(name: str, version: str | None = None) -> Any:
+    """``load_service_model`` would first look into the directories of all 400 services."""
+    loader = Loader(file_loader=_PackingLoader())
+    version = version or loader.determine_latest_version(name, "service-2")
+    return loader.load_data(f"{name}/{version}/service-2")
 
 
 @cache
 def load(name: str, version: str | None = None) -> Model:
     """Return the model of a service by botocore's name of it, the newest one unless told otherwise."""
     if name != "sqs":
-        loader = Loader(file_loader=_PackingLoader(), include_default_extras=False)
-        return _unpacked(name, loader.load_service_model(name, "service-2", api_version=version))
+        return _unpacked(name, _packed_description(name, version))
     description = Loader().load_service_model(name, "service-2", api_version=version)
     current, query = (
         replace(_model(name, each), former_codes=sqs.QUERY_CODES)
