@@ -72,10 +72,10 @@ def task(app: AppView, view: TaskView) -> Json:
 def _task_version(app: AppView, view: TaskView) -> int:
     """Return the newest version with its definition, of those from before the task."""
     fitting = [it.version for it in app.versions if it.task_definition == view.task.task_definition]
-    started = view.task.created_at * 1000
+    started = round(view.task.created_at * 1000)  # as a version is
     if not fitting:
         is_current = view.task.task_definition == app.view.service.task_definition
-        return app.version if is_current else round(started)
+        return app.version if is_current else started
     return next((version for version in fitting if version <= started), fitting[-1])
 
 
