@@ -15,8 +15,11 @@ from tests.agent.world import World
 from tests.api.world import Ecs, Served, client_of, serving
 from tests.sim.determinism import jumping_clock
 from tests.support.api.models import sessions_share_models as sessions_share_models
+from tests.support.api.rivals import rivalry as rivalry
 
-CALM = ClientConfig(tail_progress_interval_s=20, tail_silence_max_s=60, tail_idle_check_s=60)
+CALM = ClientConfig(
+    tail_progress_interval_s=20, tail_silence_max_s=60, tail_idle_check_s=60, members_interval_s=600
+)
 
 
 @pytest.fixture(scope="package")
@@ -56,7 +59,8 @@ def fails(ecs: Ecs) -> Callable[..., Any]:
 
 @pytest.fixture
 def autojump_clock(monkeypatch):
-    """Idle tails show less often that they are alive: that is much of what a virtual minute costs."""
+    """Idle tails and a lone node wake up less often: that is much of what a virtual minute costs."""
+    monkeypatch.setattr("tests.agent.world.IDLE_TICK_S", 1.0)
     client = World.client
     monkeypatch.setattr(World, "client", lambda here, config=None: client(here, config or CALM))
     return jumping_clock()

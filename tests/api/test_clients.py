@@ -82,6 +82,7 @@ def test_the_sdk_for_javascript(served: Served, service: str) -> None:
 
 
 @pytest.mark.client("@bugcrowd/ecs-deployment-monitor")
+@pytest.mark.long
 def test_ecs_deployment_monitor(served: Served, ecs: Ecs, service: str) -> None:
     """It follows a deployment by the service's events, and ends when that is steady."""
     arn = define(ecs, service, container=SLEEP)

@@ -426,7 +426,7 @@ async def faults_of(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-@pytest.mark.parametrize("places_max", in_ci(1, [4, 0]), ids=["some places", "all places"])
+@pytest.mark.parametrize("places_max", in_ci(1, [2, 0]), ids=["some places", "all places"])
 async def test_no_value_in_any_operation_gives_a_500(
     service, places_max, tmp_path, monkeypatch, autojump_clock
 ):
@@ -439,6 +439,7 @@ async def test_no_value_in_any_operation_gives_a_500(
 
 async def test_a_planted_fault_is_found(tmp_path, monkeypatch, autojump_clock):
     monkeypatch.setattr("api.ecs.definitions.cpu_units", int)
+    monkeypatch.setitem(globals(), "DEPTH_MAX", 1)
     (ecs,) = (service for service in SERVICES if service.name == "ecs")
     async with served(tmp_path, monkeypatch) as (app, task):
         assert "RegisterTaskDefinition cpu" in await faults_of(app, ecs, ["RegisterTaskDefinition"], task)

@@ -86,7 +86,7 @@ async def test_a_schedule_submits_its_job_as_its_author(tmp_path, autojump_clock
 
 
 async def test_a_rule_submits_a_template_once_for_each_event_that_its_author_sees(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, kinds=["queue"], agents="a") as it:
         arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
         assert arn.endswith(f":job-template/{CLUSTER}/data-report")
         assert not list(job_definitions(it.state, 0.0)), "its definitions are in use"
@@ -117,7 +117,7 @@ async def test_a_team_neither_sees_nor_uses_nor_changes_the_template_of_another(
 
 
 async def test_what_cannot_be_submitted_is_a_dead_letter_that_says_why(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, kinds=["queue"], agents="a") as it:
         arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
         assert not await rule(it, "data", "data-r", arn, Input=json.dumps("é" * 5_000, ensure_ascii=False))
         await cause_event(it, "data")
@@ -206,7 +206,7 @@ async def test_a_console_hears_only_of_its_own_teams_jobs_that_are_gone(
 
 
 async def test_a_member_cannot_start_an_operators_unconfined_work_again(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, kinds=["queue"], agents="a") as it:
         for author in ("data", "admin"):
             work, name = job(head="team: data"), f"data-{author}"
             submitted = (await it.command(author, "SubmitJob", submission=work))["job"]
@@ -277,7 +277,7 @@ async def batch_target(it, caller, name, **more):
 
 
 async def test_a_rule_submits_to_a_batch_queue_as_its_author(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, kinds=["queue"], agents="a") as it:
         sizes = {"ArrayProperties": {"Size": 3}, "RetryStrategy": {"Attempts": 2}}
         target = await batch_target(it, "data", "data-b", **sizes)
         assert not await rule(it, "data", "data-r", JOB_QUEUE, **target, InputTransformer=BY_EVENT)
@@ -313,7 +313,7 @@ async def test_a_scheduled_rule_submits_one_batch_job_each_time(tmp_path, autoju
 
 
 async def test_what_a_batch_target_may_not_do(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, kinds=["queue"], agents="a") as it:
         target = await batch_target(it, "data", "data-b")
         for caller, given, why in (
             ("data", {}, "BatchParameters are required"),

@@ -216,6 +216,7 @@ async def test_an_allowed_pattern_may_need_backtracking(pattern: str, allowed: s
         await allowed_pattern.check(pattern, refused)
 
 
+@pytest.mark.slow
 async def test_backtracking_ends_and_does_not_hold_the_loop() -> None:
     async def check() -> None:
         with pytest.raises(ApiError, match="more than 1 s of CPU time"):

@@ -26,7 +26,10 @@ from cluster.status.lifecycle import awaited
 from cluster.storage.handover import Overlapping
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
+from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.api.tenants import Refused, allowing, shared_cluster
+
+pytestmark = pytest.mark.usefixtures("rivalry")
 
 ONCE = {"retries": 0}
 CANARY = {"strategy": "CANARY"}
@@ -97,7 +100,9 @@ class Site:
 async def site(path):
     """Fails if any revision has two writers of ``/data``."""
     async with (
-        shared_cluster(path, schedulers=2, others=OTHERS, agents="", teams=(), kinds=["service"]) as shared,
+        shared_cluster(
+            path, schedulers=scheduler_count(), others=OTHERS, agents="", teams=(), kinds=["service"]
+        ) as shared,
         trio.open_nursery() as nursery,
     ):
         it = Site(shared)
@@ -113,6 +118,7 @@ async def site(path):
 
 
 @pytest.mark.slow
+@always_two
 async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, autojump_clock):
     db, web = member("db"), member("web", after={"db": "STARTED"})
     async with site(tmp_path) as it:
@@ -154,6 +160,7 @@ async def test_a_project_that_is_taken_down_frees_its_ports(tmp_path, autojump_c
         assert not it.shared.state.listeners
 
 
+@always_two
 async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         async with trio.open_nursery() as nursery:
@@ -308,6 +315,7 @@ async def test_a_spec_that_is_wrong_is_refused_with_its_place(tmp_path, autojump
         assert not it.shared.state.services(CLUSTER)
 
 
+@always_two
 async def test_a_renamed_writer_waits_for_a_machine_that_is_away(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         await it.apply(member("db", writes=["/data"]))
@@ -333,6 +341,7 @@ async def test_a_renamed_writer_waits_for_a_machine_that_is_away(tmp_path, autoj
         assert it.running("shop-last")
 
 
+@always_two
 async def test_data_that_moves_between_members_does_not_move_back_by_itself(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         await it.apply(member("a", writes=["/data"]), member("b"))
@@ -468,7 +477,9 @@ async def test_a_wait_passes_an_app_that_runs_again_after_an_earlier_crash(tmp_p
 
 async def test_a_pasted_file(tmp_path, autojump_clock):
     text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
-    async with shared_cluster(tmp_path) as it:  # a site's own agent counts as one with Docker
+    async with shared_cluster(
+        tmp_path, agents="a", schedulers=0, teams=()
+    ) as it:  # a site's own agent counts as one with Docker
         said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
         assert [step["name"] for step in said["steps"]] == ["shop-web:1", "shop-web"]
         assert "UNSET is not set" in said["notes"][0] and "has Docker" in said["notes"][-1]

@@ -42,9 +42,9 @@ def target(*groups):
 
 
 @asynccontextmanager
-async def cluster(path, why_not="", **more):
-    """Only the third agent knows of security groups."""
-    async with shared_cluster(path, **more) as it:
+async def cluster(path, why_not="", agents="ab", **more):
+    """Only the agent c knows of security groups; ``agents`` do not."""
+    async with shared_cluster(path, agents=agents, **more) as it:
         owners = {"data": "data", "zebra": "zebra", **dict.fromkeys("abcd", "")}
         records = {Kind.SECURITY_GROUP.key(n): SecurityGroup(id=n, name=n, team=t) for n, t in owners.items()}
         records[Kind.SUBNET.key("s")] = Subnet(
@@ -55,9 +55,14 @@ async def cluster(path, why_not="", **more):
         it.runtime = memory_runtime()
         agent = (await it.here.start_agent(it.runtime, "c", attrs=attrs)).agent
         agent.confines, it.able = "docker", agent.instance
-        await it.here.until_connected(3)
+        await it.here.until_connected(len(agents) + 1)
         await it.define("data-vpc", "data", networkMode="awsvpc")
         yield it
+
+
+def service_cluster(path, **more):
+    """With only what services need."""
+    return cluster(path, agents="", teams=(), kinds=["service"], **more)
 
 
 async def delete(it, group):

@@ -17,6 +17,7 @@ from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.pins import pinned_volumes
 from synod.cli import service_options
 from synod.cli.service import update
+from tests.harness.sets import in_ci
 
 
 def after(definition: dict, *words: str) -> dict:
@@ -153,10 +154,11 @@ def test_bad_input_is_named(words, why):
     assert why in str(refusal.value)
 
 
-def test_any_text_is_taken_or_refused():
+@pytest.mark.parametrize("rounds", in_ci(1, [100, 600]))
+def test_any_text_is_taken_or_refused(rounds):
     rng = random.Random(31)
     pieces = [*"019amsgMG.:/@-_ '\n²\0", "ro", "ib", "tcp", "9" * 5_000]
-    for _ in range(600):
+    for _ in range(rounds):
         text = "".join(rng.choices(pieces, k=rng.randrange(6)))
         with suppress(Misused, click.BadParameter):
             after(WEB, rng.choice(["--image", "--volume", "--memory", "--stop-timeout", "--args"]), text)

@@ -57,7 +57,7 @@ def told(state, service):
 
 
 async def test_who_is_charged_and_confined(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.define("default-f")
         for caller, family, team, expected in (
             ("data", "data-f", "", ("data", True)),
@@ -96,7 +96,7 @@ async def test_who_is_charged_and_confined(tmp_path, autojump_clock):
 
 
 async def test_members_are_in_from_the_moment_of_a_share_until_it_is_removed(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, teams=()) as it:
+    async with shared_cluster(tmp_path, agents="a", teams=()) as it:
         await it.define("data-f", "data")
         with pytest.raises(Refused, match="not authorized"):
             await it.run("data", "data-f")
@@ -115,7 +115,7 @@ async def test_members_are_in_from_the_moment_of_a_share_until_it_is_removed(tmp
 async def test_a_call_during_which_its_share_is_removed_does_not_become_the_operators(
     tmp_path, autojump_clock, monkeypatch, operation
 ):
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         change = Call.change
 
         async def after_removal(call, decide):
@@ -131,7 +131,7 @@ async def test_a_call_during_which_its_share_is_removed_does_not_become_the_oper
 async def test_a_tenant_has_only_so_many_unfinished_jobs(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(charging, "UNFINISHED_JOBS_MAX", 1)
     job = read_job(b"team: data\ntasks: {a: {command: x, cpu: 9999}}", "j", "/j").to_params()
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.command("zebra", "SubmitJob", submission={**job, "team": "zebra"})
         await it.command("data", "SubmitJob", submission=job)
         container = {"image": "x", "command": ["x"], "vcpus": 9, "memory": 4}
@@ -155,7 +155,7 @@ async def test_a_submission_has_the_limits_of_a_file_on_its_durations(tmp_path, 
     job = read_job(b"tasks: {a: {command: x}}", "j", "/j").to_params()
     [given] = job["steps"]
     steps = ([{**given, "step": {**given["step"], name: 1e300}}] for name in ("retryDelayS", "timeoutS"))
-    async with shared_cluster(tmp_path, schedulers=0) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         for change in ({"keepS": 1e300}, *({"steps": each} for each in steps)):
             with pytest.raises(Refused, match="at most 365 days"):
                 await it.command("data", "SubmitJob", submission=job | change)
@@ -184,7 +184,7 @@ async def test_a_maximum_is_a_failure_with_its_reason_and_stopping_frees_it(tmp_
 async def test_a_service_says_that_it_is_at_the_maximum_and_goes_on_when_that_is_raised(
     tmp_path, autojump_clock, kind
 ):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, kinds=["service"]) as it:
         await it.quota("data", maximum={"cpu": 15})
         await it.aws("data", "CreateService", serviceName="data-s", taskDefinition="data-f", **kind)
         await it.until(lambda state: "team data is at its maximum of cpu=15" in told(state, "data-s"))
@@ -274,7 +274,7 @@ HAZARDS = [
 async def test_what_could_take_a_machine_over_is_refused_to_members_and_not_to_operators(
     tmp_path, autojump_clock
 ):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.aws("data", "CreateService", serviceName="data-s", taskDefinition="data-f", desiredCount=0)
         await it.aws("data", "events:PutRule", Name="data-r", ScheduleExpression="rate(1 day)")
         target = {"Arn": arn("ecs", "cluster/default"), "EcsParameters": {"TaskDefinitionArn": "data-bad"}}
@@ -310,7 +310,7 @@ async def test_what_could_take_a_machine_over_is_refused_to_members_and_not_to_o
 
 
 async def test_an_operators_service_is_confined_once_a_member_deploys_to_it(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.aws(
             "admin",
             "CreateService",
@@ -343,7 +343,7 @@ async def test_an_operators_service_is_confined_once_a_member_deploys_to_it(tmp_
 
 
 async def test_an_operators_trigger_cannot_follow_a_tenants_family(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.define("default-f")
         await it.quota(CLUSTER)
         await it.aws("admin", "events:PutRule", Name="r", ScheduleExpression="rate(1 day)")
@@ -370,7 +370,7 @@ async def test_an_operators_trigger_cannot_follow_a_tenants_family(tmp_path, aut
 
 
 async def test_an_operators_target_is_confined_once_a_member_puts_it_again(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         run = {"TaskDefinitionArn": "data-f:1", "Tags": [{"Key": "synod:team", "Value": "data"}]}
         target = {"Id": "a", "Arn": arn("ecs", "cluster/default"), "EcsParameters": run}
         await it.aws("admin", "events:PutRule", Name="data-r", ScheduleExpression="rate(1 day)")
@@ -391,7 +391,7 @@ async def test_only_an_operator_gives_a_share_by_naming_a_team(tmp_path, autojum
             allowing("ecs:*", "synod:ChargeTeam", "synod:PutQuota"),
         ],
     }
-    async with shared_cluster(tmp_path, others=users) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0, others=users) as it:
         with pytest.raises(Refused, match=why):
             await it.command(caller, "SubmitJob", submission=job)
         await it.command("admin", "SubmitJob", submission=job)
@@ -399,7 +399,7 @@ async def test_only_an_operator_gives_a_share_by_naming_a_team(tmp_path, autojum
 
 
 async def test_an_agent_that_cannot_confine_is_not_chosen(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, confines=False) as it:
+    async with shared_cluster(tmp_path, agents="a", confines=False) as it:
         answer = await it.aws("data", "RunTask", taskDefinition="data-f")
         assert not answer["tasks"] and "cannot confine a team's task" in answer["failures"][0]["detail"]
         task = await it.run("admin", "data-f", tags=tag("data"))
@@ -410,7 +410,7 @@ async def test_an_agent_that_cannot_confine_is_not_chosen(tmp_path, autojump_clo
 
 
 async def test_a_rule_keeps_its_authors_payer_and_matches_only_its_teams_events(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         target = {
             "Id": "a",
             "Arn": arn("ecs", "cluster/default"),
@@ -449,7 +449,7 @@ async def test_a_blox_environment_is_its_teams(tmp_path, autojump_clock):
 
 
 async def test_a_tenant_adds_only_names_of_its_namespace_to_the_clusters_resolver(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.define("data-f", "data", {"portMappings": [{"name": "p", "containerPort": 80}]})
         await it.aws("data", "CreateCluster", clusterName="data")
 
@@ -469,7 +469,7 @@ async def test_a_tenant_adds_only_names_of_its_namespace_to_the_clusters_resolve
 
 
 async def test_quota_set_changes_only_what_is_given(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, schedulers=0) as it:
         await it.quota(
             "data", weight=2, guaranteed={"CPU": 1500}, maximum={"cpu": 1600, "gpu": 1}, priority_max=3
         )
@@ -514,7 +514,7 @@ async def test_a_hold_shows_neither_below_zero_nor_whom_it_is_for(tmp_path, auto
 
 
 async def test_a_task_that_was_taken_in_after_a_restore_gives_back_no_quota(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.quota("data", maximum={"tasks": 2})
         task = await it.run("data", "data-f")
         await it.here.journal.offer(take_in(CLUSTER, "i-a", "later", task.task))
@@ -525,7 +525,7 @@ async def test_a_task_that_was_taken_in_after_a_restore_gives_back_no_quota(tmp_
 
 
 async def test_shares_go_with_their_cluster_and_with_a_reset(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a") as it:
         await it.aws("admin", "CreateCluster", clusterName="other")
         await it.quota("data", cluster="other", maximum={"tasks": 1})
         submission = read_job(b"tasks: {a: {command: x}}", "j", "/j").to_params()
@@ -566,7 +566,7 @@ async def test_a_job_that_can_never_start_is_accepted_with_a_warning(tmp_path, a
 
 
 async def test_no_other_tenants_family_is_suggested(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
         await it.define("zebra-payroll")
         await it.aws("data", "CreateService", serviceName="data-s", taskDefinition="data-f", desiredCount=0)
         timed = {"expression": "rate(1 hour)", "timezone": "UTC", "overlap": "allow", "deadline": 60}
@@ -619,7 +619,7 @@ async def test_a_tenant_is_pointed_to_the_full_name_of_its_schedule(tmp_path, au
 @pytest.mark.parametrize("to", [{}, {"to": "data-g:1"}])
 @pytest.mark.parametrize("privileged", [False, True])
 async def test_a_members_rollback_starts_nothing_unconfined(tmp_path, autojump_clock, to, privileged):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, kinds=["service"], agents="a") as it:
         await it.define("data-g", container={"privileged": privileged})
         await it.define("data-g")
         made = {"serviceName": "s", "taskDefinition": "data-g:1", "desiredCount": 1, "tags": tag("data")}

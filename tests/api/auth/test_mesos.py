@@ -28,7 +28,7 @@ async def admitted(ask):
 
 
 async def test_who_may_subscribe_and_who_is_charged(tmp_path, autojump_clock):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         assert await admitted(it.try_subscribe) == {"colleague", "data", "zebra", "owner", "admin", "limited"}
         assert await admitted(lambda who: it.try_subscribe(who, role="data")) == {
             "colleague",
@@ -48,7 +48,7 @@ async def test_who_may_subscribe_and_who_is_charged(tmp_path, autojump_clock):
 
 @pytest.mark.parametrize("owner", in_ci(1, ["data", "admin"]))
 async def test_only_its_own_user_makes_a_frameworks_calls(tmp_path, autojump_clock, owner):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         framework = await it.subscribe(owner, role="data")
         for kind in (kind for kind in calls._NAMES if kind not in ("SUBSCRIBE", "TEARDOWN")):
             assert await admitted(lambda who, kind=kind: it.call(who, framework, kind)) == {owner}, kind
@@ -61,7 +61,7 @@ async def test_only_its_own_user_makes_a_frameworks_calls(tmp_path, autojump_clo
 async def test_no_tenant_takes_over_an_unconfined_framework_from_before_there_were_users(
     tmp_path, autojump_clock
 ):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         framework = await it.subscribe("admin", role="data")
         ownerless = replace(it.record(framework), owner="")
         await it.shared.here.journal.offer(
@@ -79,7 +79,7 @@ async def test_a_call_does_not_outlast_its_subscription(tmp_path, autojump_clock
         return late
 
     monkeypatch.setattr(calls, "_HANDLERS", {kind: after_moving(it) for kind, it in calls._HANDLERS.items()})
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         moved = [await it.subscribe("admin")]
         name, offer = moved[0][0], await it.hold(moved[0])
         await it.call("admin", moved[-1], "ACCEPT", accept([offer], [task_info("t", mem=32)]))
@@ -93,7 +93,7 @@ async def test_a_call_does_not_outlast_its_subscription(tmp_path, autojump_clock
 
 
 async def test_a_launch_needs_what_run_task_needs(tmp_path, autojump_clock):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         await it.shared.define("data-role", taskRoleArn="arn:aws:iam::123456789012:role/admin")
         await it.shared.define("free")
         privileged = {"docker": {**DOCKER["docker"], "privileged": True}}
@@ -119,7 +119,7 @@ async def test_a_launch_needs_what_run_task_needs(tmp_path, autojump_clock):
 
 
 async def test_tools_show_and_tear_down_only_what_is_the_callers(tmp_path, autojump_clock):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         framework = await it.subscribe("data", role="data")
         await it.launch("data", framework, task_info("t", container=DOCKER))
         members = {"reader", "colleague", "owner", "data", "admin"}
@@ -148,7 +148,7 @@ async def test_whatever_keeps_a_master_from_the_journal_is_a_late_503(
     def fail(*_, **__):
         raise failure
 
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         monkeypatch.setattr(streams.Streams, "open", fail)
         began = trio.current_time()
         assert (await it.try_subscribe("admin")).status == 503
@@ -156,7 +156,7 @@ async def test_whatever_keeps_a_master_from_the_journal_is_a_late_503(
 
 
 async def test_answers_that_a_framework_owes_do_not_count_against_its_users_rate(tmp_path, autojump_clock):
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         framework = await it.subscribe("admin")
         await it.shared.define("f")
         assert await it.launch("admin", framework, task_info("t", "f:1")) is None
@@ -175,8 +175,9 @@ async def test_answers_that_a_framework_owes_do_not_count_against_its_users_rate
             assert [(await it.call("admin", framework, kind, body)).status for _ in "12"] == [202, 429], kind
 
 
-async def test_a_burst_of_calls_waits_for_its_turn_instead_of_being_refused(tmp_path, autojump_clock):
-    async with master(tmp_path) as it:
+@pytest.mark.parametrize("count", in_ci(1, [100, 300]))
+async def test_a_burst_of_calls_waits_for_its_turn_instead_of_being_refused(count, tmp_path, autojump_clock):
+    async with master(tmp_path, agents="a") as it:
         framework, answers = await it.subscribe("admin"), []
         it.shared.app.gate._shares = Shares(1e6, 10**6, it.shared.app.api.settings.user_inflight_max)
 
@@ -184,14 +185,14 @@ async def test_a_burst_of_calls_waits_for_its_turn_instead_of_being_refused(tmp_
             answers.append((await it.call("admin", framework, "RECONCILE", {"tasks": []})).status)
 
         async with trio.open_nursery() as nursery:
-            for _ in range(300):
+            for _ in range(count):
                 nursery.start_soon(reconcile)
-        assert answers == [202] * 300
+        assert answers == [202] * count
 
 
 async def test_heartbeats_and_the_limit_of_streams(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(streams, "STREAMS_MAX", 1)
-    async with master(tmp_path) as it:
+    async with master(tmp_path, agents="a") as it:
         framework = await it.subscribe("admin")
         began = trio.current_time()
         assert [(await next_event(framework[1]))["type"] for _ in range(3)] == ["HEARTBEAT"] * 3

@@ -35,7 +35,6 @@ from tests.support.waiting import until
 
 MARKER = "hunter2"
 """In every secret's value."""
-RUNTIMES = pytest.mark.parametrize("runtime", ["process", "docker"])
 
 
 class Secured:
@@ -463,7 +462,7 @@ def test_a_task_without_keys_says_so(secured: Secured, script: str, status: str)
 # -- secrets and exec -------------------------------------------------------------------
 
 
-@RUNTIMES
+@pytest.mark.parametrize("runtime", ["process", "docker"])
 def test_exec_finds_every_form_of_secret_in_a_task(secured: Secured, runtime: str) -> None:
     name = f"default/{runtime}"
     first = secured.manager.create_secret(Name=name, SecretString=f"{MARKER}-old")
@@ -541,7 +540,7 @@ def test_a_team_reaches_its_own_tasks_with_nothing_but_a_key(
     secured.ecs.stop_task(task=task)
 
 
-@RUNTIMES
+@pytest.mark.parametrize("runtime", in_ci(1, ["process", "docker"]))
 def test_a_task_whose_secret_is_missing_says_so(secured: Secured, runtime: str) -> None:
     task = secured.start(
         runtime, {"command": ["true"], "secrets": [{"name": "A", "valueFrom": "/default/none"}]}

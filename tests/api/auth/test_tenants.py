@@ -223,7 +223,7 @@ async def test_a_tenant_sees_and_touches_nothing_of_others(tmp_path, autojump_cl
 
 
 async def test_the_console_shows_a_tenant_no_definition_of_another(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path) as it:
+    async with shared_cluster(tmp_path, agents="a", schedulers=0) as it:
 
         async def said(path):
             request = AWSRequest("GET", f"http://api.example/_synod/console/{path}&cluster={CLUSTER}")

@@ -351,7 +351,7 @@ async def test_a_former_tenants_rule_does_not_create_a_deleted_cluster_again(tmp
 
 @pytest.mark.parametrize("sink", ["queue", "template", "task"])
 async def test_a_former_tenants_rule_starts_nothing_in_the_next_cluster(tmp_path, autojump_clock, sink):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, agents="a", kinds=["queue"]) as it:
         cluster = (await it.aws("admin", "CreateCluster", clusterName="next"))["cluster"]["clusterArn"]
         await it.quota("data", cluster="next")
         queue = await it.aws("data", "batch:CreateJobQueue", jobQueueName="data", priority=1, **on("next"))

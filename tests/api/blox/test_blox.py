@@ -1,4 +1,4 @@
-"""Blox's two ports, with agents and two service schedulers behind them, on virtual time."""
+"""Blox's two ports, with agents and service schedulers behind them, on virtual time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from journal.program.logs import get_logger
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process, call_with, pin_digests
+from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.controllers import run_controllers
+
+pytestmark = pytest.mark.usefixtures("rivalry")
 
 ARNS = EcsArns("us-east-1", "123456789012")
 NEW = {"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f:1"}
@@ -93,7 +96,7 @@ async def serving(path, agents="abc"):
         blox = Blox(here, app, Hub(app.api.journal, ARNS, get_logger()))
         here.feed.listener = blox.look
         nursery.start_soon(blox.hub.run)
-        for seed in (1, 2):
+        for seed in range(1, scheduler_count() + 1):
             nursery.start_soon(schedule, seed)
         for name in agents:
             await blox.add(name)
@@ -104,6 +107,7 @@ async def serving(path, agents="abc"):
         nursery.cancel_scope.cancel()
 
 
+@always_two
 async def test_every_instance_keeps_one_task_and_one_without_room_is_named(tmp_path, autojump_clock):
     async with serving(tmp_path, "a") as blox:
         await blox.add("s", cpu=50)
@@ -145,6 +149,7 @@ async def test_an_instance_where_the_task_keeps_failing_is_named(tmp_path, autoj
 
 
 @pytest.mark.parametrize(("percent", "least"), [(50, 2), (100, 3)])
+@always_two
 async def test_an_update_rolls_within_its_minimum_and_is_rolled_back(
     tmp_path, autojump_clock, percent, least
 ):

@@ -25,6 +25,7 @@ from cluster.records.container_options import File as Copied
 from cluster.records.pins import pinned_volumes
 from cluster.records.services import Condition, Dependency, Restart
 from cluster.syntax.networks import INTERNAL_LABEL, NETWORKS_LABEL
+from tests.harness.sets import in_ci
 
 
 def model_of(top: str = "", **services: str) -> dict[str, Any]:
@@ -392,7 +393,8 @@ def test_every_key_that_is_loaded_is_known():
         assert "unknown field" not in error, path
 
 
-def test_any_value_anywhere_is_translated_or_refused():
+@pytest.mark.parametrize("rounds", in_ci(1, [60, 300]))
+def test_any_value_anywhere_is_translated_or_refused(rounds):
     def places(value: Any) -> Iterator[tuple[Any, Any]]:
         for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
             yield value, key
@@ -414,7 +416,7 @@ def test_any_value_anywhere_is_translated_or_refused():
         [[]],
         {"a": {}},
     ]
-    for seed in range(300):
+    for seed in range(rounds):
         rng = random.Random(seed)
         given = model_of(
             "volumes: {data: }\nconfigs: {text: {content: a}}",

@@ -11,6 +11,7 @@ import pytest
 from api.compose.load import File, Source, load
 from api.compose.load.variables import Interpolation
 from api.files.shape import Unfit
+from tests.harness.sets import in_ci
 
 SHELL = {"SET": "v", "EMPTY": "", "DOLLAR": "$SET"}
 
@@ -141,10 +142,11 @@ def test_precedence_in_a_project():
     ]
 
 
-def test_any_text_is_read_or_refused():
+@pytest.mark.parametrize("rounds", in_ci(1, [3_000, 20_000]))
+def test_any_text_is_read_or_refused(rounds):
     rng = random.Random(28)
     pieces = [*"${}:-+?'\"\\#= \n\r", "${", "A", "SET", "A=", "export "]
-    for _ in range(20_000):
+    for _ in range(rounds):
         text = "".join(rng.choices(pieces, k=rng.randrange(12)))
         with suppress(Unfit):
             read(text)

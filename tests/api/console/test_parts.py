@@ -5,8 +5,11 @@ from __future__ import annotations
 import random
 import tomllib
 
+import pytest
+
 from api.console import files, wire
-from api.console.screen import CELL_CHARACTERS_MAX, SCROLLBACK_LINES, Screen
+from api.console.screen import CELL_CHARACTERS_MAX, Screen
+from tests.harness.sets import in_ci
 
 
 def texts(screen):
@@ -22,12 +25,15 @@ def test_the_screen_has_styles_and_keeps_what_scrolled_away():
     assert screen.replies == b"\x1b[2;6R"
 
 
-def test_no_output_breaks_the_screen_or_lets_it_grow():
+@pytest.mark.parametrize("rounds", in_ci(1, [500, 5_000]))
+def test_no_output_breaks_the_screen_or_lets_it_grow(rounds, monkeypatch):
+    kept = rounds // 100
+    monkeypatch.setattr("api.console.screen.SCROLLBACK_LINES", kept)
     screen, rng = Screen(4, 10), random.Random(0)
     pieces = [b"\x1b[", b"\x1b[?", b"\x1b", b"9999", b"1;", b"\n", "\u0301".encode() * 200, "界".encode()]
-    for _ in range(5_000):
+    for _ in range(rounds):
         screen.feed(rng.choice(pieces) + rng.randbytes(rng.randrange(2)))
-    assert len(texts(screen)) <= SCROLLBACK_LINES + 4
+    assert len(texts(screen)) <= kept + 4
     screen.feed(b"\x07\x18\x1bca" + pieces[-2] + b"\r\nstill")
     assert texts(screen)[-3] == "still"
     assert max(map(len, texts(screen))) <= 10 * CELL_CHARACTERS_MAX

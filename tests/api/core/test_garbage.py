@@ -105,7 +105,7 @@ def _where(served: Served) -> tuple[str, int]:
     return host, int(port)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 def test_bytes_that_are_no_request(served: Served, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(60):

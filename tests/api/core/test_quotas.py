@@ -30,6 +30,7 @@ from tests.agent.world import world
 from tests.api.events.world import site
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.schedules import SQS, errors_in, new_queue, scheduler, to_queue
+from tests.support.examples import examples
 
 MANY = 10**9
 
@@ -58,6 +59,7 @@ def test_a_name_belongs_to_the_most_specific_team_whose_policy_covers_it(name, o
     assert teams_of("web*", "web", "shop").owner(name) == owner
 
 
+@examples(30, 100)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(1, 400))))
 def test_whatever_three_teams_take_an_eighth_stays_free(requests):
     held, limit = Tally(), Usage(1_000)

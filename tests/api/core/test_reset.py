@@ -8,13 +8,13 @@ import httpx
 import pytest
 
 from synod.local import LocalCluster
-from tests.api.world import DEADLINE_S, address_of, client_of, define, register, start_api
+from tests.api.world import ALONE, DEADLINE_S, address_of, client_of, define, register, start_api
 
 pytestmark = pytest.mark.slow
 
 
 def test_where_it_is_allowed_everything_is_gone_and_may_be_made_again(tmp_path: Path) -> None:
-    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1)
+    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1, node_args=ALONE)
     try:
         cluster.start()
         cluster.wait_ready()

@@ -9,9 +9,11 @@ from botocore.session import Session
 from api.auth.gate import Auth
 from api.aws.requests import FORM
 from journal.http import Request
+from tests.support.api.models import LOADER
 from tests.support.api.unsupported import application, refusal
 
 SESSION = Session()
+SESSION.register_component("data_loader", LOADER)
 OBJECT = {"Bucket": "state", "Key": "a b//c"}
 
 

@@ -15,7 +15,7 @@ from tests.support.api.tenants import Refused, shared_cluster
 
 
 async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_path, autojump_clock):
-    async with shared_cluster(tmp_path, agents="a") as it:
+    async with shared_cluster(tmp_path, schedulers=0, agents="a") as it:
         data, zebra, admin, both = (client(it.app, name) for name in ("data", "zebra", "admin", "both"))
         own, theirs, operators = [await new_network(each) for each in (data, zebra, admin)]
         for owner, ids in ((data, own), (zebra, theirs), (admin, operators)):

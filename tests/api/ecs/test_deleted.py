@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import weakref
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
@@ -36,6 +36,7 @@ from journal.offers import Offer, Put, prefix_range
 from journal.types import Revision
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
+from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.controllers import run_controllers
 
 KEEP_S, INTERVAL_S = 20.0, 2.0
@@ -71,9 +72,10 @@ class Stage:
 
 
 @pytest.fixture
-def staged(tmp_path):
+def staged(tmp_path, rivalry):
     @asynccontextmanager
-    async def stage(sweepers=2):
+    async def stage(sweeps=True):
+        sweepers = scheduler_count() if sweeps else 0
         settings = {
             "deleted_keep_s": KEEP_S,
             "stopped_keep_s": KEEP_S,
@@ -83,7 +85,7 @@ def staged(tmp_path):
         async with (
             world(tmp_path) as here,
             api_process(here, **settings) as one,
-            api_process(here, **settings) as two,
+            api_process(here, **settings) if sweepers == 2 else nullcontext() as two,
             trio.open_nursery() as nursery,
         ):
             for app in (one, two)[:sweepers]:
@@ -97,6 +99,7 @@ def staged(tmp_path):
     return stage
 
 
+@always_two
 async def test_deleted_revisions_go_and_their_numbers_are_never_used_again(staged, autojump_clock):
     async with staged() as it:
         names = [await it.register() for _ in range(4)]
@@ -113,6 +116,7 @@ async def test_deleted_revisions_go_and_their_numbers_are_never_used_again(stage
         assert await it.after_sweeps(b"taskdef/") == ["taskdef/app/1", "taskdef/app/2", "taskdef/app/5"]
 
 
+@always_two
 async def test_an_erased_family_is_not_listed_and_is_not_written_again(staged, autojump_clock):
     async with staged() as it:
         await it.delete(await it.register())
@@ -192,6 +196,7 @@ async def test_a_deleted_service_stays_while_it_has_tasks(staged, autojump_clock
         assert "cluster/c/service/web" in await it.after_sweeps(b"cluster/", 2 * KEEP_S)
 
 
+@always_two
 async def test_tasks_go_then_their_instance_then_the_cluster_and_memory_holds_none_of_it(
     staged, autojump_clock
 ):
@@ -228,7 +233,7 @@ async def test_an_instance_stays_while_a_volume_is_pinned_to_it(staged, autojump
 
 @pytest.mark.parametrize("meanwhile", ["created again", "given a record"])
 async def test_a_cluster_that_changes_under_the_sweep_is_not_erased(staged, autojump_clock, meanwhile):
-    async with staged(sweepers=0) as it:
+    async with staged(sweeps=False) as it:
         await it.ecs("DeleteCluster", cluster="c")
         (unused,) = deleted.unused(await it.api.live.latest(), "c")
         offer = unused.erase()
@@ -266,7 +271,7 @@ async def test_what_a_wrong_clock_dated_in_the_future_is_erased_too(staged, auto
 
 
 async def test_one_sweep_erases_more_than_a_batch(staged, autojump_clock):
-    async with staged(sweepers=0) as it:
+    async with staged(sweeps=False) as it:
         await it.delete(await it.register())
         record = (await it.api.live.latest()).definition("app:1").record
         copies = (replace(record, revision=number) for number in range(2, SWEPT_MAX + 50))

@@ -25,7 +25,7 @@ from cluster.records.services import WARNING
 from cluster.records.vpcs import DEFAULT_GROUP, SecurityGroup, Subnet, derived_id
 from journal.offers import Delete, Offer
 from tests.agent.world import CLUSTER, memory_runtime
-from tests.api.test_security_groups import cluster, network, target
+from tests.api.test_security_groups import network, service_cluster, target
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused
 
@@ -63,7 +63,7 @@ async def balance(it, group, groups=(), **listener):
 
 
 async def test_a_warning_is_announced_once_for_each_deployment_until_it_is_fixed(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await create(it, **network("a", "sg-typo", subnet="subnet-123"))
         group, subnet = await events(it)
         assert "group 'sg-typo' is not enforced" in group and "'subnet-123' does not exist" in subnet
@@ -78,9 +78,9 @@ async def test_a_warning_is_announced_once_for_each_deployment_until_it_is_fixed
 
 
 async def test_names_and_groups_that_cannot_work_are_announced(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await it.here.start_agent(memory_runtime(), "d", attrs={"synod.dns": "off"})
-        await it.here.until_connected(4)
+        await it.here.until_connected(2)
         port = {
             "portName": "http",
             "clientAliases": [{"port": 80}],
@@ -103,7 +103,7 @@ async def test_names_and_groups_that_cannot_work_are_announced(tmp_path, autojum
 
 
 async def test_a_service_announces_what_is_wrong_with_its_listeners(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await balance(it, "1", ("a",))
         await create(it, **behind("1"))
         assert await events(it) == []
@@ -120,7 +120,7 @@ async def test_a_service_announces_what_is_wrong_with_its_listeners(tmp_path, au
 
 
 async def test_a_warning_that_comes_and_goes_does_not_flood_the_events(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await balance(it, "1")
         await create(it, **behind("1"))
         for _ in range(3):
@@ -134,7 +134,7 @@ async def test_a_warning_that_comes_and_goes_does_not_flood_the_events(tmp_path,
 
 @pytest.mark.parametrize(("option", "count"), [("awslogs-group", 0), ("awslogs-gruop", 1)])
 async def test_awslogs_without_a_group_is_announced(tmp_path, autojump_clock, option, count):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await it.define(
             "d", container={"logConfiguration": {"logDriver": "awslogs", "options": {option: "g"}}}
         )
@@ -144,7 +144,7 @@ async def test_awslogs_without_a_group_is_announced(tmp_path, autojump_clock, op
 
 async def test_a_service_shows_that_its_running_tasks_have_no_keys(tmp_path, autojump_clock):
     reason = "NoCredentials: task role r did not exist"
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         agent = await it.here.start_agent(memory_runtime(), "d", attrs={"own": "yes"})
         there = [{"type": "memberOf", "expression": "attribute:own exists"}]
         await create(it, desiredCount=3, placementConstraints=there)
@@ -172,7 +172,7 @@ def test_an_ssl_policy_is_known_by_its_form():
 
 
 async def test_in_a_created_vpc_mistakes_are_refused(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path, schedulers=0) as it:
         await put(it, Kind.SUBNET, "n", Subnet(id="n", vpc_id="v", zone="a", cidr_block="10.0.0.0/24"))
         await put(it, Kind.SECURITY_GROUP, "g", SecurityGroup(id="g", name="db", vpc_id="v", team="zebra"))
         await create(it, **network("g", "sg-typo", subnet="n"))
@@ -213,7 +213,7 @@ async def environment(it, group, subnet="any"):
 
 @pytest.mark.parametrize("service", ["batch", "elbv2"])
 async def test_a_partial_update_must_fit_the_vpc_of_what_stays(tmp_path, autojump_clock, service):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path, schedulers=0) as it:
         for name in ("v1", "v2", "w1"):
             subnet = Subnet(id=f"n{name}", vpc_id=name[0], zone="a", cidr_block="10.0.0.0/24")
             await put(it, Kind.SUBNET, subnet.id, subnet)
@@ -247,7 +247,7 @@ async def test_a_partial_update_must_fit_the_vpc_of_what_stays(tmp_path, autojum
 
 
 async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, autojump_clock):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path, schedulers=0) as it:
         await create(it, **network("db"))
         await environment(it, "db")
         await it.aws("admin", "events:PutRule", Name="r", EventPattern='{"source": ["x"]}')
@@ -277,7 +277,7 @@ async def test_a_stored_name_fails_no_call_that_does_not_mention_it(tmp_path, au
     ("port", "kind", "groups"), [(80, "ip", ["2"]), (81, "ip", []), (80, "instance", ["2"])]
 )
 async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_clock, port, kind, groups):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
         it.runtime.on_start = lambda local, _: crashed if local.task.family == "e" else None
         breaker = {"deploymentCircuitBreaker": {"enable": True, "rollback": True}}
@@ -300,7 +300,7 @@ async def test_a_rollback_restores_no_deleted_target_group(tmp_path, autojump_cl
     "hold", [Kind.SEEN_REGISTERED.key("other", "dead"), Kind.SEEN_TARGETS.key("other", "i", "t", "dead")]
 )
 async def test_a_deployment_goes_on_when_the_last_dead_balancer_is_forgotten(tmp_path, autojump_clock, hold):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         await balance(it, "1")
         await it.here.journal.put(hold, SeenTargets().pack())
         await create(it, desiredCount=1, **network("a"), **behind("1"))

@@ -11,7 +11,7 @@ from cluster.network.aliases import aliases_of
 from cluster.records.names import namespace_id
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER
-from tests.api.test_security_groups import cluster, network
+from tests.api.test_security_groups import network, service_cluster
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
@@ -35,7 +35,7 @@ def arn_of(kind, deployment):
 
 @pytest.mark.parametrize(("good", "bad"), [("old", "new"), ("", "new"), ("old", "")])
 async def test_a_rollback_restores_the_whole_revision(tmp_path, autojump_clock, good, bad):
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         crashed = ContainerState(phase=Phase.STOPPED, failed_to_start=True)
         it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
         ports = {"portMappings": [{"containerPort": 80}]}
@@ -75,7 +75,7 @@ async def test_a_rollback_leaves_out_names_that_were_taken_or_deleted(tmp_path, 
         made = await aws("servicediscovery:CreateService", Name=name, NamespaceId=namespace_id("n"))
         return made["Service"]["Id"], {"serviceRegistries": [{"registryArn": made["Service"]["Arn"]}]}
 
-    async with cluster(tmp_path) as it:
+    async with service_cluster(tmp_path) as it:
         aws, crashed = partial(it.aws, "admin"), ContainerState(phase=Phase.STOPPED, failed_to_start=True)
         it.runtime.on_start = lambda local, _: crashed if "b" in local.task.security_groups else None
         ports = {"portMappings": [{"containerPort": 80, "name": "p"}]}

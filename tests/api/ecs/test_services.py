@@ -12,7 +12,7 @@ from tests.support.waiting import until
 
 Fails = Callable[..., str]
 
-SOON = {"Delay": 1, "MaxAttempts": 120}
+SOON = {"Delay": 0.25, "MaxAttempts": 480}
 SLEEP = {"command": ["sleep", "600"], "stopTimeout": 2}
 
 

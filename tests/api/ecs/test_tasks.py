@@ -130,7 +130,7 @@ def test_a_clienttoken_that_both_processes_get_at_once(ecs: Ecs, other: Ecs, run
                 other.submit_task_state_change(cluster=runs, task=arn, status="STOPPED")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_what_one_process_wrote_the_other_sees(ecs: Ecs, other: Ecs, runs: str) -> None:
     write_and_read_in_turns(ecs, other, runs)
 

@@ -10,6 +10,7 @@ import pytest
 
 from api.events import documents, inputs
 from api.events.patterns import Fields, PatternInvalid, read
+from tests.harness.sets import in_ci
 
 
 def matches(pattern, event):
@@ -52,9 +53,12 @@ def test_of_a_member_given_twice_the_last_counts():
     assert read('{"a": ["x"], "a": ["y"]}') == read('{"a": ["y"]}')
 
 
-def test_wildcards_against_fnmatch():
+@pytest.mark.parametrize("size_max", in_ci(1, [4, 5]))
+def test_wildcards_against_fnmatch(size_max):
     def words(letters):
-        return ["".join(word) for size in range(6) for word in itertools.product(letters, repeat=size)]
+        return [
+            "".join(word) for size in range(size_max + 1) for word in itertools.product(letters, repeat=size)
+        ]
 
     for pattern, text in itertools.product(words("ab*"), words("ab")):
         if "**" not in pattern:
@@ -89,7 +93,8 @@ def test_nonsense_is_refused_with_the_place(text, why):
         read(text)
 
 
-def test_any_json_is_a_pattern_or_is_refused():
+@pytest.mark.parametrize("rounds", in_ci(1, [2_000, 10_000]))
+def test_any_json_is_a_pattern_or_is_refused(rounds):
     rng, results = random.Random(1), set()
     names = [
         "a",
@@ -111,7 +116,7 @@ def test_any_json_is_a_pattern_or_is_refused():
         items = [value(depth - 1) for _ in range(size)]
         return items if kind == 1 else {rng.choice(names): item for item in items}
 
-    for _ in range(10_000):
+    for _ in range(rounds):
         try:
             results.add(matches({"a": rng.choice((value(4), [value(3)]))}, {"a": value(3)}))
         except PatternInvalid:

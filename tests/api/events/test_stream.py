@@ -24,6 +24,7 @@ from cluster.iam import documents
 from cluster.records import Task
 from journal.http import HttpServer, Limits, Request, listeners
 from tests.api.events.world import ARNS, site
+from tests.harness.sets import in_ci
 
 
 @asynccontextmanager
@@ -69,9 +70,8 @@ async def test_a_reader_resumes_after_any_event_even_within_a_commit(autojump_cl
         assert sent == b"id: 1\n\nid: 2\ndata: %b\n\n" % (await here.events())[-1].json
 
 
-async def test_ten_thousand_readers_share_one_tail_which_ends_with_them(
-    autojump_clock, tmp_path, monkeypatch
-):
+@pytest.mark.parametrize("count", in_ci(1, [500, 10_000]))
+async def test_many_readers_share_one_tail_which_ends_with_them(count, autojump_clock, tmp_path, monkeypatch):
     async with streaming(tmp_path) as here:
         for _ in range(20):
             await here.journal.put(b"other", b"")
@@ -82,16 +82,16 @@ async def test_ten_thousand_readers_share_one_tail_which_ends_with_them(
             got.extend((await here.hub.after(Position(revision)))[0])
 
         async with trio.open_nursery() as readers:
-            for number in range(10_000):
+            for number in range(count):
                 readers.start_soon(reader, 20 - number % 20)
             await trio.sleep(1)
             await here.publish(1)
-        assert (len(got), len(set(map(id, got))), len(tails)) == (10_000, 1, 1)
+        assert (len(got), len(set(map(id, got))), len(tails)) == (count, 1, 1)
         await trio.sleep(hub.UNUSED_S + hub.HEARTBEAT_S + 1)
         assert not here.hub.windows
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", in_ci(1, range(3)))
 async def test_slow_and_late_readers_miss_nothing_within_bounded_memory(
     autojump_clock, tmp_path, small, seed
 ):

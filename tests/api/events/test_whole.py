@@ -20,7 +20,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.api.events.receiver import receiver
-from tests.api.world import DEADLINE_S, ROOT, define
+from tests.api.world import ALONE, DEADLINE_S, ROOT, define
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -38,6 +38,7 @@ def cluster(tmp_path):
         agents=1,
         schedulers=1,
         api_port=free_ports(1)[0],
+        node_args=ALONE,
         agent_args=("--task-subnet", "off"),
         tls="require",
     )

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from agent.logs.patterns import FilterInvalid, matcher
 from cluster.query.automaton import Budget
+from tests.support.examples import examples
 
 LINE = r"""{"level": "error", "ms": 150.0, "code": "503", "id": 9007199254740993, "ok": false, "no": null,
     "a.b": "\"}*", "users": [{"ip": "10.0.0.1"}, {"ip": ""}], "huge": 1e99999999999999999999}"""
@@ -39,6 +40,7 @@ def test_each_condition():
     assert {it: matcher(f" {{ {it} }} ")(LINE) for it in CONDITIONS} == CONDITIONS
 
 
+@examples(30, 100)
 @given(PATTERNS)
 @example(['$.level = "error"', "||", "$.level = Error", "&&", "$.level = Error"])
 def test_conditions_combine_as_in_python(words):
@@ -48,6 +50,7 @@ def test_conditions_combine_as_in_python(words):
     )
 
 
+@examples(30, 100)
 @given(st.text("ab*", max_size=6), st.text("ab", max_size=6))
 @example("a*a", "a")
 @example("*a*a*a", "aa")
@@ -56,6 +59,7 @@ def test_a_star_is_any_text(pattern, text):
 
 
 @pytest.mark.slow
+@examples(30, 100)
 @given(
     PATTERNS,
     st.integers(0, 40),

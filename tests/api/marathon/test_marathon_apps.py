@@ -18,10 +18,14 @@ from schedulers.marathon.steps import changing
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max
+from tests.support.api.rivals import always_two
+
+pytestmark = pytest.mark.usefixtures("rivalry")
 
 CHECKED = [{"path": "/"}]
 
 
+@always_two
 async def test_an_app_is_a_service_that_scales_without_a_restart_and_leaves_nothing(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         created = await m("POST", "apps", app("shop/web", cpus=0.1, instances=2, labels={"tier": "front"}))
@@ -147,6 +151,7 @@ async def test_a_deletion_is_rolled_back_or_overtaken_and_then_the_id_is_free(tm
         assert (await m.service("web")).status == "INACTIVE"
 
 
+@always_two
 async def test_a_killed_task_is_replaced_unless_the_same_commit_lowers_the_count(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         await m.deployed("POST", "apps", app("/web", instances=3))
@@ -329,3 +334,11 @@ async def test_tasks_are_text_only_for_a_client_that_takes_no_json(tmp_path, aut
         await m.settled()
         assert (await m.open("GET", "tasks", accept="text/plain")).body == b"shop_web\t80\n"
         assert json.loads((await m.open("GET", "tasks", accept="application/json, text/plain")).body)["tasks"]
+
+
+async def test_a_task_has_the_version_that_was_made_in_the_same_millisecond(tmp_path, autojump_clock):
+    async with serving(tmp_path, "a") as m:
+        await m.deployed("POST", "apps", app("web", instances=0))
+        await trio.sleep_until(30.0006)
+        scaled = await m.deployed("PUT", "apps/web", {"instances": 1})
+        assert [task["version"] for task in (await m.app("web"))["tasks"]] == [scaled["version"]]

@@ -13,8 +13,11 @@ from cluster.kinds import Kind
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max
+from tests.support.api.rivals import always_two
 from tests.support.api.tenants import Refused as CommandRefused
 from tests.support.api.tenants import shared_cluster
+
+pytestmark = pytest.mark.usefixtures("rivalry")
 
 DB = app("db", healthChecks=[{"protocol": "TCP"}])
 SHOP = {
@@ -36,6 +39,7 @@ def test_an_app_waits_for_changed_apps_through_unchanged_ones_and_groups():
 
 
 @pytest.mark.slow
+@always_two
 async def test_a_group_is_deployed_in_order_updated_scaled_rolled_back_and_deleted(tmp_path, autojump_clock):
     async with serving(tmp_path) as m:
         first = await m("POST", "groups", SHOP)
@@ -136,6 +140,7 @@ async def test_a_kill_with_scale_waits_for_no_dependency(tmp_path, autojump_cloc
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("changed_max")
 async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_order(
     tmp_path, autojump_clock
 ):
@@ -146,7 +151,9 @@ async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_o
 
     many = [app(f"a{n}", instances=0, cmd="x" * 4000) for n in range(2 * change.CHANGED_MAX)]
     async with shared_cluster(tmp_path, schedulers=0) as it:
-        with pytest.raises(CommandRefused, match=r"^a deployment .* has 121: these wait for each other"):
+        with pytest.raises(
+            CommandRefused, match=rf"^a deployment .* has {len(many) + 1}: these wait for each other"
+        ):
             await apply([app("db"), *({**each, "dependencies": ["db"]} for each in many)])
         assert not it.state.records(Kind.APP_GROUP, CLUSTER)
 

@@ -205,9 +205,10 @@ def test_what_is_wrong_or_would_have_no_effect_is_refused_with_its_path(fields, 
     assert (refused.value.status, detail["path"]) == (422, path) and why in detail["errors"][0]
 
 
-def test_no_two_ids_have_one_service():
+@pytest.mark.parametrize("size_max", in_ci(1, [6, 8]))
+def test_no_two_ids_have_one_service(size_max):
     names = {}
-    for letters in (it for size in range(1, 9) for it in itertools.product("a-./", repeat=size)):
+    for letters in (it for size in range(1, size_max + 1) for it in itertools.product("a-./", repeat=size)):
         with suppress(ApiError):
             name = ids.service_name(id := ids.resolve("".join(letters)))
             assert NAME.fullmatch(name) and names.setdefault(name, id) == id

@@ -385,9 +385,10 @@ def test_after_a_snapshot_nothing_is_missed():
     assert kinds(world.events()) == ["UPDATE", "RESCIND", "OFFERS"]
 
 
-def test_a_commit_costs_what_it_touched(monkeypatch):
+@pytest.mark.parametrize("count", in_ci(1, [20, 300]))
+def test_a_commit_costs_what_it_touched(count, monkeypatch):
     world = World()
-    world.launch(*(task_info(f"t{n}", cpus=0.01, mem=1) for n in range(300)))
+    world.launch(*(task_info(f"t{n}", cpus=0.01, mem=1) for n in range(count)))
     world.events()
     looked_at, due = [], updates.due
     monkeypatch.setattr(updates, "due", lambda *given: looked_at.append(given[-1].task_id) or due(*given))

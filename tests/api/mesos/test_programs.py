@@ -204,7 +204,8 @@ def test_a_damaged_task_is_launched_or_refused_and_nothing_else(seed):
     assert 25 < launched < 225
 
 
-def test_a_damaged_framework_subscribes_or_is_refused():
+@pytest.mark.parametrize("rounds", in_ci(1, [100, 500]))
+def test_a_damaged_framework_subscribes_or_is_refused(rounds):
     rng, world, refused = random.Random(0), World(), 0
     info = {
         "name": "n",
@@ -214,7 +215,7 @@ def test_a_damaged_framework_subscribes_or_is_refused():
         "failover_timeout": 1,
         "capabilities": [{"type": "X"}],
     }
-    for _ in range(500):
+    for _ in range(rounds):
         damaged = mutated(info, rng)
         try:
             world.subscribe(**damaged if isinstance(damaged, dict) else {})
@@ -222,4 +223,4 @@ def test_a_damaged_framework_subscribes_or_is_refused():
             refused += 1
         record = world.state.records(Kind.FRAMEWORK, C)["f1"].record
         assert registration.stored_info(record).id == "f1"
-    assert 50 < refused < 450
+    assert 0.1 < refused / rounds < 0.9

@@ -270,6 +270,7 @@ def test_avmesos_runs_a_task(served, tmp_path):
     assert states == ["TASK_RUNNING", "TASK_FINISHED"]
 
 
+@pytest.mark.long
 def test_mesos_framework_of_npm_runs_two_tasks(served, tmp_path):
     (tmp_path / "logs").mkdir()
     program = HERE.parent / "node" / "framework.js"

@@ -21,6 +21,7 @@ from cluster.messages.records import QUEUES, SQS, Envelope, Message
 from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
+from tests.harness.sets import in_ci
 from tests.support.api.queue import Queue
 from tests.support.api.served import served
 
@@ -111,8 +112,9 @@ async def test_a_long_poll_ends_with_a_message_or_after_all_of_its_time(queues, 
         assert ended == [(["now"], 3), (["later"], 7), ([], 20), ([], 20)]
 
 
+@pytest.mark.parametrize("count", in_ci(1, [36, 90]))
 async def test_consumers_that_race_and_fail_handle_each_resources_events_once_and_in_order(
-    queues, autojump_clock
+    count, queues, autojump_clock
 ):
     async with queues(VisibilityTimeout="2") as (one, two):
         rng, handled = random.Random(1), defaultdict(list)
@@ -130,13 +132,13 @@ async def test_consumers_that_race_and_fail_handle_each_resources_events_once_an
             for queue in (one, two, one, two):
                 nursery.start_soon(consume, queue)
             record, _ = one.app.api.queues.by_name["q"]
-            for first in range(0, 90, 9):  # neither ids nor the sender's clock are in order
+            for first in range(0, count, 9):  # neither ids nor the sender's clock are in order
                 events = [
                     Message(id=f"{rng.random()}", body=f"{n}", group=f"r{n % 3}")
                     for n in range(first, first + 9)
                 ]
                 await one.app.api.journal.offer(offers.send(record, events, trio.current_time() - first))
-        assert handled == {resource: list(range(resource, 90, 3)) for resource in range(3)}
+        assert handled == {resource: list(range(resource, count, 3)) for resource in range(3)}
 
 
 @pytest.mark.parametrize("limit", ["QUEUE_MESSAGES_MAX", "QUEUE_BYTES_MAX"])

@@ -1,4 +1,4 @@
-"""Marathon's port with agents and two schedulers behind it, on virtual time."""
+"""Marathon's port with agents and schedulers behind it, on virtual time."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, api_process
 from tests.harness.sets import in_ci
+from tests.support.api.rivals import scheduler_count
 from tests.support.controllers import run_controllers
 
 CAPABLE = {MESOS_SANDBOXES.attribute: "", PROBES.attribute: ""}
@@ -112,7 +113,7 @@ async def serving(path, agents="ab"):
         marathon = Marathon(here, api)
         marathon.nursery = nursery
         nursery.start_soon(marathon.port.hub.run)
-        for seed in (1, 2):
+        for seed in range(1, scheduler_count() + 1):
             nursery.start_soon(schedule, seed)
         for name in agents:
             runtime = marathon.runtimes[f"i-{name}"] = memory_runtime()

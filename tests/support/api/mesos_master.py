@@ -97,9 +97,9 @@ async def next_event(reply):
 
 
 @asynccontextmanager
-async def master(path, schedulers=0):
+async def master(path, schedulers=0, agents="ab"):
     async with (
-        shared_cluster(path, schedulers=schedulers, others=OTHERS) as shared,
+        shared_cluster(path, schedulers=schedulers, others=OTHERS, agents=agents) as shared,
         trio.open_nursery() as nursery,
     ):
         api = shared.app.api
