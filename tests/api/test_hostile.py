@@ -426,7 +426,7 @@ async def faults_of(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
-@pytest.mark.parametrize("places_max", in_ci(1, [2, 0]), ids=["some places", "all places"])
+@pytest.mark.parametrize("places_max", in_ci(1, [4, 0]), ids=["some places", "all places"])
 async def test_no_value_in_any_operation_gives_a_500(
     service, places_max, tmp_path, monkeypatch, autojump_clock
 ):
