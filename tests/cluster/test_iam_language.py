@@ -10,6 +10,7 @@ import pytest
 from cluster.iam import containment, documents, reduction, trust
 from cluster.iam.containment import EVERYTHING, covers, excess, may_overlap
 from cluster.iam.documents import Condition, DocumentInvalid, Need, Statement, Verdict, judge
+from tests.harness.sets import long
 
 
 def words(letters, longest):
@@ -82,9 +83,10 @@ def test_planted_bugs_are_caught(monkeypatch, name, bug):
         test_what_is_contained_allows_nothing_more()
 
 
-def test_an_allow_reaches_exactly_what_some_signature_would_fit():
+@pytest.mark.parametrize("grants", [200, long(500)])
+def test_an_allow_reaches_exactly_what_some_signature_would_fit(grants):
     rng, signed, patterns = Random(1), words("ab", 4)[1:], words("aB*?", 3)
-    for _ in range(500):
+    for _ in range(grants):
         region, account, name = rng.choice(patterns), rng.choice("12*"), rng.choice("ab?")
         grant = Statement(True, ("*",), (f"arn:aws:*:{region}:{account}:{name}",))
         for regions in (signed, [""]):

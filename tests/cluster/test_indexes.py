@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import keys, offers
@@ -41,6 +41,7 @@ from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.harness.sets import long
 from tests.support.cluster.anarchy import CLUSTER, Anarchy
+from tests.support.examples import examples
 
 C = "c"
 
@@ -112,8 +113,8 @@ def paged(listing: Callable[..., Page[Any]], place: Callable[[Any], Any], **want
     return [*found, *page.items]
 
 
+@examples(30, 60)
 @given(st.integers(0, 2**32))
-@settings(max_examples=60, deadline=None)
 def test_every_listing_is_a_scan(seed: int) -> None:
     rng = random.Random(seed)
     state = ClusterState()

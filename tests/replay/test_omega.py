@@ -29,6 +29,7 @@ def test_a_slow_decision_costs_each_way_something_else():
     assert binpack.services.wait_s > shared.services.wait_s >= 8 + TASK_DECISION_S
 
 
+@pytest.mark.slow
 def test_a_framework_that_suppresses_holds_less():
     scenario = replace(SMALL, machines=150, seconds=6)
     assert run(scenario, SUPPRESS, 5).offered < run(scenario, OFFERS, 5).offered

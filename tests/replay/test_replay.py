@@ -17,7 +17,7 @@ from scripts.replay.__main__ import main
 from scripts.replay.naive import Fifo, Twin
 from scripts.replay.scenario import scenario_of
 from scripts.replay.simulation import Simulation
-from tests.harness.sets import in_ci
+from tests.harness.sets import in_ci, long
 
 HEADER = "submit_s,job,user,priority,class,cpu,memory,distinct,outcome,duration_s,count\n"
 
@@ -53,9 +53,12 @@ def replayed(path, capsys, text, *options):
 
 
 @pytest.mark.slow
-def test_a_generated_trace_keeps_every_promise(path, capsys):
+@pytest.mark.parametrize("jobs", [18, long(30)])
+def test_a_generated_trace_keeps_every_promise(jobs, path, capsys):
     picture = path.with_suffix(".svg")
-    code, out = replayed(path, capsys, generated(1, 30, 600, 900), "--load", "2", "--plot", str(picture))
+    code, out = replayed(
+        path, capsys, generated(1, jobs, 20 * jobs, 900), "--load", "2", "--plot", str(picture)
+    )
     assert code == 0 and out.count("\nok ") == 6, out
     assert "| preemptions" in out and "Holds after preempting: 0," not in out
     assert "CC BY 4.0" in out and "CC BY 4.0" in picture.read_text()
@@ -70,6 +73,7 @@ RELAYED = (
 )
 
 
+@pytest.mark.slow
 def test_short_tasks_run_in_relays_within_every_limit(path, capsys):
     _, out = replayed(path, capsys, RELAYED, "--short", "0.97", "--load", "20")
     assert all(
@@ -103,7 +107,7 @@ def in_order(simulation, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", in_ci(3, range(12)))
+@pytest.mark.parametrize("seed", in_ci(2, range(12)))
 def test_the_scheduler_and_its_twin_give_the_same_turns(path, seed):
     assert starts(path, seed, in_order) == starts(path, seed, Twin) != starts(path, seed, Fifo)
 

@@ -57,9 +57,10 @@ def answer(world, services=("web",), **facts):
             world.must(Offer((Put(key, Prepared(asked=at.revision, **facts).pack()),)))
 
 
-def keep_answering(world, **facts):
-    answer(world, **facts)
-    world.later(1.0, lambda: keep_answering(world, **facts))
+def keep_answering(world, answered=None, **facts):
+    if (asked := requests(world)) != answered:
+        answer(world, **facts)
+    world.later(1.0, lambda: keep_answering(world, asked, **facts))
 
 
 def change(world, name="web", **changes):

@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -21,6 +22,7 @@ from schedulers.job.runs import task_id
 from schedulers.job.why import why_waiting
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.harness.sets import long
 from tests.support.controllers import count, run_controllers
 
 
@@ -193,10 +195,11 @@ async def test_what_had_no_place_in_time_is_given_up(tmp_path: Path, autojump_cl
         assert trio.current_time() < 60
 
 
+@pytest.mark.parametrize("runs", [8, long(12)])
 async def test_three_copies_killed_at_random_place_every_task_once(
-    tmp_path: Path, autojump_clock: MockClock
+    runs, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    """60 tasks in 12 runs on room for 10 at a time, each of which ends after a while."""
+    """Runs of 5 tasks on room for 10 at a time, each of which ends after a while."""
     async with world(tmp_path) as here:
         for number in range(2):
             await here.start_agent(memory_runtime(), f"n{number}", cpu=500, memory=5000)
@@ -205,7 +208,7 @@ async def test_three_copies_killed_at_random_place_every_task_once(
         for number in range(3):
             copies.start(number)
         definition = await here.define(cpu=100, memory=10)
-        names = [await queue(here, definition, 5, owner="abc"[n % 3]) for n in range(12)]
+        names = [await queue(here, definition, 5, owner="abc"[n % 3]) for n in range(runs)]
         wanted = {task_id(name, number) for name in names for number in range(5)}
         rng = random.Random(3)
         while True:
@@ -223,7 +226,7 @@ async def test_three_copies_killed_at_random_place_every_task_once(
         state = await here.now()
         assert Counter(view.id for view in state.tasks(CLUSTER)) == Counter(wanted)
         assert state.queue(CLUSTER) == {}
-        assert count(copies.all, "placed") <= 60
+        assert count(copies.all, "placed") <= 5 * runs
         assert len(copies.all) > 6
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import calendar
 import random
 from datetime import UTC, date, datetime, timedelta
+from itertools import accumulate
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -143,12 +144,11 @@ def test_each_due_minute_is_found_and_no_other(zone):
         expression, fits = drawn(rng)
         start = datetime(2027, *change, tzinfo=UTC)
         expected, seen = [], set()
-        for minute in range(12 * 1440):
-            moment = start + timedelta(minutes=minute)
-            local = moment.astimezone(here).replace(tzinfo=None)
-            if fits(local) and local not in seen:
+        for moment in accumulate([start, *[timedelta(minutes=1)] * (12 * 1440 - 1)]):
+            local = moment.astimezone(here)
+            if fits(local) and local.replace(tzinfo=None) not in seen:
                 expected.append(moment)
-                seen.add(local)
+                seen.add(local.replace(tzinfo=None))
         found, at_ = [], start - timedelta(minutes=1)
         due = times(expression, here)
         while (at_ := due.after(at_)) is not None and at_ < start + timedelta(days=12):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -31,6 +32,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import Journal, OfferRejected
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.harness.sets import long
 from tests.support.controllers import count, run_controllers
 
 
@@ -143,14 +145,15 @@ async def started_ever(journal: Journal) -> list[str]:
     return labels
 
 
+@pytest.mark.parametrize("releases", [3, long(5)])
 async def test_three_copies_killed_at_random_place_everything_once(
-    tmp_path: Path, autojump_clock: MockClock
+    releases, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     async with world(tmp_path) as here:
         for number in range(4):
             await here.start_agent(memory_runtime(), f"n{number}", cpu=2000, memory=2000)
         await here.until_connected(4)
-        definitions = [await here.define(cpu=100, memory=10 + n) for n in range(5)]
+        definitions = [await here.define(cpu=100, memory=10 + n) for n in range(releases)]
         copies = Copies(here)
         for number in range(3):
             copies.start(number)
@@ -184,12 +187,12 @@ async def test_three_copies_killed_at_random_place_everything_once(
                 await here.until(lambda state, name=name: is_steady(state, definition=name))  # type: ignore[misc]
             nursery.cancel_scope.cancel()
         assert violations == []
-        assert copies.born >= 3 + 24
+        assert copies.born >= 3 + 6 * (releases - 1)
         state = await here.now()
         assert {view.task.task_definition for view in running(state)} == {definitions[-1].name}
-        # 5 times 8 tasks were started in all, by whichever copies: not one too many.
-        assert len(state.tasks(CLUSTER, group="service:web")) == 40
-        assert count(copies.runtimes, "placed") <= 40
+        # 8 tasks were started for each release, by whichever copies: not one too many.
+        assert len(state.tasks(CLUSTER, group="service:web")) == 8 * releases
+        assert count(copies.runtimes, "placed") <= 8 * releases
         for view in state.tasks(CLUSTER, group="service:web", last=LastStatus.STOPPED):
             assert view.status is not None and view.status.stopped_reason, view
             assert view.status.stop_code is StopCode.SERVICE_SCHEDULER_INITIATED

@@ -124,13 +124,14 @@ def test_a_shared_dependency_that_fails_for_a_while_takes_no_service_down(
     here.run_until(here.steady, 60)
 
 
-def test_tasks_that_fall_ill_one_after_the_other_are_replaced_by_well_ones() -> None:
+@pytest.mark.parametrize("seconds", [70, long(200)])
+def test_tasks_that_fall_ill_one_after_the_other_are_replaced_by_well_ones(seconds) -> None:
     """Each is well for 15 s, and never again."""
     here = world()
     here.create(desired=4, definition=here.define(checked=True))
     here.well = lambda view: here.now < (view.status.started_at or 0) + 15 if view.status else None
     here.run(10)
-    assert least_running(here, 200) >= 4
+    assert least_running(here, seconds) >= 4
 
 
 def test_who_is_ill_is_replaced_first_and_stopped_after() -> None:
@@ -333,13 +334,14 @@ def test_tasks_that_flap_do_not_wear_the_others_out() -> None:
     assert here.service().deployments[0].id != second
 
 
-def test_a_minimum_of_none_gives_a_release_one_task_until_it_is_healthy() -> None:
+@pytest.mark.parametrize("seconds", [100, long(300)])
+def test_a_minimum_of_none_gives_a_release_one_task_until_it_is_healthy(seconds) -> None:
     here = world()
     here.create(desired=4, minimum=0, maximum=100)
     here.run_until(here.steady, SOON_S)
     here.doom = bad(2)
     here.update(definition=here.define())
-    assert least_running(here, 300) >= 3
+    assert least_running(here, seconds) >= 3
     here.doom = lambda _view: None
     here.update(definition=here.define())
     here.run_until(here.steady, 60)

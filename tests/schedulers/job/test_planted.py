@@ -45,7 +45,7 @@ pytestmark = pytest.mark.slow
 
 def storm():
     for seed in range(4):  # which seed shows a bug changes with every change of the scheduler
-        test_storm.test_every_attempt_has_one_outcome_and_everything_is_given_back(seed)
+        test_storm.test_every_attempt_has_one_outcome_and_everything_is_given_back(seed, bursts=5)
 
 
 urgent = partial(known.test_one_urgent_task_takes_one_victim_though_the_scheduler_restarts, 3)

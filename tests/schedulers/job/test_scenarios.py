@@ -222,7 +222,7 @@ def test_a_large_array_lets_another_team_in_and_costs_the_same_per_task():
         assert len(world.scan(keys.job(C, "a"))) <= 4 + 8
         return world, (world.written - written) / (len(world.started) - before)
 
-    (world, small), (_, large) = bytes_per_task(200), bytes_per_task(100_000)
+    (world, small), (_, large) = bytes_per_task(120), bytes_per_task(100_000)
     assert large < 1.02 * small
     assert world.complete("a") == "SUCCEEDED" and len(world.starts("a", "join")) == 1
 

@@ -14,6 +14,8 @@ from tests.support.schedulers.storm import TEAMS, disturb, stormy_world, submit
 
 pytestmark = pytest.mark.slow
 
+SEEDS = int(os.environ.get("STORM_SEEDS", "4"))
+
 
 def check_starts(world, since):
     """A task starts only when its dependencies allow it."""
@@ -27,12 +29,12 @@ def check_starts(world, since):
         assert not step.sequential or tallies[step.name].succeeded & below(link.index) == below(link.index)
 
 
-@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "4")))))
-def test_every_attempt_has_one_outcome_and_everything_is_given_back(seed):
+@pytest.mark.parametrize(("seed", "bursts"), in_ci(1, [(1, 3), *((seed, 5) for seed in range(SEEDS))]))
+def test_every_attempt_has_one_outcome_and_everything_is_given_back(seed, bursts):
     world = stormy_world(seed)
     stale = []
-    for tick in range(250):
-        if tick < 150 and tick % 30 < 5:
+    for tick in range(50 * bursts):
+        if tick < 30 * bursts and tick % 30 < 5:
             submit(world, f"j{tick}")
         disturb(world)
         started, copy = len(world.started), world.rng.choice(world.copies)

@@ -16,9 +16,11 @@ from tests.support.schedulers.jobs import SLOT, C
 
 pytestmark = pytest.mark.slow
 
+SEEDS = int(os.environ.get("STORM_SEEDS", "2"))
 
-@pytest.mark.parametrize("seed", in_ci(1, range(int(os.environ.get("STORM_SEEDS", "2")))))
-def test_nobody_starves_weights_count_and_everything_is_given_back(seed):
+
+@pytest.mark.parametrize(("seed", "ticks"), in_ci(1, [(0, 60), *((seed, 120) for seed in range(SEEDS))]))
+def test_nobody_starves_weights_count_and_everything_is_given_back(seed, ticks):
     world = MesosWorld(4, 4, 4, 4, 4, seed=seed, copies=2)
     rng, world.stop_s, world.others = world.rng, 1, lambda: [ServiceController()]
     world.script = lambda task: (inf if task.task.service else rng.uniform(5, 25), 0)
@@ -31,7 +33,7 @@ def test_nobody_starves_weights_count_and_everything_is_given_back(seed):
     world.framework("hoarder", team="odd", answer_s=inf)
     world.submit("j", world.step(count=10_000), team="jobs")
     used, stale, dying = Counter(), [], None
-    for tick in range(120):
+    for tick in range(ticks):
         draw, copy = rng.random(), rng.choice(world.copies)
         if tick % 30 == 0:
             dying = world.framework(f"dying{tick}", team="odd", wanted=3, slots=0.5, answer_s=0.3)

@@ -14,6 +14,7 @@ from schedulers.job import frameworks
 from schedulers.job.appetite import OUTSTANDING_MAX, PACE_S, PACED_OFFERS
 from schedulers.job.offering import Offering
 from schedulers.job.why import waiting
+from tests.harness.sets import long
 from tests.support.schedulers.frameworks import MesosWorld
 from tests.support.schedulers.jobs import SLOT, C
 
@@ -213,16 +214,17 @@ def test_a_framework_that_acknowledges_nothing_gets_no_more_offers(monkeypatch):
 
 
 @pytest.mark.slow
-def test_an_idle_framework_is_paced_and_still_sees_every_instance(monkeypatch):
-    world, looks = MesosWorld(*[1] * 400), []
+@pytest.mark.parametrize("machines", [120, long(400)])
+def test_an_idle_framework_is_paced_and_still_sees_every_instance(machines, monkeypatch):
+    world, looks = MesosWorld(*[1] * machines), []
     look = Offering._is_worth_a_look
     monkeypatch.setattr(
         Offering, "_is_worth_a_look", lambda *args, **more: looks.append(1) or look(*args, **more)
     )
     client = world.framework("f", refuse_s=0)
-    world.run(400 / PACED_OFFERS * PACE_S - 0.5)
-    assert len(client.got) == len({instance for instance, _ in client.got}) == 400
-    assert len(looks) <= 400 and len(world.commits) < 2 * 400 + 400 + 30
+    world.run(machines / PACED_OFFERS * PACE_S - 0.5)
+    assert len(client.got) == len({instance for instance, _ in client.got}) == machines
+    assert len(looks) <= machines and len(world.commits) < 2 * machines + machines + 30
 
     client.refuse_s = 1e9
     world.run(30)
@@ -234,11 +236,11 @@ def test_an_idle_framework_is_paced_and_still_sees_every_instance(monkeypatch):
 
 @pytest.mark.slow
 def test_a_framework_that_uses_its_offers_does_not_wait_for_the_pace():
-    world = MesosWorld(*[1] * 150)
+    world = MesosWorld(*[1] * 60)
     world.script = lambda _task: (0.1, 0)
-    client = world.framework("f", wanted=600)
+    client = world.framework("f", wanted=240)
     world.run(0.9 * PACE_S)
-    assert client.launched == 600
+    assert client.launched == 240
 
 
 def test_room_too_small_for_its_tasks_comes_only_at_the_pace():

@@ -129,7 +129,7 @@ def test_one_slot_pays_for_another_task_only_after_the_framework_has_used_it():
 def test_a_slot_that_one_framework_leaves_unused_pays_for_a_task_of_another():
     world = MesosWorld(4)
     world.script = lambda _task: (100_000, 0)
-    clients = [world.framework(name, wanted=2) for name in "ab"]
+    clients = [world.framework(name, wanted=2, refuse_s=20) for name in "ab"]
     world.run(30, until=lambda: all(len(client.tasks) == 2 for client in clients))
     for client in clients:
         client.wanted = 0

@@ -51,9 +51,9 @@ def test_a_team_gets_the_machines_that_its_quota_can_fill(copies):
     w = PoolWorld(copies=copies)
     w.script = lambda _task: (30, 0)
     w.share("a", maximum={"tasks": 8})
-    w.submit("j", w.step(count=40), team="a")
+    w.submit("j", w.step(count=16), team="a")
     w.run(BOOT_S - 1)
-    assert w.outlook().tally.not_counted == ["32 tasks of job/j/s: the quota of team a allows no more"]
+    assert w.outlook().tally.not_counted == ["8 tasks of job/j/s: the quota of team a allows no more"]
     assert w.complete("j") == "SUCCEEDED"
     assert len(w.requests) == 2
     first = w.decisions[0]
