@@ -23,6 +23,7 @@ from journal.offers import prefix_range
 from journal.pages import Page
 
 KEYS_AT_ONCE = 500
+LARGE_KEYS_AT_ONCE = 2
 RANGES_MAX = 200
 """With more, one pass over the whole state is cheaper."""
 _OF_INSTANCES = (Kind.INSTANCE, Kind.SETTINGS, Kind.CAPACITY, Kind.ALIVE, Kind.AWAY)
@@ -143,7 +144,7 @@ class Excerpt:
         distinct = set(names) - {""}
         missing = [name for name in distinct if ":" in name and self.state.definition(name) is None]
         try:
-            await self._add_keys(map(keys.task_definition, missing))
+            await self._add_large({keys.task_definition(name) for name in missing})
             await self._add_prefixes(keys.family(name) for name in distinct if ":" not in name)
         except keys.NameInvalid:
             raise WholeStateNeeded from None
@@ -166,6 +167,14 @@ class Excerpt:
             records = zip(part, reply.records, strict=True)
             entries = [(key, record.value, record.mod) for key, record in records if record]
             self.state.jump(entries, self.state.revision or reply.revision)
+
+    async def _add_large(self, wanted: set[bytes]) -> None:
+        """Add records that may be large. A scan fits its pages to the link, and a get cannot."""
+        if len(wanted) <= LARGE_KEYS_AT_ONCE:
+            await self._add_keys(wanted)
+            return
+        [page] = await self._scan((min(wanted), max(wanted) + b"\0"))
+        self._add(page, [n for n, (key, _) in enumerate(page.pairs()) if key in wanted])
 
     async def _add_prefixes(self, prefixes: Iterable[bytes]) -> None:
         for page in await self._scan(*map(prefix_range, prefixes)):

@@ -46,10 +46,10 @@ class PageSize:
         self.bytes = PAGE_BYTES_MIN
         self._fastest_s = math.inf
 
-    def adapt(self, received_bytes: int, took_s: float) -> None:
+    def adapt(self, received_bytes: int, took_s: float, timeout_s: float) -> None:
         """Aim at ``PAGE_S`` more than the fastest page took: smaller pages do not help against latency."""
         self._fastest_s = min(self._fastest_s, took_s)
-        target_s = self._fastest_s + PAGE_S
+        target_s = min(self._fastest_s + PAGE_S, (self._fastest_s + timeout_s) / 2)
         growth = target_s / max(took_s, target_s / PAGE_GROWTH_MAX)
         self.bytes = min(max(int(received_bytes * growth), PAGE_BYTES_MIN), PAGE_BYTES_MAX)
 
@@ -115,7 +115,8 @@ class Reads:
                 start, end, at=revision, consistency=wanted, limit_keys=limit_keys, limit_bytes=limit_bytes
             )
             if size is not None and reply.next_key is not None:
-                size.adapt(reply.items.size(), trio.current_time() - began)
+                attempt_s = self._router.fleet.patience_s(self._router.config.attempt_timeout_s)
+                size.adapt(reply.items.size(), trio.current_time() - began, attempt_s)
             return reply
 
         async def call(connection: Connection) -> ScanReply:

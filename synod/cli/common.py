@@ -7,7 +7,8 @@ import functools
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from synod.machine.folder import MachineFolder
 
 T = TypeVar("T")
+_loads: ContextVar[list[None]] = ContextVar("loads")
 
 DEFAULT_TIMEOUT_S = 10.0
 GRACE_S = 5.0
@@ -202,7 +204,7 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
     """Connect, run ``use`` with the client, and return what it returns.
 
     Each call that it makes has the target's timeout, and all of it a little more than that, unless
-    it may go on ``forever``. What prints much is for ``print_from``.
+    it may go on ``forever``; time spent ``loading`` is not counted. What prints much is for ``print_from``.
     """
     import trio
 
@@ -214,6 +216,7 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
 
     async def main() -> T:
         config = ClientConfig(timeout_s=target.timeout_s)
+        _loads.set([])
         async with trio.open_nursery() as nursery:
             if not forever:
                 nursery.start_soon(expire)
@@ -243,7 +246,19 @@ async def wait_idle(seconds: float) -> None:
 
     while seconds > 0:
         await trio.sleep(min(seconds, TICK_S))
-        seconds -= TICK_S
+        if not _loads.get(None):
+            seconds -= TICK_S
+
+
+@contextlib.contextmanager
+def loading() -> Iterator[None]:
+    """Pause the command's deadline while it reads the cluster's state. Each page has its own timeout."""
+    loads = _loads.get([])
+    loads.append(None)
+    try:
+        yield
+    finally:
+        loads.pop()
 
 
 @contextlib.asynccontextmanager
@@ -257,7 +272,7 @@ async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFe
     async with journal.tail(None, PREFIXES, snapshot=True) as tail:
         feed = ClusterFeed(tail, lazy=True)
         while not feed.loaded:
-            with trio.move_on_after(target.timeout_s) as scope:
+            with loading(), trio.move_on_after(target.timeout_s) as scope:
                 await feed.step()
             if scope.cancelled_caught:
                 raise unavailable(f"the journal did not respond within {target.timeout_s:g} s")

@@ -23,7 +23,7 @@ from cluster.feed import ClusterFeed
 from journal.client import Journal
 from journal.errors import RevisionCompacted
 from journal.lazy import dataclass
-from synod.cli.common import Target, open_feed, print_from, with_journal
+from synod.cli.common import Target, loading, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 from synod.cli.output import warn
 
@@ -96,7 +96,8 @@ class _Local(Session):
             if self._excerpt is None:
                 self._excerpt = Excerpt(self.journal, cluster)
                 await self._excerpt.open()
-            await read(self._excerpt)
+            with loading():
+                await read(self._excerpt)
         except (WholeStateNeeded, RevisionCompacted):
             await self.feed()
 

@@ -205,3 +205,15 @@ async def test_an_outage_is_one_error_and_a_compaction_is_none(world, error):
     with suppress(Unavailable):
         await command.shows("ListTasks")
     assert bool(command.parts) is isinstance(error, RevisionCompacted)
+
+
+async def test_many_definitions_are_read_in_pages_and_only_the_used_ones_are_decoded(world):
+    unused = world.define(memory=2)
+    world.submit("many", *(world.step(f"s{memory}", memory=memory) for memory in (1, 3, 4)))
+    world.run()
+    command = Command(world)
+    command.journal.get_many = AsyncMock(wraps=command.journal.get_many)
+    await command.shows("ListTasks")
+    state = (await command.shown()).state
+    assert all(state.definition(world.define(memory=memory)) for memory in (1, 3, 4))
+    assert not state.definition(unused) and command.journal.get_many.call_count == 1

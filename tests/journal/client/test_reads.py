@@ -135,8 +135,14 @@ async def test_a_scan_is_of_one_revision_while_others_write(autojump_clock: obje
 
 @pytest.mark.parametrize(
     ("latency_s", "bytes_per_s", "asks_max", "timeouts"),
-    [(0, [10**9], 4, 0), (0, [25_000], 29, 0), (2, [10**9], 8, 0), (0, [10**9, 10**9, 25_000], 44, 1)],
-    ids=["fast", "thin", "distant", "thin from the third page"],
+    [
+        (0, [10**9], 4, 0),
+        (0, [25_000], 34, 0),
+        (0, [17_000], 41, 0),
+        (2, [10**9], 12, 0),
+        (0, [10**9, 10**9, 25_000], 44, 1),
+    ],
+    ids=["fast", "thin", "thinner", "distant", "thin from the third page"],
 )
 async def test_pages_are_as_large_as_the_link_carries_in_time(
     autojump_clock, monkeypatch, latency_s, bytes_per_s, asks_max, timeouts

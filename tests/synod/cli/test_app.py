@@ -19,7 +19,7 @@ from trio.testing import MockClock
 from journal.errors import SpaceFull
 from journal.offers import Reason, Rejected
 from synod.cli.app import app, run
-from synod.cli.common import Target, with_journal
+from synod.cli.common import Target, loading, with_journal
 from synod.cli.failures import CommandFailed, unwrap
 from synod.cli.offer import failed
 
@@ -201,6 +201,8 @@ def test_only_waiting_counts_against_the_timeout(monkeypatch: pytest.MonkeyPatch
     async def load_then_wait(seconds: float, _journal: object) -> str:
         await trio.sleep(1)
         clock.jump(60)  # as an import on a slow machine does
+        with loading():
+            await trio.sleep(30)  # as a large state on a thin link does
         await trio.sleep(seconds)
         return "done"
 
