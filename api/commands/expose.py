@@ -193,7 +193,8 @@ async def expose_service(
     await session.warn_no_scheduler()
     if group and wait:
         awaited = group if view.service.desired_count else ""
-        await wait_showing(
+        balancers = set(call.state.balancer_processes)
+        served = await wait_showing(
             session,
             lambda state: (
                 (not https or _is_secured(state, wish, session.wall()))
@@ -202,6 +203,8 @@ async def expose_service(
             lambda state: progress_lines(state, cluster, [name]),
             partial(_explain_lag, port),
         )
+        for warning in _unconfirmed(served, balancers):
+            session.note(warning)
     return await list_routes(session, port=port)
 
 
@@ -223,7 +226,18 @@ def _may_be_starting(session: Session, state: ClusterState, view: ServiceView) -
     return any(task.task.created_at > began for task in state.service_tasks(view.cluster, view.name))
 
 
+def _unconfirmed(state: ClusterState, balancers: Iterable[str]) -> Iterator[str]:
+    """Yield a warning for each of these balancers that could not be waited for."""
+    for name in sorted(balancers):
+        at = state.balancer_processes.get(name)
+        if at is None or at.record.listeners_revision is None:
+            why = "is of an earlier release" if at else "has stopped reporting"
+            yield f"warning: balancer {name} {why}, and may not serve the route yet"
+
+
 async def _explain_lag(port: int, state: ClusterState) -> list[str]:
+    if not state.balancer_processes:
+        return [NO_BALANCER]
     return [
         ": ".join((f"balancer {name} has not applied the route yet", *troubles[:1]))
         for name, troubles in _lagging_balancers(state, port).items()

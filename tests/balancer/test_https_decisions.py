@@ -227,3 +227,14 @@ def test_a_report_from_before_a_change_of_the_routes_does_not_end_a_wait(journal
     assert not is_served_at(before)
     assert is_served_at(wanted_of(journal.state()).listeners_revision)
     assert is_served_at(None), "a balancer of an earlier release"
+
+
+async def test_balancers_that_cannot_confirm_a_route_are_named(journal):
+    for name, revision in (("old", None), ("stuck", 0)):
+        put(journal, keys.balancer_process(name), BalancerProcess(listeners_revision=revision))
+    state = journal.state()
+    gone, old = expose._unconfirmed(state, ["gone", "old", "stuck"])
+    assert "gone has stopped reporting" in gone and "old is of an earlier release" in old
+    port = state.listeners["secure"].record.port
+    assert await expose._explain_lag(port, state) == ["balancer stuck has not applied the route yet"]
+    assert await expose._explain_lag(port, NaiveJournal().state()) == [expose.NO_BALANCER]
