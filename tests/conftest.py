@@ -19,7 +19,6 @@ from typing import Any
 import psutil
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.configuration import set_hypothesis_home_dir
 from hypothesis.internal.conjecture import providers
 from structlog.dev import ConsoleRenderer, plain_traceback
 
@@ -36,7 +35,6 @@ settings.register_profile(
     "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("seeded")
-set_hypothesis_home_dir(Path(__file__).parents[1] / ".hypothesis")  # its tables of Unicode take seconds
 # Hypothesis also draws the constants of every module that is loaded. A test would then get other examples
 # alone than in a whole run, and after any change to the source.
 providers.is_local_module_file = lambda _path: False

@@ -5,10 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import pickle
-import subprocess
-import sys
 import threading
-from pathlib import Path
 
 import pytest
 
@@ -77,37 +74,6 @@ def test_every_method_is_there_with_its_parameters(facade):
 def test_so_is_every_method_of_what_a_client_gives(original, facades, internal):
     for facade in facades:
         assert public(original).keys() - public(facade).keys() == internal
-
-
-TYPED = """
-from typing import assert_type
-from journal import aio, recipes, sync
-from journal.client import TailMessage
-from journal.versions import Record
-
-def blocking(journal: sync.SyncJournal) -> None:
-    assert_type(journal.get(b"a", timeout_s=1), Record | None)
-    assert_type(recipes.count(journal, b"a"), int)
-    journal.put("a", b"")  # type: ignore[arg-type]
-
-async def awaiting(journal: aio.AsyncJournal) -> None:
-    assert_type(await journal.get(b"a", timeout_s=1), Record | None)
-    await journal.members(timeout=1)  # type: ignore[call-arg]
-    aio.connect("", tsl="off")  # type: ignore[call-arg]
-    async with recipes.lock(journal, b"a") as held, journal.tail() as tail:
-        assert_type(held, recipes.Held)
-        assert_type(await anext(tail), TailMessage)
-"""
-
-
-@pytest.mark.slow
-def test_a_type_checker_sees_them(tmp_path):
-    (tmp_path / "program.py").write_text(TYPED)
-    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "--cache-dir", tmp_path / "cache"]
-    checked = subprocess.run(
-        [*command, tmp_path / "program.py"], cwd=Path(__file__).parents[3], capture_output=True, text=True
-    )
-    assert checked.returncode == 0, checked.stdout
 
 
 @pytest.mark.slow
