@@ -418,9 +418,10 @@ def _watch(cluster: LocalCluster, quiet: bool) -> None:
             if name in given_back:
                 click.echo(f"{name} was stopped: its pool no longer needs it", err=True)
                 continue
-            if (code := cluster.exit_code(name)) == 0:
+            if cluster._was_stopped(name):
                 click.echo(f"{name} was stopped", err=True)
                 continue
+            code = cluster.exit_code(name)
             how = "" if code is None else f" (signal {-code})" if code < 0 else f" (exit code {code})"
             click.echo(f"{name} exited{how}; log: {shown_path(cluster.log(name))}", err=True)
             if now:

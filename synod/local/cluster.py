@@ -88,6 +88,11 @@ class LocalCluster(ClusterPlan):
         ref = self._file.read().running.get(name)
         return self._children.exit_code(ref.pid) if ref else None
 
+    def _was_stopped(self, name: str) -> bool:
+        """Say whether a process that has ended was told to. Waits for a ``stop`` that is under way."""
+        with self._file.locked():
+            return name not in self._file.read().running
+
     # -- starting -----------------------------------------------------------------
 
     def start(self, *, agents: bool = True) -> list[str]:
