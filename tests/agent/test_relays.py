@@ -28,6 +28,8 @@ from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.harness.sets import long
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 SLOT, SHORT_S, GRACE_S = 100, 0.02, 20.0
 COUNT = 14
 
@@ -290,7 +292,6 @@ async def test_a_restarted_agent_starts_no_follower_and_keeps_the_claim_lent(tmp
     ("seed", "count"),
     [(0, 24), *(long(seed, ARRAY_TASKS_MIN) for seed in range(int(os.environ.get("STORM_SEEDS", "2"))))],
 )
-@pytest.mark.slow
 async def test_storm(tmp_path, autojump_clock, seed, count):
     rng = random.Random(seed)
     async with array(tmp_path, schedulers=2) as made:

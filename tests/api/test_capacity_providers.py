@@ -25,6 +25,8 @@ from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.synod.cli.test_up_fargate import DEFINITION, SERVICE
 
+pytestmark = pytest.mark.slow
+
 GROUP = {"autoScalingGroupArn": "arn:group", "managedScaling": {"status": "ENABLED", "targetCapacity": 50}}
 CLUSTER_ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
 QUEUE_ARN, QUEUE_URL = "arn:aws:sqs:us-east-1:123456789012:q", "http://api.example/123456789012/q"

@@ -24,6 +24,8 @@ from tests.support.api.callers import signed_by
 from tests.support.api.tenants import Refused, read, shared_cluster
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 TIMES = {"expression": "rate(1 minute)", "timezone": "UTC", "overlap": "allow", "deadline": 60}
 CANCELLED = {"detail-type": ["Job State Change"], "detail": {"jobName": ["flaky"], "state": ["CANCELLED"]}}
 

@@ -29,7 +29,7 @@ from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 
-pytestmark = pytest.mark.usefixtures("rivalry")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("rivalry")]
 
 ONCE = {"retries": 0}
 CANARY = {"strategy": "CANARY"}
@@ -117,7 +117,6 @@ async def site(path):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 @always_two
 async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, autojump_clock):
     db, web = member("db"), member("web", after={"db": "STARTED"})

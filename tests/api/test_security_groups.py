@@ -28,6 +28,8 @@ from schedulers.placement import Request
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
 
+pytestmark = pytest.mark.slow
+
 ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
 
 

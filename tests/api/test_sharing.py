@@ -33,6 +33,8 @@ from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import arn, signed_by
 from tests.support.api.tenants import Refused, allowing, read, shared_cluster
 
+pytestmark = pytest.mark.slow
+
 RUN = {
     "command": ["x"],
     "cpu": 10,
@@ -217,7 +219,6 @@ async def test_an_update_at_the_maximum_says_what_would_let_it_go_on(tmp_path, a
         )
 
 
-@pytest.mark.slow
 async def test_racing_schedulers_and_callers_never_exceed_a_maximum(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=3) as it:
         await it.quota("data", maximum={"tasks": 7})
@@ -615,7 +616,6 @@ async def test_a_tenant_is_pointed_to_the_full_name_of_its_schedule(tmp_path, au
             await it.command("zebra", "ListRuns", name="tick")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("to", [{}, {"to": "data-g:1"}])
 @pytest.mark.parametrize("privileged", [False, True])
 async def test_a_members_rollback_starts_nothing_unconfined(tmp_path, autojump_clock, to, privileged):

@@ -1,6 +1,10 @@
 """A benchmark that fails leaves what is needed to find out why."""
 
+import pytest
+
 from scripts.bench import __main__ as command
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_failed_run_keeps_the_logs_of_the_nodes(tmp_path, monkeypatch):

@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from cluster.records.alarm_rule import RuleInvalid, parse
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 STATES = {"a": "ALARM", 'b ("AND")': "OK"}
 OPERANDS = {
     "TRUE": "True",

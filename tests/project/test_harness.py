@@ -20,6 +20,8 @@ from tests.harness.complete import not_run
 from tests.harness.sets import in_ci
 from tests.harness.workers import NEIGHBOURS_MAX, first_ports
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 SYNOD = [sys.executable, "-P", "-m", "synod"]
 LEAVES_A_PROCESS = "def test_it():\n    p = subprocess.Popen(['sleep', '300'])\n    p.returncode = 0"
@@ -40,7 +42,6 @@ def run_planted(tmp_path):
     return run
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "words"),
     [
@@ -56,7 +57,6 @@ def test_skips_leftovers_and_unused_clocks_are_failures(run_planted, source, wor
     assert done.returncode != 0 and words in done.stdout, done.stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chosen", "names"),
     in_ci(1, [("system", {"slow", "root", "engine"}), ("user", {"new"}), ("long", {"more"})]),
@@ -156,7 +156,6 @@ def test_commands_look_for_a_cluster_outside_the_checkout(pytestconfig):
     assert not LOCAL_FOLDER.resolve().is_relative_to(pytestconfig.rootpath)
 
 
-@pytest.mark.slow
 def test_trio_runs_a_tests_tasks_in_the_same_order_every_time(run_planted):
     source = """import trio\nasync def test_it(autojump_clock):
     async def count(name):

@@ -19,6 +19,8 @@ from tests.harness.sets import in_ci
 from tests.released.conftest import Released
 from tests.released.promises import PACKAGES, sources
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -90,7 +92,6 @@ def test_our_own_code_and_manual_use_no_old_path() -> None:
 
 
 @pytest.mark.parametrize("build", in_ci(1, ["build_wheel", "build_editable"]))
-@pytest.mark.slow
 def test_mypy_resolves_old_paths_in_an_installation(build: str, tmp_path: Path) -> None:
     """The build and the table are the real ones. The modules are stand-ins: mypy takes a minute on ours."""
     source, environment = tmp_path / "source", tmp_path / "environment"

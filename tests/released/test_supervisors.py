@@ -7,6 +7,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 import trio
 
 from agent.decide.model import Phase
@@ -18,6 +19,8 @@ from tests.agent.test_supervisor import end_of
 from tests.released.conftest import Released
 from tests.support.agent.processes import DEADLINE_S, local_task, started
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.slow
 
 OLD_AGENT = """
 import sys, trio

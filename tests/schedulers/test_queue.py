@@ -25,6 +25,8 @@ from tests.agent.world import CLUSTER, World, memory_runtime, world
 from tests.harness.sets import long
 from tests.support.controllers import count, run_controllers
 
+pytestmark = pytest.mark.slow
+
 
 class Copies:
     def __init__(self, here: World) -> None:

@@ -13,6 +13,8 @@ from tests.harness.sets import in_ci, long
 from tests.schedulers.service_world import ServiceWorld
 from tests.support.schedulers.releases import bad
 
+pytestmark = pytest.mark.slow
+
 
 def just_running(desired: int, *, machines: int = 1, **options) -> tuple[ServiceWorld, str]:
     """Return a service at the moment when boto3's ``services_stable`` waiter returns, and its deployment."""
@@ -47,7 +49,6 @@ def test_a_release_right_after_creation_is_rolled_back(desired: int, daemon: boo
     assert daemon or {view.id for view in here.running()} == kept
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [5, long(120)])
 @pytest.mark.parametrize("breaker", [None, (True, False)])
 @pytest.mark.parametrize(("desired", "minimum", "maximum"), [(1, 100, 200), (4, 50, 200), (1, 0, 200)])

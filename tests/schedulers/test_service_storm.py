@@ -27,6 +27,8 @@ from schedulers.service.view import tasks_of
 from tests.harness.sets import in_ci, long
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 
+pytestmark = pytest.mark.slow
+
 STORM_S = 150.0
 CALM_S = 3000.0
 """Longer than the longest delay between retries of what kept failing."""
@@ -118,7 +120,6 @@ def _act(here: ServiceWorld, rng: random.Random, checked: bool) -> None:
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, [1, 0, *range(2, 20)]))
 def test_bounds_hold_in_any_storm_and_calm_makes_every_service_steady(seed: int) -> None:
     here = storm(seed)

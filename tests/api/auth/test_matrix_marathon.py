@@ -23,6 +23,8 @@ from tests.support.api.callers import signed_by
 from tests.support.api.marathon import app
 from tests.support.api.tenants import Refused, allowing, read, shared_cluster
 
+pytestmark = pytest.mark.slow
+
 HIDDEN = "hidden"
 ID = f"data/{HIDDEN}/web"
 NOT_ZEBRAS = {
@@ -121,7 +123,6 @@ async def who_gets_at(it, method, pattern, callers):
     return found
 
 
-@pytest.mark.slow
 async def test_every_call_by_everybody_and_a_planted_hole(tmp_path, autojump_clock, monkeypatch):
     callers = ("zebra", "stranger", "reader", "data", "owner")
     async with marathon(tmp_path) as it:

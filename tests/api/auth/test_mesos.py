@@ -17,6 +17,8 @@ from tests.harness.sets import in_ci
 from tests.support.api.mesos import accept, statuses, task_info, value
 from tests.support.api.mesos_master import DOCKER, OTHERS, master, next_event
 
+pytestmark = pytest.mark.slow
+
 CALLERS = ("unsigned", "stranger", *OTHERS, "zebra", "owner", "data", "admin")
 
 

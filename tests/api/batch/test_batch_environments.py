@@ -24,6 +24,8 @@ from tests.support.api.batch import definition, resources
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 
+pytestmark = pytest.mark.slow
+
 CREATE, UPDATE, DELETE = (f"{verb}ComputeEnvironment" for verb in ("Create", "Update", "Delete"))
 OWN = f"{CLUSTER}-e"
 """A name of the team that owns the cluster."""
@@ -115,7 +117,6 @@ async def test_the_next_job_creates_a_deleted_cluster_again(tmp_path, autojump_c
         assert (it.state.cluster("e_Batch").record.status, len(it.state.jobs("e_Batch"))) == ("ACTIVE", 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stride", in_ci(1, [7, 1]))
 async def test_a_teams_cluster_and_environments_come_and_go_in_any_order(stride, tmp_path, autojump_clock):
     given = {

@@ -33,6 +33,8 @@ from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.batch import definition, resources
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 AWSLOGS = {"com.amazonaws.ecs.capability.logging-driver.awslogs": ""}
 
 

@@ -26,7 +26,7 @@ from tests.api.virtual import Client, Failed, api_process, call_with, pin_digest
 from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.controllers import run_controllers
 
-pytestmark = pytest.mark.usefixtures("rivalry")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("rivalry")]
 
 ARNS = EcsArns("us-east-1", "123456789012")
 NEW = {"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f:1"}

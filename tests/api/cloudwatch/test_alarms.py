@@ -28,6 +28,8 @@ from tests.support.api.callers import arn, signed_by
 from tests.support.api.tenants import Refused, read, shared_cluster
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 RULE = {"EvaluationPeriods": 1, "Threshold": 5.0, "ComparisonOperator": "GreaterThanThreshold"}
 METRIC = {"Namespace": "shop", "MetricName": "errors", "Dimensions": [{"Name": "a", "Value": "b"}]}
 SIMPLE = {**RULE, **METRIC, "Statistic": "Maximum", "Period": 10}

@@ -25,6 +25,8 @@ from journal.offers import prefix_range
 from tests.agent.world import World, world
 from tests.api.virtual import Client, Failed, api_process
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000
 """A whole hour."""
 DAY = 86_400

@@ -27,6 +27,8 @@ from tests.api.virtual import pin_digests
 from tests.harness.sets import in_ci
 from tests.support.api.console import console, user
 
+pytestmark = pytest.mark.slow
+
 
 async def history(journal):
     """Return (time, rows) by revision, from a fold of all commits."""
@@ -44,7 +46,6 @@ async def history(journal):
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("recent", "distance"), in_ci(1, [(5, 20), (10_000, 10_000)]))
 async def test_any_walk_through_time_shows_what_was(tmp_path, autojump_clock, monkeypatch, recent, distance):
     monkeypatch.setattr(past, "RECENT_KEYS_MAX", recent)

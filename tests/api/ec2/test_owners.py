@@ -13,6 +13,8 @@ from tests.support.api.callers import model_of, sample
 from tests.support.api.ec2 import client, code, create, listed, new_group, new_network
 from tests.support.api.tenants import Refused, shared_cluster
 
+pytestmark = pytest.mark.slow
+
 
 async def test_every_change_is_refused_if_one_of_its_ids_is_another_owners(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path, schedulers=0, agents="a") as it:

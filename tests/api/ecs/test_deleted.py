@@ -39,6 +39,8 @@ from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.rivals import always_two, scheduler_count
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 KEEP_S, INTERVAL_S = 20.0, 2.0
 RESOURCES = [{"name": name, "type": "INTEGER", "integerValue": 1024} for name in ("CPU", "MEMORY")]
 

@@ -29,6 +29,8 @@ from tests.api.test_security_groups import network, service_cluster, target
 from tests.support.api.callers import call_of
 from tests.support.api.tenants import Refused
 
+pytestmark = pytest.mark.slow
+
 ELB = "arn:aws:elasticloadbalancing:us-east-1:123456789012"
 DEFAULT_SUBNET = derived_id("subnet", "eu-west-1a")
 

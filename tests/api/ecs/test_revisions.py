@@ -15,6 +15,8 @@ from tests.api.test_security_groups import network, service_cluster
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 ARN = "arn:aws:{}:us-east-1:123456789012:{}"
 
 

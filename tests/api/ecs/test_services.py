@@ -10,6 +10,8 @@ import pytest
 from tests.api.world import Ecs, Served, define, register
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 Fails = Callable[..., str]
 
 SOON = {"Delay": 0.25, "MaxAttempts": 480}

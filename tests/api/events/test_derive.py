@@ -32,6 +32,8 @@ from synod.cli.events import line
 from tests.agent.world import memory_runtime
 from tests.api.events.world import assert_translates, site
 
+pytestmark = pytest.mark.slow
+
 
 def details(events, kind):
     return [json.loads(event.json)["detail"] for event in events if event.type is kind]

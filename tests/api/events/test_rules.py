@@ -28,6 +28,8 @@ from tests.api.events.world import ARNS, site
 from tests.harness.sets import in_ci
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 ECHO = {
     "InputPathsMap": {"n": "$.detail.n"},
     "InputTemplate": '{"containerOverrides": [{"name": "main", "command": ["echo", "<n>"]}]}',
@@ -70,7 +72,6 @@ async def mortal(here, rng):
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", in_ci(1, range(3)))
 async def test_each_event_arrives_once_and_in_order_whatever_dispatchers_run_and_die(
     autojump_clock, tmp_path, monkeypatch, seed

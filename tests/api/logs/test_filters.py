@@ -19,6 +19,8 @@ from journal.offers import Offer, Put, prefix_range
 from tests.api.logs.test_writing import GROUP, NOW, STREAM, with_stream
 from tests.api.virtual import Failed, call_with
 
+pytestmark = pytest.mark.slow
+
 
 async def put_filter(logs, pattern="ERROR", name="errors", group="g", **changed):
     transformation = {"metricNamespace": "app", "metricName": name, "metricValue": "1", **changed}

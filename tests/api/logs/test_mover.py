@@ -43,6 +43,8 @@ from tests.api.virtual import Failed, api_process
 from tests.support.api.tenants import shared_cluster
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 API = Caller(Identity("c", Role.API, "api"), is_secret=True)
 MOVED_TASK = TaskView(cluster=KEPT.cluster, instance="", id=KEPT.task)
 

@@ -34,6 +34,8 @@ from tests.agent.test_log_pushed import PART, opened
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000_000
 GROUP = {"logGroupName": "g"}
 STREAM = {**GROUP, "logStreamName": "s"}

@@ -20,7 +20,7 @@ from tests.support.api.marathon import Refused, app, serving
 from tests.support.api.marathon import changed_max as changed_max
 from tests.support.api.rivals import always_two
 
-pytestmark = pytest.mark.usefixtures("rivalry")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("rivalry")]
 
 CHECKED = [{"path": "/"}]
 
@@ -241,7 +241,6 @@ async def test_the_queue_shows_the_backoff_and_a_reset_ends_it(tmp_path, autojum
         assert len(await m.tasks("web")) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("changed_max")
 async def test_versions_apps_and_bodies_are_limited(tmp_path, autojump_clock, monkeypatch):
     async with serving(tmp_path) as m:

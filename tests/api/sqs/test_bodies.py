@@ -27,6 +27,8 @@ from tests.support.api.schedules import new_queue, to_queue
 from tests.support.api.served import served
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 LARGEST = "".join(f"hunter2é{number:07}" for number in range(MESSAGE_BYTES_MAX // 16))
 LARGE = {"MaximumMessageSize": str(MESSAGE_BYTES_MAX)}
 

@@ -19,6 +19,8 @@ from tests.journal.node.cluster import endpoint_of, running
 from tests.journal.node.test_full_disks import SMALL, rest, write
 from tests.support.journal.timers import timers as timers
 
+pytestmark = pytest.mark.slow
+
 BALANCER = "balancer:7401"
 
 

@@ -31,6 +31,8 @@ from tests.journal.node.cluster import ByEndpoint, put, submit
 from tests.support.journal.forwarding import forwarded
 from tests.support.journal.timers import timers as timers
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def fleet(count, *, at=None):

@@ -21,6 +21,8 @@ from .cluster import put, running, submit
 from .test_node import SlowDisk
 from .test_snapshots import SMALL, compact, load, one_behind, trimmed
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 BYTES = 5_000
 LEARNING = Limits(learn_bytes_max=4 * BYTES, learned_bytes_max=8 * BYTES)

@@ -27,6 +27,8 @@ from tests.support.journal.etcd_on_trio import EtcdOnTrio
 from tests.support.journal.forwarding import forwarded
 from tests.support.journal.timers import timers as timers
 
+pytestmark = pytest.mark.slow
+
 LARGE = put("large", "v" * 500_000)
 ANYWHERE = pytest.mark.parametrize("where", ["leader", "follower"])
 

@@ -39,6 +39,8 @@ from tests.harness.sets import in_ci
 from .cluster import Cluster, barrier, put, running, submit, submit_somewhere
 from .test_node import SlowDisk, call
 
+pytestmark = pytest.mark.slow
+
 SMALL = Limits(
     log_slots_retained=8,
     log_reach_bytes=3_300,
@@ -157,7 +159,6 @@ async def test_a_node_too_far_behind_gets_a_snapshot_while_the_cluster_serves(
         await load(cluster, 3, first=len(revisions) + 1)
 
 
-@pytest.mark.slow
 async def test_one_snapshot_is_enough_however_long_it_takes_to_install(autojump_clock: MockClock) -> None:
     """The slots behind it stay where it came from until the node has caught up: else it would find them
     trimmed, fetch another snapshot, and so on as long as there is load."""
@@ -341,7 +342,6 @@ class Lossy:
         cluster.network.post = some  # type: ignore[method-assign]
 
 
-@pytest.mark.slow
 async def test_lost_and_repeated_messages_cost_time_only(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         count = 0
@@ -388,7 +388,6 @@ async def test_after_a_break_it_goes_on_where_it_was(autojump_clock: MockClock) 
         same(cluster, 1, 3)
 
 
-@pytest.mark.slow
 async def test_when_the_view_is_gone_it_begins_again(autojump_clock: MockClock) -> None:
     async with one_behind() as (cluster, _revisions):
         asks: list[bytes] = []
@@ -534,7 +533,6 @@ async def put_back(cluster: Cluster, number: int, storage: MemoryStorage) -> Non
     cluster.storages[number] = storage.crashed(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("power", "stride"), in_ci(1, [(True, 5), (True, 1), (False, 1)]), ids=["some", "power lost", "killed"]
 )
@@ -590,7 +588,6 @@ async def test_the_sender_may_crash_at_every_chunk(autojump_clock: MockClock) ->
             await cluster.kill(3)
 
 
-@pytest.mark.slow
 async def test_a_node_that_waits_for_its_space_votes_and_does_not_stand(autojump_clock: MockClock) -> None:
     """In the middle of a long installation the others fail: it must not lead, nor block who does."""
     async with one_behind(count=120) as (cluster, _revisions):
@@ -679,7 +676,6 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
         same(cluster, 1, 3)
 
 
-@pytest.mark.slow
 async def test_what_was_trimmed_is_never_proposed_again(autojump_clock: MockClock) -> None:
     """A minority is damaged: one node lost its space; another, which knows less, stands with its vote."""
     async with one_behind(count=120) as (cluster, _revisions):

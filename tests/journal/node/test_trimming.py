@@ -16,6 +16,8 @@ from journal.types import Revision, Slot
 from .cluster import running
 from .test_snapshots import SMALL, compact, load, slots_of, trimmed
 
+pytestmark = pytest.mark.slow
+
 
 async def test_nothing_is_trimmed_that_is_not_compacted(autojump_clock: MockClock) -> None:
     async with running(3, SMALL) as cluster:
@@ -107,7 +109,6 @@ async def test_the_leader_compacts_by_number_of_revisions(autojump_clock: MockCl
         await trimmed(cluster)
 
 
-@pytest.mark.slow
 async def test_the_leader_compacts_by_time(autojump_clock: MockClock) -> None:
     async with running(3, SMALL, retain_s=60.0) as cluster:
         old = await load(cluster, 30)

@@ -3,12 +3,16 @@
 import random
 from dataclasses import replace
 
+import pytest
+
 from cluster import offers
 from cluster.offers.tasks import stopping
 from cluster.records import ContainerOverride, KeyValue, StopCode, TaskOverride, resources
 from cluster.records.jobs import Dependency
 from schedulers.job import draft
 from tests.support.schedulers.jobs import SLOT, C, Copy, World
+
+pytestmark = pytest.mark.slow
 
 
 def overrides(size):

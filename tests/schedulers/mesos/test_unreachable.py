@@ -12,6 +12,8 @@ from scripts.replay.virtual import GRACE_S
 from tests.support.schedulers.frameworks import MesosWorld
 from tests.support.schedulers.jobs import SLOT
 
+pytestmark = pytest.mark.slow
+
 
 def cut_off(tasks, *, uses_executors=False, **framework):
     """Return a framework whose tasks' grace is over, in a cluster without room."""

@@ -29,6 +29,8 @@ from schedulers.pools.provider_program import ProviderFailed
 from tests.agent.world import World, world
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 TIMING = Timing(list_every_s=20.0, retry_s_max=8.0, lease_s=3.0)
 
 

@@ -33,6 +33,8 @@ from tests.support.api.projects import member, spec
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 NAME = "data-web"
 TARGET = {
     "ServiceNamespace": "ecs",
@@ -407,7 +409,6 @@ async def test_a_rollback_without_quota_keeps_the_minimum_and_says_what_to_do(tm
         assert it.shared.state.counts(CLUSTER, started_by=good).running == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "maximum", "baking", "afterwards"),
     [

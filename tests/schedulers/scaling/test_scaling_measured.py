@@ -21,6 +21,8 @@ from tests.schedulers.scaling.test_scaling_controller import NAME, TARGET, site
 from tests.support.api.callers import arn
 from tests.support.controllers import run_controllers
 
+pytestmark = pytest.mark.slow
+
 GROUP = "targetgroup/web/0123456789abcdef"
 REQUESTS = ("AWS/ApplicationELB", "RequestCount", ("TargetGroup", GROUP))
 

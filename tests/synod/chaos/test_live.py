@@ -22,12 +22,13 @@ from synod.local.processes import Children, ProcessRef, wait_ended
 from synod.local.state import free_ports
 from tests.harness.sets import in_ci
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 BOUND_S = 150.0
 SHORT_EPISODES = "import synod.chaos.live as live, synod.cli; live.EPISODE_ROUNDS = 1; synod.cli.main()"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("program", in_ci(1, [["-c", SHORT_EPISODES], ["-m", "synod"]]))
 def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path: Path, program) -> None:

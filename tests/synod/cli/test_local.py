@@ -23,6 +23,8 @@ from synod.local.processes import ProcessRef
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_alone, synod_process
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
@@ -53,7 +55,6 @@ def one_node(folder: Path) -> tuple[str, ...]:
     return ("--nodes", "1", "--agents", "0", "--base-port", free_base_port(), "--dir", str(folder))
 
 
-@pytest.mark.slow
 def test_up_down_and_up_again_keeps_the_data(synod: Synod, folder: Path) -> None:
     where = ("--dir", str(folder))
     up = synod("up", "--detach", "--nodes", "3", "--agents", "0", "--base-port", free_base_port(), *where)
@@ -116,7 +117,6 @@ def test_up_lets_a_cluster_grow_running_or_not(synod: Synod, folder: Path) -> No
     assert synod("get", "key", *where).out == "value"
 
 
-@pytest.mark.slow
 def test_a_killed_node_is_shown_and_brought_back(synod: Synod, folder: Path) -> None:
     cluster = LocalCluster.create(folder, nodes=3, node_args=FAST)
     cluster.start()
@@ -256,7 +256,6 @@ def test_a_folder_that_a_live_node_uses_is_refused(small: LocalCluster) -> None:
     assert "lock" in done.err
 
 
-@pytest.mark.slow
 def test_up_in_the_foreground_ends_with_ctrl_c(folder: Path) -> None:
     options = ("--nodes", "3", "--agents", "0", "--base-port", free_base_port(), "--dir", str(folder))
     with synod_process("up", *options) as process:
@@ -283,7 +282,6 @@ def test_up_in_the_foreground_ends_with_ctrl_c(folder: Path) -> None:
     assert cluster.running() == {}
 
 
-@pytest.mark.slow
 def test_up_stops_the_cluster_where_nobody_reads_any_more(folder: Path) -> None:
     with synod_process("up", *one_node(folder)) as process:
         assert process.stdout is not None and process.stderr is not None
@@ -296,7 +294,6 @@ def test_up_stops_the_cluster_where_nobody_reads_any_more(folder: Path) -> None:
     assert LocalCluster.load(folder).running() == {}
 
 
-@pytest.mark.slow
 def test_closing_the_terminal_stops_the_cluster_in_order(folder: Path) -> None:
     ours, theirs = pty.openpty()
     words = ["setsid", "--ctty", sys.executable, "-m", "synod", "up", *one_node(folder)]
@@ -315,7 +312,6 @@ def test_closing_the_terminal_stops_the_cluster_in_order(folder: Path) -> None:
     assert "stopped" in cluster.log("node-1").read_text().splitlines()[-1]
 
 
-@pytest.mark.slow
 def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod) -> None:
     words = ["nohup", sys.executable, "-m", "synod", "up", *one_node(folder)]
     pipe = subprocess.PIPE
@@ -329,7 +325,6 @@ def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod)
     assert "all processes have exited" in out, "it has watched to the end, and stopped nothing itself"
 
 
-@pytest.mark.slow
 def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: Synod) -> None:
     with synod_process("up", *one_node(folder)) as process:
         try:

@@ -35,6 +35,8 @@ from tests.support.api.callers import signed_by
 from tests.support.api.tenants import Refused, shared_cluster
 from tests.support.commands import parameters, parsed
 
+pytestmark = pytest.mark.slow
+
 
 def consumed(option, words, **settings):
     """Return an option's value before its type reads it."""

@@ -32,6 +32,8 @@ from tests.support.small_disk import small_disk
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
+pytestmark = pytest.mark.slow
+
 MACHINE = Machine("prod", "db-1a2b", "127.0.0.1", "1a2b", False)
 
 

@@ -15,6 +15,8 @@ from tests.support.journal.etcd import txn
 from tests.support.journal.etcd_on_trio import EtcdOnTrio
 from tests.support.journal.forwarding import forwarded
 
+pytestmark = pytest.mark.slow
+
 EXISTS = pb.Compare(key=b"hot", target="VERSION", result="GREATER", version=0)
 WRITE = pb.PutRequest(key=b"result", value=b"v")
 

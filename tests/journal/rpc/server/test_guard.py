@@ -35,6 +35,8 @@ from tests.journal.rpc.harness import CLUSTER, Served, guest, served
 from tests.journal.rpc.secure import made
 from tests.journal.security import roles_page
 
+pytestmark = pytest.mark.slow
+
 NAME = "a1"
 DENIED = grpc.StatusCode.PERMISSION_DENIED
 OF_ALL: dict[Role, bytes] = {

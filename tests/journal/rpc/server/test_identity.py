@@ -58,6 +58,8 @@ from tests.support.journal.direct_port import listener_of
 from tests.support.journal.secure_calls import call, channel
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def founded(folder, life=timedelta(days=90)):
