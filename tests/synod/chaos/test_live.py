@@ -61,12 +61,12 @@ def test_up_chaos_shows_a_verdict_of_each_episode_and_ends_with_ctrl_c(tmp_path:
 def test_clients_end_with_the_process_that_started_them(tmp_path: Path) -> None:
     program = (
         "import sys, pathlib; from synod.chaos.clients import ClientProcess\n"
-        "client = ClientProcess(pathlib.Path(sys.argv[1]), 'c', ['mixed'], endpoints=['127.0.0.1:9'], "
+        "client = ClientProcess(pathlib.Path(sys.argv[1]), 'c', ['mixed'], endpoints=sys.argv[2:], "
         "cluster='none', seed=1)\n"
         "print(client.process.pid, flush=True); sys.stdin.read()"
     )
     starter = subprocess.Popen(
-        [sys.executable, "-c", program, str(tmp_path)],
+        [sys.executable, "-c", program, str(tmp_path), f"127.0.0.1:{free_ports(1)}"],
         cwd=ROOT,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
