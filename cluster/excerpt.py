@@ -7,6 +7,7 @@ would spend its time on. What an excerpt has not read looks absent, so each meth
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from math import inf
 from typing import Any
 
 import msgpack
@@ -23,7 +24,7 @@ from journal.offers import prefix_range
 from journal.pages import Page
 
 KEYS_AT_ONCE = 500
-LARGE_KEYS_AT_ONCE = 2
+GET_S_MAX = 2.0
 RANGES_MAX = 200
 """With more, one pass over the whole state is cheaper."""
 _OF_INSTANCES = (Kind.INSTANCE, Kind.SETTINGS, Kind.CAPACITY, Kind.ALIVE, Kind.AWAY)
@@ -144,7 +145,7 @@ class Excerpt:
         distinct = set(names) - {""}
         missing = [name for name in distinct if ":" in name and self.state.definition(name) is None]
         try:
-            await self._add_large({keys.task_definition(name) for name in missing})
+            await self._add_keys(map(keys.task_definition, missing))
             await self._add_prefixes(keys.family(name) for name in distinct if ":" not in name)
         except keys.NameInvalid:
             raise WholeStateNeeded from None
@@ -160,21 +161,19 @@ class Excerpt:
         await self._add_prefixes(key + b"/" for key in job_keys)
 
     async def _add_keys(self, wanted: Iterable[bytes]) -> None:
+        """If a get is too large for the link, scan: that reads more, but in pages that fit."""
         ordered = sorted(wanted)
         for start in range(0, len(ordered), KEYS_AT_ONCE):
             part = ordered[start : start + KEYS_AT_ONCE]
-            reply = await self._journal.get_many(part, at=self.state.revision or None)
+            with trio.move_on_after(GET_S_MAX if len(part) > 1 else inf) as getting:
+                reply = await self._journal.get_many(part, at=self.state.revision or None)
+            if getting.cancelled_caught:
+                [page], rest = await self._scan((part[0], ordered[-1] + b"\0")), set(ordered[start:])
+                self._add(page, [n for n, (key, _) in enumerate(page.pairs()) if key in rest])
+                return
             records = zip(part, reply.records, strict=True)
             entries = [(key, record.value, record.mod) for key, record in records if record]
             self.state.jump(entries, self.state.revision or reply.revision)
-
-    async def _add_large(self, wanted: set[bytes]) -> None:
-        """Add records that may be large. A scan fits its pages to the link, and a get cannot."""
-        if len(wanted) <= LARGE_KEYS_AT_ONCE:
-            await self._add_keys(wanted)
-            return
-        [page] = await self._scan((min(wanted), max(wanted) + b"\0"))
-        self._add(page, [n for n, (key, _) in enumerate(page.pairs()) if key in wanted])
 
     async def _add_prefixes(self, prefixes: Iterable[bytes]) -> None:
         for page in await self._scan(*map(prefix_range, prefixes)):

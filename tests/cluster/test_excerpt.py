@@ -4,6 +4,7 @@ from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from api.commands import job_logs, job_outputs
 from cluster import keys, offers
@@ -207,13 +208,22 @@ async def test_an_outage_is_one_error_and_a_compaction_is_none(world, error):
     assert bool(command.parts) is isinstance(error, RevisionCompacted)
 
 
-async def test_many_definitions_are_read_in_pages_and_only_the_used_ones_are_decoded(world):
-    unused = world.define(memory=2)
+async def test_only_a_thin_link_pays_for_the_unused_definitions_between_used_ones(world, autojump_clock):
+    async def records_scanned(record_s):
+        async def over_the_link(wanted, at):
+            with trio.fail_after(3):
+                await trio.sleep(record_s * len(wanted))
+            return await Reads.get_many(command.journal, wanted, at)
+
+        command = Command(world)
+        command.journal.get_many = over_the_link
+        await command.shows("ListTasks")
+        state = (await command.shown()).state
+        assert all(state.definition(world.define(memory=memory)) for memory in (1, 3, 4))
+        return command.journal.records
+
     world.submit("many", *(world.step(f"s{memory}", memory=memory) for memory in (1, 3, 4)))
     world.run()
-    command = Command(world)
-    command.journal.get_many = AsyncMock(wraps=command.journal.get_many)
-    await command.shows("ListTasks")
-    state = (await command.shown()).state
-    assert all(state.definition(world.define(memory=memory)) for memory in (1, 3, 4))
-    assert not state.definition(unused) and command.journal.get_many.call_count == 1
+    before = await records_scanned(0)
+    world.define(memory=2)
+    assert await records_scanned(0) == before and await records_scanned(1.5) == before + 4
