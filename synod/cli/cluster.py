@@ -202,7 +202,6 @@ def up(
                 _show(cluster, as_json)
                 if chaos:
                     _harm(cluster, seed)
-                _say_where(cluster, as_json)
                 _watch(cluster, as_json)
             except KeyboardInterrupt:
                 _stop_in_order(cluster, as_json)
@@ -409,6 +408,7 @@ def _harm(cluster: LocalCluster, seed: int | None) -> None:
 def _watch(cluster: LocalCluster, quiet: bool) -> None:
     """Stay until nothing runs any more; say what ends."""
     before, pooled = set(cluster.running()), {plan.name for plan in cluster.pool_agents}
+    _say_where(cluster, quiet)
     while before:
         time.sleep(WATCH_INTERVAL_S)
         now = set(cluster.running())

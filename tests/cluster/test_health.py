@@ -153,11 +153,11 @@ def test_a_tasks_change_costs_the_same_however_large_its_service_is():
         answer()  # indexes are sorted on first use
         return calls_during(answer)
 
-    assert cost(300) < cost(10) + 100
+    assert cost(1_000) < cost(10) + 100
 
 
 def test_a_full_load_judges_tasks_only_as_their_rows_are_taken(monkeypatch):
-    state, _ = large(100)
+    state, _ = large(1_000)
     judged = []
     monkeypatch.setattr(
         "cluster.status.health.task_health", lambda view, on: judged.append(view) or task_health(view, on)
@@ -167,7 +167,7 @@ def test_a_full_load_judges_tasks_only_as_their_rows_are_taken(monkeypatch):
     }
     assert len(judged) < 10
     state.load([], 2)
-    assert Counter(row["health"] for row in taken["tasks"]) == {State.RUNNING: 103}
+    assert Counter(row["health"] for row in taken["tasks"]) == {State.RUNNING: 1_003}
 
 
 def test_a_browser_that_replaces_the_touched_rows_has_every_change_of_health():

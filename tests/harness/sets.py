@@ -7,7 +7,7 @@ import pytest
 
 SYSTEM_FIXTURES = {"docker"}
 """A test that uses one of these needs no mark."""
-_MARKS_WHOLE_FILE = re.compile(rb"^pytestmark = .*\bmark\.(system|slow|long)\b", re.MULTILINE)
+_MARKS_WHOLE_FILE = re.compile(rb"^pytestmark = \[?pytest\.mark\.(system|slow|long)\b", re.MULTILINE)
 
 
 def long(*values):

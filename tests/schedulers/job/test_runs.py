@@ -127,9 +127,9 @@ def test_a_schedule_of_every_minute_starts_each_run_once_and_leaves_few_jobs():
     world = with_schedules(World(1), copies=2)
     world.script = lambda _task: (1, 3 * (len(world.started) == 2))
     schedule(world, run=tasks(world))
-    world.run(15 * 60 + 5)
-    assert len(world.started) == 15
-    assert history(world) == [("SUCCEEDED", ""), ("FAILED", "exit code 3"), *[("SUCCEEDED", "")] * 13]
+    world.run(30 * 60 + 5)
+    assert len(world.started) == 30
+    assert history(world) == [("SUCCEEDED", ""), ("FAILED", "exit code 3"), *[("SUCCEEDED", "")] * 28]
     assert len(world.state.jobs(C)) <= TRIGGERED_KEEP_S / 60 + 1
 
 

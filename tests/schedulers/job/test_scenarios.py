@@ -21,8 +21,8 @@ def test_equal_teams_settle_on_equal_shares_and_stay_there():
     world.submit("b", world.step(count=7), team="b")
     world.run(FAIRNESS_AFTER_S - 1)
     assert not world.stopped, "a task may yet finish by itself"
-    for _ in range(25):
-        world.run(40)
+    for _ in range(100):
+        world.run(10)
         world.restart()
         assert world.by_team() == {"a": 4, "b": 3}
     assert len(world.stopped) == 3

@@ -236,11 +236,11 @@ def test_an_idle_framework_is_paced_and_still_sees_every_instance(machines, monk
 
 @pytest.mark.slow
 def test_a_framework_that_uses_its_offers_does_not_wait_for_the_pace():
-    world = MesosWorld(*[1] * 60)
+    world = MesosWorld(*[1] * 150)
     world.script = lambda _task: (0.1, 0)
-    client = world.framework("f", wanted=240)
+    client = world.framework("f", wanted=600)
     world.run(0.9 * PACE_S)
-    assert client.launched == 240
+    assert client.launched == 600
 
 
 def test_room_too_small_for_its_tasks_comes_only_at_the_pace():

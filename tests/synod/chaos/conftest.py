@@ -23,8 +23,6 @@ from tests.support.waiting import until
 READY_TIMEOUT_S = 30.0
 FAST = ("--election-timeout-ms", "500", "--heartbeat-interval-ms", "50")
 """A test waits for many elections."""
-PAUSE_S = 0.06
-"""Of a worker between its steps, on average. Faster ones take all the CPU while a test waits for a node."""
 END_TIMEOUT_S = 60.0
 """For what only ends: on a busy machine it may take its time, and nothing is proven by hurry."""
 
@@ -46,7 +44,6 @@ class ClientProcess:
         ]
         command += ["--cluster", chaos.cluster.cluster_id, "--file", str(self.file), "--name", name]
         command += ["--clients", str(clients), "--workers", str(workers), "--seed", str(seed)]
-        command += ["--pause-s", str(PAUSE_S)]
         source = Path(__file__).parents[3]
         self.process = subprocess.Popen(command, cwd=source, stdout=self._log, stderr=subprocess.STDOUT)
 

@@ -66,7 +66,7 @@ def test_clients_end_with_the_process_that_started_them(tmp_path: Path) -> None:
         "print(client.process.pid, flush=True); sys.stdin.read()"
     )
     starter = subprocess.Popen(
-        [sys.executable, "-c", program, str(tmp_path), f"127.0.0.1:{free_ports(1)}"],
+        [sys.executable, "-c", program, str(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"],
         cwd=ROOT,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

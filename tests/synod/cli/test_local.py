@@ -325,6 +325,18 @@ def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod)
     assert "all processes have exited" in out, "it has watched to the end, and stopped nothing itself"
 
 
+def test_up_in_the_foreground_reports_a_crash(folder: Path) -> None:
+    with synod_process("up", *one_node(folder)) as process:
+        try:
+            while "Ctrl-C" not in process.stdout.readline():
+                assert process.poll() is None
+            os.kill(LocalCluster.load(folder).pid(1), signal.SIGKILL)
+            _, err = process.communicate(timeout=30)
+        finally:
+            process.kill()
+    assert "node-1 exited (signal 9); log: " in err
+
+
 def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: Synod) -> None:
     with synod_process("up", *one_node(folder)) as process:
         try:

@@ -24,7 +24,6 @@ from typing import NamedTuple
 import pytest
 
 from synod import __version__
-from tests.harness.sets import long
 from tests.support.small_disk import small_disk
 from tests.support.waiting import until
 from tests.synod.machine.forked import forked
@@ -339,8 +338,7 @@ def the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
     site.m4.ok(f"cd /run && echo 'raise SystemExit(7)' > venv.py && sh {site.installer}")
 
 
-@pytest.mark.parametrize("loses_disks", [False, long(True)])
-def test_a_cluster_of_machines_from_its_installer_to_its_last_server(loses_disks, site: Site) -> None:
+def test_a_cluster_of_machines_from_its_installer_to_its_last_server(site: Site) -> None:
     two_commands_a_machine_make_a_cluster_of_three(site)
     what_is_installed_is_the_wheel(site)
     the_units_are_valid_and_enabled(site)
@@ -351,8 +349,7 @@ def test_a_cluster_of_machines_from_its_installer_to_its_last_server(loses_disks
     a_service_outlives_the_first_machine_and_others_still_join(site)
     an_upgrade_restarts_the_programs_and_no_task(site)
     backup = backups_are_taken_and_watched(site)
-    if loses_disks:  # in CI, test_restore.py restores a cluster
-        all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site, backup)
-    machines_leave_down_to_the_last_server(site, 102 if loses_disks else 3)
+    all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site, backup)
+    machines_leave_down_to_the_last_server(site, 102)
     a_damaged_installer_installs_nothing(site)
     the_installer_runs_no_code_of_the_current_directory(site)
