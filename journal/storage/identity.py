@@ -28,7 +28,7 @@ from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.peers import INCARNATION_BYTES
-from journal.storage.records import IDENTITY, STARTS, seal, unseal
+from journal.storage.records import IDENTITY, STARTS, SWEPT, seal, unseal
 from journal.types import NodeId
 
 FORMAT = 1
@@ -173,7 +173,8 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
 
 def is_blank(storage: Storage) -> bool:
     """Whether its node has had nothing from any peer: then it is of no history yet."""
-    return all(key[:1] in (IDENTITY, STARTS) for key, _value in storage.iterate(b"", None))
+    own = (IDENTITY, STARTS, SWEPT)  # an idle node compacts even an empty history
+    return all(key[:1] in own for key, _value in storage.iterate(b"", None))
 
 
 async def _write(storage: Storage, identity: Identity) -> None:

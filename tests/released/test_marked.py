@@ -17,8 +17,10 @@ import trio
 
 from journal.once import statuses
 from journal.snapshots.restore import next_mark, restore
+from journal.storage.identity import is_blank
 from journal.witness import mark_of
 from synod.local.state import free_ports
+from tests.journal.node import cluster as in_memory
 from tests.journal.snapshots.test_raised import old_world
 from tests.released.conftest import READY_S, Released
 from tests.support.journal.snapshots import save
@@ -71,6 +73,15 @@ def running(tmp_path: Path, node: str, endpoint: str, *more: str) -> Iterator[No
             yield
         finally:
             process.kill()
+
+
+async def test_a_node_can_take_a_mark_however_long_it_has_waited_for_its_peers(autojump_clock):
+    async with in_memory.running(1) as cluster:
+        await cluster.leader()
+        await cluster.kill(1)
+        await cluster.join(2)
+        await trio.sleep(200)
+        assert is_blank(cluster.storages[2]) and not is_blank(cluster.storages[1])
 
 
 @pytest.mark.slow
