@@ -290,6 +290,7 @@ def test_a_round_costs_no_more_when_more_waits(large, many):
         world.finish(world.running()[0])
         return calls_during(world.run)
 
+    cost(2)  # methods and codecs are generated at their first use
     assert cost(large) < 1.1 * cost(2)
 
 
