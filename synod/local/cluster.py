@@ -27,7 +27,15 @@ from typing import TYPE_CHECKING, TypeVar
 
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
-from synod.local.processes import Children, ProcessRef, last_lines, poll, stop_all, wait_ended
+from synod.local.processes import (
+    Children,
+    ProcessRef,
+    interrupts_deferred,
+    last_lines,
+    poll,
+    stop_all,
+    wait_ended,
+)
 from synod.local.state import (
     ADD,
     HOST,
@@ -506,9 +514,10 @@ class LocalCluster(ClusterPlan):
         environment[logfile.PATH_VARIABLE] = str(self.log(name))
         environment[logfile.SIZE_VARIABLE] = os.environ.get(logfile.SIZE_VARIABLE, "")
         command = overridden(command, self._identity_words(state, name))
-        ref = self._children.spawn(self._command(name, command), self.log(name), environment)
-        state.running[name] = ref
-        self._file.write(state)
+        with interrupts_deferred():
+            ref = self._children.spawn(self._command(name, command), self.log(name), environment)
+            state.running[name] = ref
+            self._file.write(state)
         return ref
 
     def _command(self, _name: str, command: Sequence[str]) -> list[str]:

@@ -12,8 +12,9 @@ import contextlib
 import os
 import signal
 import subprocess
+import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -108,6 +109,26 @@ class Children:
         """Collect a child if it has ended: return its exit code (negative: by that signal)."""
         process = self._popen.get(pid)
         return process.poll() if process else None
+
+
+@contextlib.contextmanager
+def interrupts_deferred() -> Iterator[None]:
+    """Delay Ctrl-C, SIGTERM and SIGHUP. A child that is started but not yet recorded could never be stopped.
+
+    Blocking the signals would not do: children inherit the mask, and another thread may receive them.
+    """
+    received: list[int] = []
+    try:
+        with contextlib.ExitStack() as handlers:
+            if threading.current_thread() is threading.main_thread():  # no other is interrupted
+                for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                    if (handler := signal.getsignal(number)) not in (None, signal.SIG_IGN):
+                        handlers.callback(signal.signal, number, handler)
+                        signal.signal(number, lambda caught, _frame: received.append(caught))
+            yield
+    finally:
+        for caught in received:
+            signal.raise_signal(caught)
 
 
 def poll(pending: Callable[[], T], timeout_s: float, pause_s_max: float = 0.05) -> T:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 
-from synod.local.processes import Children, ProcessRef, last_lines, stop_all
+from synod.local.processes import Children, ProcessRef, interrupts_deferred, last_lines, stop_all
 from synod.local.state import inherited_environment
 from synod.machine.folder import MachineFolder, replace_file
 from synod.machine.managers import RESTARTS_MAX, TEND, TEND_S
@@ -129,8 +129,10 @@ class Foreground:
         environment["SYNOD_ENDPOINTS"] = ",".join(self._folder.endpoints())
         environment["SYNOD_MACHINE_DIR"] = str(self._folder.path)
         self._started_at[program] = time.monotonic()
-        self._unrecorded[program] = self._children.spawn(command, self._logs / f"{program}.log", environment)
-        self._record()
+        log = self._logs / f"{program}.log"
+        with interrupts_deferred():
+            self._unrecorded[program] = self._children.spawn(command, log, environment)
+            self._record()
 
     def _record(self) -> None:
         """Write down the processes that other commands do not know of yet, as far as there is room."""

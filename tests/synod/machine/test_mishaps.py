@@ -22,6 +22,8 @@ from agent.host.folder import AgentFolder
 from journal.status import NodeMember
 from synod.cli.common import LOCAL_FOLDER, machine_here
 from synod.cli.systemd import machine_units
+from synod.local.cluster import LocalCluster
+from synod.local.processes import Children
 from synod.machine import host, leaving, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
@@ -152,6 +154,38 @@ def test_a_node_that_nobody_reaches_names_the_port(
         pytest.raises(MachineError, match=r"not reached it at 127\.0\.0\.1:7401"),
     ):
         running.wait_ready(folder, manager, "node", print)
+
+
+@pytest.fixture(params=[signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
+def interrupted_children(request, monkeypatch):
+    """The processes that are started. A signal arrives in the middle of each start."""
+    children, spawn = [], Children.spawn
+
+    def spawn_and_interrupt(self, _command, *rest):
+        children.append(spawn(self, ["sleep", "600"], *rest))
+        signal.raise_signal(request.param)
+        return children[-1]
+
+    monkeypatch.setattr(Children, "spawn", spawn_and_interrupt)
+    handler = signal.signal(request.param, signal.default_int_handler)
+    yield children
+    assert signal.signal(request.param, handler) is signal.default_int_handler
+
+
+def test_an_interrupted_supervisor_stops_the_program_that_it_was_starting(folder, interrupted_children):
+    folder.write(MACHINE)
+    folder.set_endpoints(["127.0.0.1:7401"])
+    with pytest.raises(KeyboardInterrupt), closing(Foreground(folder)) as supervisor:
+        supervisor.start("node", [])
+    assert [child.alive for child in interrupted_children] == [False]
+
+
+def test_an_interrupted_local_cluster_stops_the_node_that_it_was_starting(tmp_path, interrupted_children):
+    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1)
+    with pytest.raises(KeyboardInterrupt):
+        cluster.start()
+    cluster.stop()
+    assert [child.alive for child in interrupted_children] == [False]
 
 
 def test_a_program_that_a_supervisor_keeps_restarting_has_failed(
