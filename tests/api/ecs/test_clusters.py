@@ -49,7 +49,8 @@ def test_a_cluster_s_life(ecs: Ecs, fails: Fails) -> None:
 
 
 def test_what_is_not_there(ecs: Ecs, fails: Fails) -> None:
-    answer = ecs.describe_clusters(clusters=["life", "nowhere"])
+    ecs.create_cluster(clusterName="somewhere")
+    answer = ecs.describe_clusters(clusters=["somewhere", "nowhere"])
     assert answer["failures"] == [
         {"arn": "arn:aws:ecs:us-east-1:123456789012:cluster/nowhere", "reason": "MISSING"}
     ]

@@ -1,31 +1,57 @@
 """A command's timeout is for each answer of the journal, where the amount to read has no bound."""
 
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from journal.client import SnapshotPage
-from synod.cli.common import open_feed
+from synod.cli.common import Target, load_state, with_journal
 from synod.cli.failures import CommandFailed
+from synod.cli.in_process import _Local
+from tests.sim.determinism import jumping_clock
+
+TARGET = Target(("a:1",), None, 10, False)
 
 
-async def load(*pauses_s):
+@pytest.fixture
+def journal(monkeypatch):
+    client = SimpleNamespace()
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=jumping_clock()))
+    monkeypatch.setattr("journal.client.connect", lambda *_, **__: nullcontext(client))
+    return client
+
+
+def load(journal, *pauses_s):
     async def pages():
         for number, pause_s in enumerate(pauses_s, 1):
             await trio.sleep(pause_s)
             yield SnapshotPage(revision=7, items=[], first=number == 1, last=number == len(pauses_s))
 
-    journal = SimpleNamespace(tail=lambda *_, **__: aclosing(pages()))
-    async with open_feed(journal, SimpleNamespace(timeout_s=10)) as feed:
-        return feed.state
+    journal.tail = lambda *_, **__: aclosing(pages())
+    return load_state(TARGET)
 
 
-async def test_a_state_loads_for_as_long_as_its_pages_come(autojump_clock):
-    assert (await load(9, 9, 9)).revision == 7
+def test_a_state_loads_for_as_long_as_its_pages_come(journal):
+    assert load(journal, 9, 9, 9).revision == 7
 
 
-async def test_a_page_that_does_not_come_ends_the_command(autojump_clock):
+def test_a_page_that_does_not_come_ends_the_command(journal):
     with pytest.raises(CommandFailed, match="within 10 s"):
-        await load(9, 11)
+        load(journal, 9, 11)
+
+
+def test_an_excerpt_may_take_longer_than_the_timeout(journal, monkeypatch):
+    monkeypatch.setattr("cluster.excerpt.Excerpt.open", AsyncMock())
+
+    async def read_slowly(_excerpt):
+        await trio.sleep(60)
+
+    async def show(_client):
+        await _Local(journal, TARGET, None, None, None).narrow("default", read_slowly)
+        return "done"
+
+    assert with_journal(TARGET, show) == "done"
