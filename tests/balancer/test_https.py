@@ -134,6 +134,7 @@ def test_a_supplied_certificate_is_served_until_it_is_replaced(site):
         until(lambda: site.ask("own.example", port=port) == "ok")
 
 
+@pytest.mark.long
 def test_a_supplied_certificate_keeps_only_the_hosts_that_have_no_other(site):
     def supply(store, **secret):
         store(**secret, SecretString=(pem := certificate("both.example", "further.example", "*.example")))
@@ -226,6 +227,7 @@ def test_a_label_moves_to_another_service_without_losing_a_request(site, tmp_pat
         assert groups() == {"new": True}
 
 
+@pytest.mark.long
 def test_a_service_is_not_dropped_while_it_answers_for_a_label_that_moves(site, tmp_path):
     def apply(*names, code=0):
         """The last one has the label."""

@@ -73,6 +73,7 @@ async def test_a_cluster_that_is_full_measures_nothing(
             await measure(bench, journal, Work(name="jobs of 1", tasks=1, jobs=2), Mode.ADJUST, 0)
 
 
+@pytest.mark.long
 async def test_each_kind_of_scheduler_is_counted_in_the_mixed_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -124,6 +124,7 @@ def test_a_project_from_up_to_down(site, running, monkeypatch):
     assert "project shop: removed" in site.must("project", "down").out
 
 
+@pytest.mark.long
 def test_what_the_second_release_merged_moves_over_with_its_data(site, running, second, monkeypatch):
     text = SHOP % "wiki" + WEB + "    depends_on: [db]" + DB % "db"
     Path("compose.yaml").write_text(text)

@@ -278,6 +278,7 @@ def test_a_volume_that_another_instance_uses_is_not_claimed(site: Machines) -> N
     assert not site.engine(site.instances[0]).call(is_claimed)
 
 
+@pytest.mark.long
 def test_a_redirected_move_leaves_no_copy_that_could_be_pinned(
     site: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -396,6 +396,7 @@ def test_an_agent_takes_only_the_copy_of_an_output_that_its_sender_is_making(job
     assert (kept / "make/0.1.output.tar").read_bytes() == b"data"
 
 
+@pytest.mark.long
 def test_a_join_gets_more_outputs_than_one_request_or_one_page_holds(job, cluster, tmp_path):
     count = int(os.environ.get("JOIN_OUTPUTS", "1100"))
     driven = job(step("make", count), step("join", 1, ("make",)))

@@ -81,6 +81,7 @@ def outcomes(synod, job):
     return [(row["step"], row["state"]) for row in rows]
 
 
+@pytest.mark.long
 def test_the_example_of_the_docs(submit, synod):
     page = (Path(__file__).parents[3] / "docs/guides/job-files.md").read_text()
     done = synod("job", "run", "-", "--wait", stdin=re.search("```yaml\n(.*?)```", page, re.S)[1])

@@ -450,7 +450,9 @@ def test_a_task_whose_role_does_not_exist_runs_without_keys(secured: Secured) ->
     assert ended["exitCode"] == 0 and "reason" not in ended
 
 
-@pytest.mark.parametrize(("script", "status"), [("exec sleep 600", "RUNNING"), ("exit 1", "STOPPED")])
+@pytest.mark.parametrize(
+    ("script", "status"), in_ci(1, [("exec sleep 600", "RUNNING"), ("exit 1", "STOPPED")])
+)
 def test_a_task_without_keys_says_so(secured: Secured, script: str, status: str) -> None:
     task = secured.start("process", {"command": ["sh", "-c", script]}, taskRoleArn="default-absent")
     reason = secured.reaches(task, status)["containers"][0]["reason"]

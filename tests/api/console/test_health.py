@@ -140,6 +140,7 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     stage.cluster.wait_agents(DEADLINE_S)
 
 
+@pytest.mark.long
 def test_every_page_says_how_old_its_data_is_without_the_api_or_the_journal(me, stage):
     banner, age = me.page.locator(".banner"), r".* This is revision \d+, from \d+.* ago"
     me.open("services")

@@ -89,6 +89,7 @@ def log(c: Any, node: int) -> str:
     return text
 
 
+@pytest.mark.long
 def test_a_node_that_lost_its_folder_votes_again_under_a_new_number(
     rejoining: Callable[..., Chaos],
 ) -> None:

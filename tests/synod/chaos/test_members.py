@@ -32,6 +32,7 @@ def says(c: Chaos, node: int, text: str) -> bool:
     return said is not None and text in said.health
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     chaos: Callable[[int], Chaos],

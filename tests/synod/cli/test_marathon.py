@@ -129,6 +129,7 @@ def test_a_balancer_that_follows_the_events_loses_no_request_during_an_update(ma
     assert "shop--web" in must("service", "list")
 
 
+@pytest.mark.long
 def test_the_python_client(marathon):
     command = ["/usr/bin/python3", "-I", str(CLIENT), marathon.url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)

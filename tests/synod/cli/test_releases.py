@@ -13,7 +13,6 @@ from synod.local.api import wait_api
 from synod.local.aws import client
 from synod.local.state import free_ports
 from tests.balancer.world import OFTEN, WITHIN_S
-from tests.harness.sets import in_ci
 from tests.registry import registry
 from tests.support.paced import until
 
@@ -77,7 +76,8 @@ def test_a_moved_tag_changes_a_service_only_with_a_new_deployment(docked, synod)
         ecs.delete_service(service="app", force=True)
 
 
-@pytest.mark.parametrize("by_itself", in_ci(1, [True, False]))
+@pytest.mark.long
+@pytest.mark.parametrize("by_itself", [True, False])
 def test_a_crashing_release_right_after_the_waiter_is_rolled_back(docked, docker, synod, by_itself):
     """The image was tagged here and cannot be pulled, so it has no digest."""
     (cluster, ecs), name = docked, f"web-{by_itself}"

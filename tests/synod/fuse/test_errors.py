@@ -17,6 +17,7 @@ from journal.errors import JournalError, SpaceFull
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
 from synod.chaos.fuse.disk import LOG_FILES, FuseDisk
+from tests.harness.sets import in_ci
 from tests.support.members import synod
 from tests.support.waiting import until
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
@@ -73,7 +74,7 @@ def start_again(cluster: FuseCluster, node: int, journal: SyncJournal) -> None:
     journal.put(b"again", b"%d" % node)
 
 
-@pytest.mark.parametrize("operation", ["sync", "write"])
+@pytest.mark.parametrize("operation", in_ci(1, ["sync", "write"]))
 def test_a_disk_that_fails_stops_its_node_at_once_and_the_rest_goes_on(
     cluster: FuseCluster, journal: SyncJournal, operation: str
 ) -> None:
@@ -112,6 +113,7 @@ def test_a_disk_that_cannot_be_read_keeps_its_node_from_starting(
     start_again(cluster, node, journal)
 
 
+@pytest.mark.long
 def test_a_disk_that_cannot_be_read_any_more_stops_its_node(
     cluster: FuseCluster, journal: SyncJournal
 ) -> None:
