@@ -7,7 +7,6 @@ would spend its time on. What an excerpt has not read looks absent, so each meth
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from math import inf
 from typing import Any
 
 import msgpack
@@ -24,7 +23,6 @@ from journal.offers import prefix_range
 from journal.pages import Page
 
 KEYS_AT_ONCE = 500
-GET_S_MAX = 2.0
 RANGES_MAX = 200
 """With more, one pass over the whole state is cheaper."""
 _OF_INSTANCES = (Kind.INSTANCE, Kind.SETTINGS, Kind.CAPACITY, Kind.ALIVE, Kind.AWAY)
@@ -161,16 +159,10 @@ class Excerpt:
         await self._add_prefixes(key + b"/" for key in job_keys)
 
     async def _add_keys(self, wanted: Iterable[bytes]) -> None:
-        """If a get is too large for the link, scan: that reads more, but in pages that fit."""
         ordered = sorted(wanted)
         for start in range(0, len(ordered), KEYS_AT_ONCE):
             part = ordered[start : start + KEYS_AT_ONCE]
-            with trio.move_on_after(GET_S_MAX if len(part) > 1 else inf) as getting:
-                reply = await self._journal.get_many(part, at=self.state.revision or None)
-            if getting.cancelled_caught:
-                [page], rest = await self._scan((part[0], ordered[-1] + b"\0")), set(ordered[start:])
-                self._add(page, [n for n, (key, _) in enumerate(page.pairs()) if key in rest])
-                return
+            reply = await self._journal.get_many(part, at=self.state.revision or None)
             records = zip(part, reply.records, strict=True)
             entries = [(key, record.value, record.mod) for key, record in records if record]
             self.state.jump(entries, self.state.revision or reply.revision)

@@ -85,7 +85,7 @@ def statuses(
 class Once:
     """See the module. ``cluster``: the id that the nodes must have. ``timeout_s`` is for each method.
 
-    ``identity`` and ``tls``: as of ``journal.client.connect``.
+    A reply that is arriving is awaited. ``identity`` and ``tls``: as of ``journal.client.connect``.
     """
 
     def __init__(

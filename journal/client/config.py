@@ -17,6 +17,8 @@ class ClientConfig:
     attempt_timeout_s: float = 3.0
     """How long one node is given to answer before another one is asked. It doubles (up to four
     times over) for a message that timed out, so that a slow cluster is not flooded with repeats."""
+    waits_for_transfers: bool = False
+    """Whether a read may outlast its timeout while replies are arriving over a thin link."""
 
     messages_inflight_max: int = 8
     """Submit messages in flight. Offers that arrive meanwhile are batched into the next one."""
@@ -65,7 +67,7 @@ class ClientConfig:
         self.limits.validate()
         for item in fields(self):
             if (
-                item.name not in ("limits", "renews_identity", "is_quiet")
+                item.name not in ("limits", "renews_identity", "is_quiet", "waits_for_transfers")
                 and not getattr(self, item.name) > 0
             ):
                 raise ValueError(f"{item.name} must be positive, not {getattr(self, item.name)!r}")

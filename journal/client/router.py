@@ -143,6 +143,18 @@ class Backoff:
         return delay * self._rng.uniform(0.5, 1.0)
 
 
+async def _read(
+    call: Callable[[Connection], Awaitable[T]], connection: Connection, scopes: Sequence[trio.CancelScope]
+) -> T:
+    """Make ``call``. A connection that sees its bytes arrive extends the deadlines while they do."""
+    extended: set[trio.CancelScope] = getattr(connection, "read_deadlines", set())
+    extended.update(scopes)
+    try:
+        return await call(connection)
+    finally:
+        extended.difference_update(scopes)
+
+
 class Router:
     """Connections to the nodes of one cluster, and what is known about them."""
 
@@ -683,7 +695,7 @@ class Router:
         error: JournalError | None = None
         backoff = self.backoff()
         tries, unanswered, leader_first = 0, 0, leader_first and not self.config.is_quiet
-        with trio.move_on_after(math.inf if timeout_s is None else timeout_s):
+        with trio.move_on_after(math.inf if timeout_s is None else timeout_s) as overall:
             while True:
                 if self.closed:
                     raise NotSent("this client is closed")
@@ -691,8 +703,9 @@ class Router:
                 delay, attempt_s = 0.0, self.fleet.patience_s(self.config.attempt_timeout_s)
                 attempt_s *= timeouts.backoff(unanswered - 1)  # a large response may need that long
                 try:
-                    with trio.move_on_after(attempt_s):
-                        result = await call(await self.connection(endpoint))
+                    with trio.move_on_after(attempt_s) as attempt:
+                        scopes = (attempt, overall) if self.config.waits_for_transfers else (attempt,)
+                        result = await _read(call, await self.connection(endpoint), scopes)
                         self.heard(endpoint)
                         return result
                     error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)

@@ -215,7 +215,7 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
         raise unavailable(f"{', '.join(target.endpoints)}: timed out after {target.timeout_s:g} s")
 
     async def main() -> T:
-        config = ClientConfig(timeout_s=target.timeout_s)
+        config = ClientConfig(timeout_s=target.timeout_s, waits_for_transfers=True)
         _loads.set([])
         async with trio.open_nursery() as nursery:
             if not forever:

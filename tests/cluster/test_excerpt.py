@@ -4,7 +4,6 @@ from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pytest
-import trio
 
 from api.commands import job_logs, job_outputs
 from cluster import keys, offers
@@ -208,15 +207,9 @@ async def test_an_outage_is_one_error_and_a_compaction_is_none(world, error):
     assert bool(command.parts) is isinstance(error, RevisionCompacted)
 
 
-async def test_only_a_thin_link_pays_for_the_unused_definitions_between_used_ones(world, autojump_clock):
-    async def records_scanned(record_s):
-        async def over_the_link(wanted, at):
-            with trio.fail_after(3):
-                await trio.sleep(record_s * len(wanted))
-            return await Reads.get_many(command.journal, wanted, at)
-
+async def test_the_unused_definitions_between_used_ones_are_not_read(world):
+    async def records_scanned():
         command = Command(world)
-        command.journal.get_many = over_the_link
         await command.shows("ListTasks")
         state = (await command.shown()).state
         assert all(state.definition(world.define(memory=memory)) for memory in (1, 3, 4))
@@ -224,6 +217,6 @@ async def test_only_a_thin_link_pays_for_the_unused_definitions_between_used_one
 
     world.submit("many", *(world.step(f"s{memory}", memory=memory) for memory in (1, 3, 4)))
     world.run()
-    before = await records_scanned(0)
+    before = await records_scanned()
     world.define(memory=2)
-    assert await records_scanned(0) == before and await records_scanned(1.5) == before + 4
+    assert await records_scanned() == before

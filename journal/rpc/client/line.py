@@ -13,7 +13,7 @@ from journal.endpoints import address_of
 from journal.errors import Unavailable
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status
-from journal.rpc.http2.client import Caller, Failure, headers_of
+from journal.rpc.http2.client import TRANSFER_GAP_S_MAX, Caller, Failure, headers_of
 from journal.rpc.methods import Method
 
 _READ_BYTES = 256 * 1024
@@ -32,6 +32,9 @@ class Line:
 
     def __exit__(self, *_error: object) -> None:
         self.socket.close()
+
+    def extend(self, seconds: float) -> None:
+        self._deadline += seconds
 
     def send(self, data: bytes) -> None:
         self.socket.sendall(data)
@@ -61,6 +64,7 @@ def call_on(
 ) -> Any:
     """Make a call with one message and return its reply's. ``timeout_s``: what was given to ``line``.
 
+    The time that the reply spends on the link is not counted.
     Raises ``NotSent`` where the node certainly did not get it, ``Unavailable`` where nobody knows, and what
     the node answers in place of a reply.
     """
@@ -70,8 +74,12 @@ def call_on(
         caller.begin()
         block = headers_of(method.path, endpoint, metadata)
         caller.call(block, request.SerializeToString(), reply.messages.append, reply.ended)
+        data = None
         while not reply.is_over:
+            is_arriving, since = caller.is_mid_frame or data == b"", time.monotonic()
             data = line.receive()
+            if is_arriving:
+                line.extend(min(time.monotonic() - since, TRANSFER_GAP_S_MAX))
             if data is None:
                 reply.closed("the connection was closed")
             elif data.startswith(b"HTTP/1"):

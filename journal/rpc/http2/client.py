@@ -17,6 +17,8 @@ RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
 """What a node may send ahead of what was read, to all calls of a connection together."""
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 """The same for one call; where its reply is ``paced``, ahead of what was taken."""
+TRANSFER_GAP_S_MAX = 1.0
+"""Of a longer wait in the middle of a frame, the rest counts as silence."""
 _STREAMS_MAX_AT_FIRST = 100
 """Calls that a node has open at most until its settings say otherwise."""
 _STREAM_MAX = 2**31 - 1
@@ -121,6 +123,11 @@ class Caller(End):
     def has_settled(self) -> bool:
         """Whether the node has answered: it speaks HTTP/2."""
         return self._has_settings
+
+    @property
+    def is_mid_frame(self) -> bool:
+        """Whether only a part of a frame has arrived. Waiting is then for the link, not for the node."""
+        return bool(self._rest)
 
     @property
     def has_unsent(self) -> bool:

@@ -12,7 +12,7 @@ import trio
 
 from journal.connection import Deferred, NotTrusted
 from journal.rpc.channels import notice_silence
-from journal.rpc.http2.client import Caller
+from journal.rpc.http2.client import TRANSFER_GAP_S_MAX, Caller
 
 if TYPE_CHECKING:
     from journal.rpc.http2.tunnel import Tunnel
@@ -42,6 +42,8 @@ class Socket:
         self.is_closed = False
         self.has_room: Callable[[], object] = lambda: None
         """Called when there is room for another call."""
+        self.waited_for_link: Callable[[float], None] = lambda _seconds: None
+        """Called with the time that it took for more of a frame to arrive."""
         self.caller = Caller(self._write if tunnel is None else self._seal, self._close_for)
         self.caller.freed = self._freed
 
@@ -113,6 +115,7 @@ class Socket:
     async def _run(self, advanced: Callable[[], None]) -> None:
         """Read until the connection ends. Raises nothing: it is a system task."""
         tunnel = self._tunnel
+        mid_frame_since: float | None = None
         try:
             while not self.is_closed:
                 await trio.lowlevel.wait_readable(self._socket)
@@ -127,6 +130,10 @@ class Socket:
                 if tunnel is not None:
                     data = self._unsealed(tunnel, data)
                 self.caller.data_received(data)
+                if mid_frame_since is not None:
+                    self.waited_for_link(min(trio.current_time() - mid_frame_since, TRANSFER_GAP_S_MAX))
+                # No data: TLS has only a part of a record.
+                mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
                 if self.caller.has_settled:
                     self._settled.set()
         except (OSError, trio.ClosedResourceError) as error:

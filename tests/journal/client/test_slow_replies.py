@@ -1,0 +1,79 @@
+"""Reads from a real node over a thin link: each 1,000 bytes move the client's clock by 0.1 s."""
+
+import socket
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from journal.client import ClientConfig, connect
+from journal.errors import Unavailable
+from journal.offers import Offer, Put
+from journal.once import Once
+from synod.local import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+PACKET_BYTES, PACKET_S = 1000, 0.1
+VALUES = {b"8 s": bytes(80_000), b"100 s": bytes(1_000_000)}
+
+
+@pytest.fixture(scope="module", params=["off", "require"])
+def cluster(request, tmp_path_factory):
+    local = LocalCluster.create(tmp_path_factory.mktemp("thin") / "cluster", nodes=1, tls=request.param)
+    local.start()
+    try:
+        local.wait_ready(60)
+        client = Once(local.endpoints, timeout_s=60, **local.terms)
+        for key, value in VALUES.items():
+            client.offer(Offer((Put(key, value),)))
+        yield local
+    finally:
+        local.stop()
+
+
+@pytest.fixture
+def link(cluster, monkeypatch, mock_clock):
+    settings, receive = SimpleNamespace(packet_s=PACKET_S), socket.socket.recv
+
+    def receive_packet(connected, size):
+        if 0 < (connected.gettimeout() or 0) < settings.packet_s:
+            raise TimeoutError
+        packet = receive(connected, min(size, PACKET_BYTES))
+        mock_clock.jump(settings.packet_s * len(packet) / PACKET_BYTES)
+        return packet
+
+    monkeypatch.setattr(socket.socket, "recv", receive_packet)
+    for module in ("journal.once", "journal.rpc.client.ask", "journal.rpc.client.line"):
+        clock = SimpleNamespace(monotonic=mock_clock.current_time, sleep=mock_clock.jump)
+        monkeypatch.setattr(f"{module}.time", clock)
+    return settings
+
+
+async def test_an_arriving_reply_outlasts_its_attempt_but_not_the_timeout(cluster, link, mock_clock):
+    async with connect(cluster.endpoints, **cluster.terms) as journal:
+        assert (await journal.get(b"8 s")).value == VALUES[b"8 s"]
+        with pytest.raises(Unavailable, match="within 10 s"):
+            await journal.get(b"100 s")
+
+
+async def test_reads_that_wait_for_transfers_share_the_link(cluster, link, mock_clock):
+    async def scan():
+        assert dict((await journal.scan(b"1", b"9")).items.pairs()) == VALUES
+
+    config = ClientConfig(waits_for_transfers=True)
+    async with connect(cluster.endpoints, config=config, **cluster.terms) as journal:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scan)
+            nursery.start_soon(scan)
+        link.packet_s = 5
+        with pytest.raises(Unavailable):
+            await journal.get(b"100 s")
+
+
+def test_a_single_call_waits_for_its_reply_unless_that_stalls(cluster, link):
+    client = Once(cluster.endpoints, **cluster.terms)
+    assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
+    link.packet_s = 2
+    with pytest.raises(Unavailable):
+        client.get_many([b"100 s"])
