@@ -6,6 +6,7 @@ import gc
 
 CALM = 50_000, 20, 100
 """From how many new objects on it looks at them, and how seldom at older ones."""
+_is_calmed = False
 
 
 def load_calmly() -> None:
@@ -20,7 +21,10 @@ def calm_the_collector() -> None:
     A node, a scheduler and the API keep objects by the hundred thousand and make next to no cycles: a look
     at all of them is time taken from offers, and a pause in the middle of an answer.
     """
-    gc.unfreeze()  # a node that runs again in the same process has left the one before behind
+    global _is_calmed
+    if _is_calmed:  # a node that runs again in the same process has left the one before behind
+        gc.unfreeze()
+    _is_calmed = True
     gc.collect()
     gc.freeze()
     gc.set_threshold(*CALM)

@@ -36,7 +36,7 @@ IMPORTS = {
     "balancer": f"{_PROGRAM} balancer.main {_CLIENT}",
     "command": f"synod.cli.logs_exec synod.cli.in_process agent.client.logs api.core.calls {_CLIENT}"
     " api.commands.jobs api.commands.services api.commands.tasks"
-    " synod.cli.job synod.cli.service botocore.session httpcore",
+    " synod.cli.job synod.cli.machine synod.cli.service botocore.session httpcore",
 }
 """What each server imports. A process imports the rest as it always does."""
 MODULES = {

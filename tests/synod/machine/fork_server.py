@@ -1,6 +1,5 @@
 """``python fork_server.py SOCKET CLIENT MODULE...`` forks Synod into the namespaces of each client."""
 
-import atexit
 import gc
 import marshal
 import os
@@ -8,13 +7,11 @@ import runpy
 import signal
 import socket
 import sys
-import threading
 from importlib import import_module
 from pathlib import Path
 
 from agent.supervision.isolation import call_libc
 from journal.collector import load_calmly
-from synod.cli import main
 from synod.cli.lean import import_libraries
 
 HARNESS = runpy.run_path(str(Path(__file__).parents[2] / "harness/fork_server.py"))
@@ -51,15 +48,6 @@ def enter(client):
     client.send(b"%d" % os.getpid())
 
 
-def leave(code):
-    """End as Python does, but free nothing: that would first copy most of the server's memory."""
-    threading._shutdown()
-    atexit._run_exitfuncs()
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code or 0)
-
-
 if __name__ == "__main__":
     load_calmly()
     import_libraries(["api"])
@@ -68,10 +56,8 @@ if __name__ == "__main__":
         import_module(module)
     for service in import_module("api.services").SERVICES:
         import_module("api.aws.model").load(service.name, service.version)
+    HARNESS["warm_up"]()
     gc.freeze()
     with accept(sys.argv[1]) as connection:
         enter(connection)
-    try:
-        main()
-    except SystemExit as ended:
-        leave(ended.code)
+    HARNESS["run_and_exit"]("synod")
