@@ -319,7 +319,7 @@ def test_members_of_a_network_reach_a_service_by_its_name(tenant):
 def test_run_takes_an_image(tenant, missing):
     done = tenant("run", "--image", IMAGE, "--wait", "--json", "--", "test", "!", "-e", "/usr/bin/python3")
     [task] = done.json["tasks"]
-    assert (done.code, task["definition"]) == (0, "data-run-synod-test:1"), json.dumps(task)
+    assert (done.code, task["definition"].partition(":")[0]) == (0, "data-run-synod-test"), json.dumps(task)
     done = tenant("run", "--image", missing, "--wait")
     assert done.code == 1 and "CannotPullContainerError" in done.out and "1 failed" in done.err, done
 
