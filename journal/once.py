@@ -85,7 +85,7 @@ def statuses(
 class Once:
     """See the module. ``cluster``: the id that the nodes must have. ``timeout_s`` is for each method.
 
-    A reply that is arriving is awaited. ``identity`` and ``tls``: as of ``journal.client.connect``.
+    Time spent receiving a reply does not count. ``identity`` and ``tls``: as of ``journal.client.connect``.
     """
 
     def __init__(

@@ -18,7 +18,8 @@ class ClientConfig:
     """How long one node is given to answer before another one is asked. It doubles (up to four
     times over) for a message that timed out, so that a slow cluster is not flooded with repeats."""
     waits_for_transfers: bool = False
-    """Whether a read may outlast its timeout while replies are arriving over a thin link."""
+    """Whether both timeouts of a read pause while large messages arrive from its node, at 4 kB/s or more.
+    That suits a thin link, but may delay a failover. Without TLS, it needs the node's direct port."""
 
     messages_inflight_max: int = 8
     """Submit messages in flight. Offers that arrive meanwhile are batched into the next one."""

@@ -143,7 +143,7 @@ class Backoff:
         return delay * self._rng.uniform(0.5, 1.0)
 
 
-async def _read(
+async def _read_patiently(
     call: Callable[[Connection], Awaitable[T]], connection: Connection, scopes: Sequence[trio.CancelScope]
 ) -> T:
     """Make ``call``. A connection that sees its bytes arrive extends the deadlines while they do."""
@@ -704,8 +704,11 @@ class Router:
                 attempt_s *= timeouts.backoff(unanswered - 1)  # a large response may need that long
                 try:
                     with trio.move_on_after(attempt_s) as attempt:
-                        scopes = (attempt, overall) if self.config.waits_for_transfers else (attempt,)
-                        result = await _read(call, await self.connection(endpoint), scopes)
+                        connection = await self.connection(endpoint)
+                        if self.config.waits_for_transfers:
+                            result = await _read_patiently(call, connection, (attempt, overall))
+                        else:
+                            result = await call(connection)
                         self.heard(endpoint)
                         return result
                     error = NoAnswer(f"{endpoint} did not answer within {attempt_s:g} s", attempt_s)

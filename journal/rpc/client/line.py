@@ -13,7 +13,7 @@ from journal.endpoints import address_of
 from journal.errors import Unavailable
 from journal.rpc.client.failures import error_of
 from journal.rpc.errors import Status
-from journal.rpc.http2.client import TRANSFER_GAP_S_MAX, Caller, Failure, headers_of
+from journal.rpc.http2.client import Caller, Failure, headers_of, transfer_s
 from journal.rpc.methods import Method
 
 _READ_BYTES = 256 * 1024
@@ -25,6 +25,8 @@ class Line:
     def __init__(self, connected: socket.socket, deadline: float) -> None:
         self.socket = connected
         self._deadline = deadline
+        self.is_mid_frame = False
+        """While it is set, bytes that arrive extend the deadline."""
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def __enter__(self) -> Line:
@@ -33,16 +35,17 @@ class Line:
     def __exit__(self, *_error: object) -> None:
         self.socket.close()
 
-    def extend(self, seconds: float) -> None:
-        self._deadline += seconds
-
     def send(self, data: bytes) -> None:
         self.socket.sendall(data)
 
     def receive(self) -> bytes | None:
         """Return what has come next, which may be nothing; None: the other side has hung up."""
         self.socket.settimeout(left_s(self._deadline))
-        return self.socket.recv(_READ_BYTES) or None
+        since = time.monotonic()
+        data = self.socket.recv(_READ_BYTES)
+        if self.is_mid_frame:
+            self._deadline += transfer_s(time.monotonic() - since, len(data))
+        return data or None
 
 
 def left_s(deadline: float) -> float:
@@ -74,12 +77,8 @@ def call_on(
         caller.begin()
         block = headers_of(method.path, endpoint, metadata)
         caller.call(block, request.SerializeToString(), reply.messages.append, reply.ended)
-        data = None
         while not reply.is_over:
-            is_arriving, since = caller.is_mid_frame or data == b"", time.monotonic()
             data = line.receive()
-            if is_arriving:
-                line.extend(min(time.monotonic() - since, TRANSFER_GAP_S_MAX))
             if data is None:
                 reply.closed("the connection was closed")
             elif data.startswith(b"HTTP/1"):
@@ -87,6 +86,7 @@ def call_on(
                 raise Unavailable(f"{endpoint}: {why}")
             else:
                 caller.data_received(data)
+                line.is_mid_frame = caller.is_mid_frame or not data  # TLS may have a part of a record
     except TimeoutError:
         raise Unavailable(f"{endpoint}: no answer within {timeout_s:g} s") from None
     except OSError as error:

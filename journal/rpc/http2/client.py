@@ -17,8 +17,7 @@ RECEIVE_WINDOW_BYTES = 64 * 1024 * 1024
 """What a node may send ahead of what was read, to all calls of a connection together."""
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 """The same for one call; where its reply is ``paced``, ahead of what was taken."""
-TRANSFER_GAP_S_MAX = 1.0
-"""Of a longer wait in the middle of a frame, the rest counts as silence."""
+_TRANSFER_GAP_S_MAX, _TRANSFER_BYTES_PER_S_MIN = 1.0, 4000
 _STREAMS_MAX_AT_FIRST = 100
 """Calls that a node has open at most until its settings say otherwise."""
 _STREAM_MAX = 2**31 - 1
@@ -342,6 +341,11 @@ class Caller(End):
 
     def _head_of(self, headers: list[Header]) -> Mapping[str, str]:
         return {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
+
+
+def transfer_s(waited_s: float, received_bytes: int) -> float:
+    """Return how much of a wait for more of a frame was progress. A stalled link must still time out."""
+    return min(waited_s, _TRANSFER_GAP_S_MAX, received_bytes / _TRANSFER_BYTES_PER_S_MIN)
 
 
 def headers_of(path: str, authority: str, metadata: Iterable[tuple[str, str]]) -> bytes:

@@ -12,7 +12,7 @@ import trio
 
 from journal.connection import Deferred, NotTrusted
 from journal.rpc.channels import notice_silence
-from journal.rpc.http2.client import TRANSFER_GAP_S_MAX, Caller
+from journal.rpc.http2.client import Caller, transfer_s
 
 if TYPE_CHECKING:
     from journal.rpc.http2.tunnel import Tunnel
@@ -127,11 +127,11 @@ class Socket:
                     break
                 if not self.caller.has_settled:
                     advanced()
+                if mid_frame_since is not None:
+                    self.waited_for_link(transfer_s(trio.current_time() - mid_frame_since, len(data)))
                 if tunnel is not None:
                     data = self._unsealed(tunnel, data)
                 self.caller.data_received(data)
-                if mid_frame_since is not None:
-                    self.waited_for_link(min(trio.current_time() - mid_frame_since, TRANSFER_GAP_S_MAX))
                 # No data: TLS has only a part of a record.
                 mid_frame_since = trio.current_time() if self.caller.is_mid_frame or not data else None
                 if self.caller.has_settled:

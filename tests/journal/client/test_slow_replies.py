@@ -14,7 +14,7 @@ from synod.local import LocalCluster
 
 pytestmark = pytest.mark.slow
 
-PACKET_BYTES, PACKET_S = 1000, 0.1
+PACKET_BYTES, PACKET_S, TRICKLE_S = 1000, 0.1, 0.9
 VALUES = {b"8 s": bytes(80_000), b"100 s": bytes(1_000_000)}
 
 
@@ -50,9 +50,8 @@ def link(cluster, monkeypatch, mock_clock):
     return settings
 
 
-async def test_an_arriving_reply_outlasts_its_attempt_but_not_the_timeout(cluster, link, mock_clock):
+async def test_by_default_a_timeout_holds_although_the_reply_is_arriving(cluster, link, mock_clock):
     async with connect(cluster.endpoints, **cluster.terms) as journal:
-        assert (await journal.get(b"8 s")).value == VALUES[b"8 s"]
         with pytest.raises(Unavailable, match="within 10 s"):
             await journal.get(b"100 s")
 
@@ -66,7 +65,7 @@ async def test_reads_that_wait_for_transfers_share_the_link(cluster, link, mock_
         async with trio.open_nursery() as nursery:
             nursery.start_soon(scan)
             nursery.start_soon(scan)
-        link.packet_s = 5
+        link.packet_s = TRICKLE_S
         with pytest.raises(Unavailable):
             await journal.get(b"100 s")
 
@@ -74,6 +73,6 @@ async def test_reads_that_wait_for_transfers_share_the_link(cluster, link, mock_
 def test_a_single_call_waits_for_its_reply_unless_that_stalls(cluster, link):
     client = Once(cluster.endpoints, **cluster.terms)
     assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
-    link.packet_s = 2
+    link.packet_s = TRICKLE_S
     with pytest.raises(Unavailable):
         client.get_many([b"100 s"])
