@@ -113,9 +113,17 @@ class Once:
 
         level = consistency if at is None else LINEARIZABLE
         request = pb.GetRequest(keys=keys, at=at, consistency=_LEVELS[level.level], at_least=level.revision)
-        reply: pb.GetReply = _Tries(self._ring, self._timeout_s).until_answered(
-            lambda endpoint, try_s: self._ask(endpoint, methods.GET, request, self._metadata, try_s)
-        )
+        tries = _Tries(self._ring, self._timeout_s)
+
+        def get(endpoint: str, try_s: float) -> pb.GetReply:
+            due = time.monotonic() + try_s
+            try:
+                answer: pb.GetReply = self._ask(endpoint, methods.GET, request, self._metadata, try_s)
+                return answer
+            finally:
+                tries.extend(max(time.monotonic() - due, 0))  # a try overruns while its reply arrives
+
+        reply = tries.until_answered(get)
         return GetReply(Revision(reply.revision), [record_of(record) for record in reply.records])
 
     def offer(self, offer: Offer) -> Verdict | JournalError:
@@ -187,6 +195,9 @@ class _Tries:
         self._timeout_s = timeout_s
         self._deadline = time.monotonic() + timeout_s
         self._silent_since: dict[str, float] = {}
+
+    def extend(self, seconds: float) -> None:
+        self._deadline += seconds
 
     def is_reachable(self, endpoint: str) -> bool:
         """Whether it probably is. An address that only a node names may not be, as behind a load balancer."""

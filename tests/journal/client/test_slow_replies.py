@@ -1,6 +1,7 @@
 """Reads from a real node over a thin link: each 1,000 bytes move the client's clock by 0.1 s."""
 
 import socket
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -34,11 +35,14 @@ def cluster(request, tmp_path_factory):
 
 @pytest.fixture
 def link(cluster, monkeypatch, mock_clock):
-    settings, receive = SimpleNamespace(packet_s=PACKET_S), socket.socket.recv
+    settings, receive = SimpleNamespace(packet_s=PACKET_S, resets_at=inf), socket.socket.recv
 
     def receive_packet(connected, size):
         if 0 < (connected.gettimeout() or 0) < settings.packet_s:
             raise TimeoutError
+        if mock_clock.current_time() > settings.resets_at:
+            settings.resets_at = inf
+            raise ConnectionResetError
         packet = receive(connected, min(size, PACKET_BYTES))
         mock_clock.jump(settings.packet_s * len(packet) / PACKET_BYTES)
         return packet
@@ -76,3 +80,10 @@ def test_a_single_call_waits_for_its_reply_unless_that_stalls(cluster, link):
     link.packet_s = TRICKLE_S
     with pytest.raises(Unavailable):
         client.get_many([b"100 s"])
+
+
+def test_a_single_call_asks_another_node_if_a_reply_breaks_off_late(cluster, link):
+    link.resets_at = 50
+    client = Once([*cluster.endpoints] * 2, **cluster.terms)
+    assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
+    assert link.resets_at == inf
