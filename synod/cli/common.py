@@ -6,9 +6,9 @@ import contextlib
 import functools
 import os
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from synod.machine.folder import MachineFolder
 
 T = TypeVar("T")
-_loads: ContextVar[list[None]] = ContextVar("loads")
+_loading_threads: list[int] = []
+"""An entry for each ``loading`` that is under way. A thread runs one command at a time."""
 
 DEFAULT_TIMEOUT_S = 10.0
 GRACE_S = 5.0
@@ -216,7 +217,6 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
 
     async def main() -> T:
         config = ClientConfig(timeout_s=target.timeout_s, waits_for_transfers=True)
-        _loads.set([])
         async with trio.open_nursery() as nursery:
             if not forever:
                 nursery.start_soon(expire)
@@ -246,19 +246,18 @@ async def wait_idle(seconds: float) -> None:
 
     while seconds > 0:
         await trio.sleep(min(seconds, TICK_S))
-        if not _loads.get(None):
+        if threading.get_ident() not in _loading_threads:
             seconds -= TICK_S
 
 
 @contextlib.contextmanager
 def loading() -> Iterator[None]:
     """Pause the command's deadline while it reads the cluster's state. Each page has its own timeout."""
-    loads = _loads.get([])
-    loads.append(None)
+    _loading_threads.append(threading.get_ident())
     try:
         yield
     finally:
-        loads.pop()
+        _loading_threads.remove(threading.get_ident())
 
 
 @contextlib.asynccontextmanager
