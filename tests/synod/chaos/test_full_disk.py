@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from journal.client import ClientConfig
+from journal.client import ClientConfig, OfferUnknown
 from journal.connection import LOCAL
 from journal.errors import SpaceFull
 from journal.offers import Delete, DeleteRange, Offer, Put
@@ -263,7 +263,8 @@ def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> N
             until(lambda: "data are refused" in health(journal, nodes.endpoints[1]), "the alarm")
             assert journal.get(b"kept") is not None
             journal.compact(journal.revision())
-            until(lambda: is_taken(journal, b"again"), "offers are taken again")
+            # A write that finds no space reopens the storage, and the retry of an offer may then be refused.
+            until(lambda: is_taken(journal, b"again"), "offers are taken again", ignoring=(OfferUnknown,))
         assert nodes.processes[1].poll() is None
 
 
