@@ -55,3 +55,11 @@ def test_an_excerpt_may_take_longer_than_the_timeout(journal, monkeypatch):
         return "done"
 
     assert with_journal(TARGET, show) == "done"
+
+
+def test_commands_wait_for_transfers(monkeypatch):
+    async def is_patient(config):
+        return config.waits_for_transfers
+
+    monkeypatch.setattr("journal.client.connect", lambda *_, config, **__: nullcontext(config))
+    assert with_journal(TARGET, is_patient)
