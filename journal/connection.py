@@ -23,7 +23,7 @@ This module must not import grpc, asyncio or the node.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
@@ -297,6 +297,14 @@ class HasHandshake(Protocol):
 
     def handshake_age_s(self) -> float:
         """Return the time since a handshake last advanced; 0 while this process is what delays it."""
+
+
+@runtime_checkable
+class SeesTransfers(Protocol):
+    """A connection that sees the bytes of its replies arrive."""
+
+    transfer_listeners: set[Callable[[float], None]]
+    """Each is called with the seconds that replies have spent on the link since the last call."""
 
 
 @runtime_checkable

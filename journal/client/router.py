@@ -48,6 +48,7 @@ from journal.connection import (
     NotAdmitted,
     NotSent,
     NotTrusted,
+    SeesTransfers,
 )
 from journal.errors import (
     InvalidRequest,
@@ -120,6 +121,8 @@ class Counters:
     """On ``trio.current_time()``: when the journal last showed that it has a leader and a majority."""
     is_away: bool = False
     """Whether it was said that the journal is away (``journal.client.reach``)."""
+    transfer_s: float = 0.0
+    """With ``waits_for_transfers``: for how long reads have waited for messages that were arriving."""
 
     def answered(self) -> None:
         self.answered_at = trio.current_time()
@@ -141,18 +144,6 @@ class Backoff:
         delay = min(self._maximum_s, self._minimum_s * 2.0 ** min(self._steps, 32))
         self._steps += 1
         return delay * self._rng.uniform(0.5, 1.0)
-
-
-async def _read_patiently(
-    call: Callable[[Connection], Awaitable[T]], connection: Connection, scopes: Sequence[trio.CancelScope]
-) -> T:
-    """Make ``call``. A connection that sees its bytes arrive extends the deadlines while they do."""
-    extended: set[trio.CancelScope] = getattr(connection, "read_deadlines", set())
-    extended.update(scopes)
-    try:
-        return await call(connection)
-    finally:
-        extended.difference_update(scopes)
 
 
 class Router:
@@ -706,7 +697,7 @@ class Router:
                     with trio.move_on_after(attempt_s) as attempt:
                         connection = await self.connection(endpoint)
                         if self.config.waits_for_transfers:
-                            result = await _read_patiently(call, connection, (attempt, overall))
+                            result = await self._read_patiently(call, connection, (attempt, overall))
                         else:
                             result = await call(connection)
                         self.heard(endpoint)
@@ -736,3 +727,29 @@ class Router:
         raise Unavailable(
             f"no node answered{within}; last error: {error or f'{endpoint} had not answered yet'}"
         ) from error
+
+    async def _read_patiently(
+        self,
+        call: Callable[[Connection], Awaitable[T]],
+        connection: Connection,
+        scopes: Sequence[trio.CancelScope],
+    ) -> T:
+        """Make ``call``, and extend the deadlines while any reply arrives: its own may queue behind that."""
+        if not isinstance(connection, SeesTransfers):
+            return await call(connection)
+
+        def extend(seconds: float) -> None:
+            for scope in scopes:
+                scope.deadline += seconds
+
+        listeners = connection.transfer_listeners
+        listeners.update((extend, self._count_transfer))
+        try:
+            return await call(connection)
+        finally:
+            listeners.remove(extend)
+            if listeners == {self._count_transfer}:  # no read is left
+                listeners.clear()
+
+    def _count_transfer(self, seconds: float) -> None:
+        self.counters.transfer_s += seconds

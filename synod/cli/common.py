@@ -211,11 +211,14 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
 
     from journal.client import ClientConfig, connect
 
+    journal: Journal | None = None
+
     async def expire() -> None:
-        await wait_idle(target.timeout_s + GRACE_S)
+        await wait_idle(target.timeout_s + GRACE_S, lambda: journal.counters.transfer_s if journal else 0)
         raise unavailable(f"{', '.join(target.endpoints)}: timed out after {target.timeout_s:g} s")
 
     async def main() -> T:
+        nonlocal journal
         config = ClientConfig(timeout_s=target.timeout_s, waits_for_transfers=True)
         async with trio.open_nursery() as nursery:
             if not forever:
@@ -237,17 +240,19 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
         raise unwrap(group) from None
 
 
-async def wait_idle(seconds: float) -> None:
+async def wait_idle(seconds: float, transfer_s: Callable[[], float] = float) -> None:
     """Sleep, not counting the time in which this process is busy, such as importing the API's code.
 
     A timeout is for the cluster, not for a slow machine. However long the loop is blocked, it costs one tick.
+    Nor is it for a thin link: the sleep grows as ``transfer_s`` does.
     """
     import trio
 
     while seconds > 0:
+        before_s = transfer_s()
         await trio.sleep(min(seconds, TICK_S))
         if threading.get_ident() not in _loading_threads:
-            seconds -= TICK_S
+            seconds += transfer_s() - before_s - TICK_S
 
 
 @contextlib.contextmanager
@@ -262,7 +267,7 @@ def loading() -> Iterator[None]:
 
 @contextlib.asynccontextmanager
 async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFeed]:
-    """Open the cluster's state. The target's timeout applies to each page of it."""
+    """Open the cluster's state. The target's timeout applies to each page, without its transfer."""
     import trio
 
     from cluster.feed import ClusterFeed
@@ -270,10 +275,13 @@ async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFe
 
     async with journal.tail(None, PREFIXES, snapshot=True) as tail:
         feed = ClusterFeed(tail, lazy=True)
+        left_s = target.timeout_s
         while not feed.loaded:
-            with loading(), trio.move_on_after(target.timeout_s) as scope:
+            before_s = journal.counters.transfer_s
+            with loading(), trio.move_on_after(left_s) as scope:
                 await feed.step()
-            if scope.cancelled_caught:
+            left_s = journal.counters.transfer_s - before_s if scope.cancelled_caught else target.timeout_s
+            if not left_s:
                 raise unavailable(f"the journal did not respond within {target.timeout_s:g} s")
         yield feed
 

@@ -109,7 +109,7 @@ class GrpcConnection(Requests):
         self._closed = False
         self._submits = Submits(channel, side, pin, endpoint)
         self._direct = DirectClient(endpoint, pin, self._status)
-        self.read_deadlines = self._direct.read_deadlines
+        self.transfer_listeners = self._direct.transfer_listeners
         self._turn = trio.StrictFIFOLock()
 
     async def _submit(self, data: bytes) -> pb.SubmitResult:

@@ -28,7 +28,7 @@ from journal.witness import Pin
 
 AGAIN_S = 10.0
 """So long after there was none to be had, none is looked for."""
-_EXTENSION_S_MIN = 0.05
+_REPORTED_S_MIN = 0.05
 """Deadlines move in steps, so that a fast link with many reads pays little for it."""
 
 
@@ -45,9 +45,8 @@ class Link:
         self._not_before = -1.0
         self._failure: NotSent | None = None
         self._is_closed = False
-        self.read_deadlines: set[trio.CancelScope] = set()
-        """They are extended by the time that replies spend on the link. A reply also queues behind others."""
-        self._extension_s = 0.0
+        self.transfer_listeners: set[Callable[[float], None]] = set()
+        self._unreported_s = 0.0
 
     async def _opened(self) -> Socket | None:
         """Return a new connection; None: there is none to be had, and calls are to go another way.
@@ -99,16 +98,16 @@ class Link:
                 opened.close()
                 return False
             opened.has_room = self._room.unpark_all
-            opened.waited_for_link = self._extend_deadlines
+            opened.waited_for_link = self._report_transfer
             self._socket = opened
             return True
 
-    def _extend_deadlines(self, seconds: float) -> None:
-        self._extension_s += seconds
-        if self._extension_s >= _EXTENSION_S_MIN:
-            for scope in self.read_deadlines:
-                scope.deadline += self._extension_s
-            self._extension_s = 0.0
+    def _report_transfer(self, seconds: float) -> None:
+        self._unreported_s += seconds
+        if self._unreported_s >= _REPORTED_S_MIN:
+            for listener in self.transfer_listeners:
+                listener(self._unreported_s)
+            self._unreported_s = 0.0
 
     async def _status_at(self, opened: Socket) -> pb.NodeStatus:
         """Return what the node at the other end of a new connection says of itself."""

@@ -210,7 +210,7 @@ class SecureConnection(Requests):
         self._endpoint = endpoint
         self._link = SecureLink(endpoint, pin, access, is_deferrable=is_deferrable)
         self._on_close = closed
-        self.read_deadlines = self._link.read_deadlines
+        self.transfer_listeners = self._link.transfer_listeners
         self._turn = trio.StrictFIFOLock()
 
     async def aclose(self) -> None:

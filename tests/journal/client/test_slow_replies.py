@@ -1,6 +1,7 @@
 """Reads from a real node over a thin link: each 1,000 bytes move the client's clock by 0.1 s."""
 
 import socket
+from functools import partial
 from math import inf
 from types import SimpleNamespace
 
@@ -11,6 +12,8 @@ from journal.client import ClientConfig, connect
 from journal.errors import Unavailable
 from journal.offers import Offer, Put
 from journal.once import Once
+from synod.cli.common import Target, open_feed, with_journal
+from synod.cli.failures import CommandFailed
 from synod.local import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -87,3 +90,24 @@ def test_a_single_call_asks_another_node_if_a_reply_breaks_off_late(cluster, lin
     client = Once([*cluster.endpoints] * 2, **cluster.terms)
     assert client.get_many([b"100 s"]).records[0].value == VALUES[b"100 s"]
     assert link.resets_at == inf
+
+
+@pytest.mark.parametrize("reads_state", [False, True])
+def test_a_command_waits_for_a_reply_unless_that_stalls(cluster, link, mock_clock, monkeypatch, reads_state):
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=mock_clock))
+    monkeypatch.setattr("synod.cli.common.TICK_S", 5)  # a jump of the clock counts as one tick at most
+    target = Target(tuple(cluster.endpoints), None, 10, False, **cluster.terms)
+
+    async def load(client):
+        tail = partial(client.tail, None, [b"100 s"], snapshot=True)
+        async with open_feed(SimpleNamespace(tail=lambda *_, **__: tail(), counters=client.counters), target):
+            pass
+
+    def read():
+        with_journal(target, load if reads_state else lambda client: client.get(b"100 s"))
+
+    read()
+    assert mock_clock.current_time() > 90
+    link.packet_s = TRICKLE_S
+    with pytest.raises((CommandFailed, Unavailable)):
+        read()

@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from journal.client import SnapshotPage
-from synod.cli.common import Target, load_state, with_journal
+from journal.client.router import Counters
+from synod.cli.common import Target, load_state, loading, with_journal
 from synod.cli.failures import CommandFailed
 from synod.cli.in_process import _Local
 from tests.sim.determinism import jumping_clock
@@ -19,7 +20,7 @@ TARGET = Target(("a:1",), None, 10, False)
 
 @pytest.fixture
 def journal(monkeypatch):
-    client = SimpleNamespace()
+    client = SimpleNamespace(counters=Counters())
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=jumping_clock()))
     monkeypatch.setattr("journal.client.connect", lambda *_, **__: nullcontext(client))
     return client
@@ -57,9 +58,16 @@ def test_an_excerpt_may_take_longer_than_the_timeout(journal, monkeypatch):
     assert with_journal(TARGET, show) == "done"
 
 
-def test_commands_wait_for_transfers(monkeypatch):
-    async def is_patient(config):
-        return config.waits_for_transfers
+@pytest.mark.parametrize("during", [nullcontext, loading])
+def test_a_transfer_extends_the_deadline_by_its_own_time(journal, during):
+    async def read_then_wait(seconds, _client):
+        with during():
+            for _ in range(100):
+                journal.counters.transfer_s += 1
+                await trio.sleep(1)
+        await trio.sleep(seconds)
+        return "done"
 
-    monkeypatch.setattr("journal.client.connect", lambda *_, config, **__: nullcontext(config))
-    assert with_journal(TARGET, is_patient)
+    assert with_journal(TARGET, partial(read_then_wait, 10)) == "done"
+    with pytest.raises(CommandFailed, match="timed out"):
+        with_journal(TARGET, partial(read_then_wait, 20))
