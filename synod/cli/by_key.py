@@ -239,7 +239,7 @@ def _signed(
 
 def _trust(api: KeyTarget) -> ssl.SSLContext:
     bundle = api.settings.get("ca_bundle") or os.environ.get("AWS_CA_BUNDLE") or None
-    if not bundle and not api.certificate and api.url.startswith("http://"):
+    if not api.certificate and api.url.startswith("http://"):
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused; loading the system's authorities takes 0.1 s
     try:
         context = ssl.create_default_context(cafile=bundle)
